@@ -1,7 +1,6 @@
 """Find changes inside containers that cause packet loss. Pure."""
 
 from collections.abc import Iterable, Iterator, Mapping
-from ipaddress import ip_interface
 from shlex import quote
 
 from weave.addresses import IPAddress, IPInterface
@@ -10,7 +9,7 @@ from weave.api.report import Report
 from weave.check.facts import ContainerFacts, ContainerInside, Listener, Stranger
 
 
-def container_findings(host: str, containers: Iterable[ContainerFacts], owners: Mapping[IPAddress, str], *, mtu: int,
+def container_findings(host: str, containers: Iterable[ContainerFacts], owners: Mapping[str, str], *, mtu: int,
                        is_guarded: bool) -> Iterator[FindingReport]:
     """Yield the problems of containers. `owners` has the container to which each address is assigned.
 
@@ -26,14 +25,14 @@ def container_findings(host: str, containers: Iterable[ContainerFacts], owners: 
         yield from (_stuck(host, item, listener) for listener in item.inside.stuck)
 
 
-def owners_of(report: Report) -> dict[IPAddress, str]:
-    """Return the container to which each address is assigned."""
-    return {ip_interface(text).ip: f"{row['ContainerID'].rpartition('.')[2]} on {row['NickName']}"
+def owners_of(report: Report) -> dict[str, str]:
+    """Return the container to which each address is assigned. Addresses stay text: parsing thousands takes long."""
+    return {text.partition("/")[0]: f"{row['ContainerID'].rpartition('.')[2]} on {row['NickName']}"
             for row in report["Endpoints"] for text in row["Addresses"]}
 
 
 def sending_findings(host: str, item: ContainerFacts, source: IPAddress | None,
-                     owners: Mapping[IPAddress, str]) -> Iterator[FindingReport]:
+                     owners: Mapping[str, str]) -> Iterator[FindingReport]:
     """Yield the reasons why the port guard drops packets of a container. `source` is their source address."""
     if item.inside is None:
         return
@@ -50,7 +49,7 @@ def sending_findings(host: str, item: ContainerFacts, source: IPAddress | None,
 
 
 def stranger_findings(host: str, strangers: Iterable[Stranger], titles: Mapping[str, str],
-                      owners: Mapping[IPAddress, str]) -> Iterator[FindingReport]:
+                      owners: Mapping[str, str]) -> Iterator[FindingReport]:
     """Yield containers whose packets are being dropped. `titles` has the container's name for each bridge port."""
     for item in strangers:
         title = titles.get(item.port, "a container")
@@ -59,7 +58,7 @@ def stranger_findings(host: str, strangers: Iterable[Stranger], titles: Mapping[
                           "so these packets are dropped", "is there a bridge, a macvlan or a virtual machine in it? "
                           "Have it masquerade, or start this host's router with --no-source-guard")
             continue
-        whose = owners.get(item.address) if item.address is not None else None
+        whose = owners.get(str(item.address))
         yield finding("broken", "container", host, f"{title} sends from {item.address}, which "
                       + (f"was given to {whose}" if whose else "it was not given") + ", so these packets are dropped",
                       "give it that address (`weave attach`), or have it masquerade what it forwards")
@@ -101,7 +100,7 @@ def _asks_nobody(host: str, item: ContainerFacts) -> FindingReport:
 
 
 def _addresses(host: str, item: ContainerFacts, inside: ContainerInside,
-               owners: Mapping[IPAddress, str]) -> Iterator[FindingReport]:
+               owners: Mapping[str, str]) -> Iterator[FindingReport]:
     """Yield the addresses of a container that are not assigned to it."""
     given = {address.ip for address in item.addresses}
     for address in sorted(inside.addresses - item.addresses, key=str):
@@ -110,13 +109,13 @@ def _addresses(host: str, item: ContainerFacts, inside: ContainerInside,
 
 
 def _foreign(host: str, item: ContainerFacts, inside: ContainerInside, address: IPInterface,
-             owners: Mapping[IPAddress, str]) -> FindingReport:
+             owners: Mapping[str, str]) -> FindingReport:
     """Return the finding about an address that is not assigned to the container."""
     if inside.is_temporary and any(_is_neighbour(address, own) for own in item.addresses):
         return finding("broken", "container", host, f"{item.title} sends from {address.ip}, a temporary (privacy) "
                        "address that it was not given, so its packets are dropped", "switch these off",
                        item.inside_command(f"sysctl -w net.ipv6.conf.{item.interface}.use_tempaddr=0"), safe=True)
-    return _taken(host, item, address, owners.get(address.ip, ""))
+    return _taken(host, item, address, owners.get(str(address.ip), ""))
 
 
 def _taken(host: str, item: ContainerFacts, address: IPInterface, owner: str) -> FindingReport:

@@ -99,10 +99,11 @@ def _routes(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
         if remote in facts.routes:
             yield from _towards(remote, facts.routes[remote], name, facts.neighbouring.get(remote, ""), bridge)
     told: set[str] = set()
+    elsewhere = {str(ip): answer for ip, answer in facts.routes.items() if answer.device not in (bridge, "lo")}
     for row in report["Endpoints"]:
-        for address in (ip_interface(text).ip for text in row["Addresses"]):
-            answer = facts.routes.get(address)
-            if answer is not None and answer.device not in (bridge, "lo") and answer.device not in told:
+        for address in (text.partition("/")[0] for text in row["Addresses"]):
+            answer = elsewhere.get(address)
+            if answer is not None and answer.device not in told:
                 told.add(answer.device)
                 where = f"to {answer.device}" if answer.device else f"nowhere ({answer.refusal})"
                 yield _found("broken", "route", f"this host sends packets for containers such as {address} {where}, "

@@ -17,7 +17,7 @@ ENTER = "nsenter --net=/run/netns/web"
 
 
 def found(facts: ContainerFacts, *, is_guarded: bool = True) -> list[tuple[str, str, str]]:
-    owners = {ip_address("10.32.0.7"): "db on h2"}
+    owners = {"10.32.0.7": "db on h2"}
     return [(item["State"], item["Cause"], item["Command"])
             for item in container_findings("h1", [facts], owners, mtu=1450, is_guarded=is_guarded)]
 
@@ -91,6 +91,6 @@ def test_a_stranger_is_known_by_what_it_sends_from(sent: bytes, stranger: Strang
 
 def test_strangers_are_told_with_their_container() -> None:
     seen = [Stranger("p", mac=OTHER), Stranger("p", address=ip_address("10.32.0.7"))]
-    found = list(stranger_findings("h1", seen, {"p": "web"}, {ip_address("10.32.0.7"): "db on h2"}))
+    found = list(stranger_findings("h1", seen, {"p": "web"}, {"10.32.0.7": "db on h2"}))
     assert f"web sends from the MAC {OTHER}, which is not its own" in found[0]["Cause"]
     assert "web sends from 10.32.0.7, which was given to db on h2" in found[1]["Cause"]
