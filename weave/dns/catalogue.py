@@ -104,6 +104,8 @@ class Catalogue:
         self._reachable: frozenset[PeerName] = frozenset((me,))
         self._recently_reachable: frozenset[PeerName] = frozenset()
         self._entries: dict[_EntryKey, NameEntry] = {}
+        self._own: dict[str, dict[bytes, NameEntry]] = {}
+        """Our own entries, by container and key."""
         self._nodes: dict[Labels, dict[_EntryKey, NameEntry]] = {}
         """Entries by name, and by reverse name."""
         self._below: Counter[Labels] = Counter()
@@ -171,6 +173,8 @@ class Catalogue:
             self.refused["outside our domain"] += 1
             return
         self._entries[entry_key] = entry
+        if entry_key[0] == self._me:
+            self._own.setdefault(entry.container, {})[entry_key[1]] = entry
         self.on_named(entry.address)
         for labels in (labels_of(entry.fqdn), reverse_of(entry.address)):
             self._nodes.setdefault(labels, {})[entry_key] = entry
@@ -181,6 +185,10 @@ class Catalogue:
         entry = self._entries.pop(entry_key, None)
         if entry is None:
             return
+        if entry_key[0] == self._me:
+            del self._own[entry.container][entry_key[1]]
+            if not self._own[entry.container]:
+                del self._own[entry.container]
         self.on_named(entry.address)
         for labels in (labels_of(entry.fqdn), reverse_of(entry.address)):
             del self._nodes[labels][entry_key]
@@ -205,15 +213,9 @@ class Catalogue:
     def remove(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> list[bytes]:
         """Return the keys of our entries that match all given arguments, sorted. The caller deletes these entries."""
         name = None if fqdn is None else registered_name(fqdn, self.domain)
-        return sorted(
-            key
-            for (owner, key), entry in self._entries.items()
-            if owner == self._me
-            and entry.container != SERVICE
-            and container in (None, entry.container)
-            and name in (None, entry.fqdn)
-            and address in (None, entry.address)
-        )
+        containers = self._own.keys() if container is None else self._own.keys() & {container}
+        return sorted(key for each in containers - {SERVICE} for key, entry in self._own[each].items()
+                      if name in (None, entry.fqdn) and address in (None, entry.address))
 
     # --- look-ups ---------------------------------------------------------------------------------------------
 

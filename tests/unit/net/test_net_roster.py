@@ -1,5 +1,6 @@
 """What is known of the containers of this host follows each of them, and says what changed."""
 
+from contextlib import suppress
 from ipaddress import ip_address, ip_interface
 
 from hypothesis import given
@@ -21,7 +22,7 @@ def packed(text: str) -> Packed:
     return Packed(ip_address(text).packed)
 
 
-KEYS = st.tuples(st.sampled_from("abc"), st.just("eth0"))
+KEYS = st.tuples(st.sampled_from("abc"), st.sampled_from(["eth0", "eth1"]))
 PAIRS = st.builds(lambda index, mac, addresses: known(index, mac, *sorted(addresses)),
                   st.integers(1, 9), st.sampled_from(MACS), st.sets(st.sampled_from(ADDRESSES)))
 
@@ -36,6 +37,8 @@ def test_it_says_the_same_as_its_pairs_and_names_every_difference(steps: list[tu
             roster.drop(key)
         else:
             roster.put(key, pair)
+        assert roster.pairs == {(container, interface): item for container in "abc"
+                                for interface, item in roster.of_container(container).items()}
         pairs = roster.pairs.values()
         assert set(roster.macs) == {BRIDGE} | {item.mac for item in pairs}
         assert roster.neighbours.keys() == {address for item in pairs for address in item.packed}
@@ -52,6 +55,16 @@ def test_an_address_that_two_have_stays_with_the_one_that_stays() -> None:
     roster.put(("b", "eth0"), known(2, MACS[1], ADDRESSES[0]))
     roster.drop(("b", "eth0"))
     assert roster.neighbours == {packed("10.32.0.1"): bytes.fromhex("020000000001")}
+
+
+def test_a_pair_is_not_watched_while_we_remove_it_and_again_if_that_fails() -> None:
+    roster = Roster(BRIDGE)
+    roster.put(("a", "eth0"), known(1, MACS[0]))
+    roster.put(("b", "eth0"), known(2, MACS[1]))
+    with suppress(OSError), roster.removing(("a", "eth0")):
+        assert (roster.holds(1), roster.holds(2)) == (False, True)
+        raise OSError
+    assert roster.holds(1)
 
 
 def test_a_new_list_replaces_the_old_one_and_keeps_quiet_about_what_stayed() -> None:

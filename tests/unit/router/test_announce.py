@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import wraps
 from typing import cast
 
@@ -72,6 +73,17 @@ async def test_what_came_together_is_told_together_a_moment_later() -> None:
         await trio.sleep(2 * GATHER_S)
         assert [key for key, _ in mesh.told] == [key_of(MAC), key_of(OTHER)]
         assert changes == [2]
+
+
+@in_no_time
+async def test_a_label_is_known_until_its_last_endpoint_loses_it() -> None:
+    async with announcing() as (announcer, _mesh):
+        for mac, value in ((MAC, "a"), (MAC, "b"), (OTHER, "a")):
+            announcer.announce(replace(endpoint(mac, "10.32.0.1/12"), labels={"app": value}))
+        announcer.withdraw(OTHER, "c1", "eth0")
+        assert announcer.has_label("app")
+        announcer.announce(endpoint(MAC, "10.32.0.1/12"))
+        assert not announcer.has_label("app")
 
 
 @in_no_time

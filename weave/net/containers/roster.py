@@ -4,7 +4,8 @@ A change updates the records of one container only, so its cost does not depend 
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from weave.addresses import mac_bytes
@@ -41,18 +42,34 @@ class Roster:
         self.neighbours: dict[Packed, Mac] = {}
         """The MAC behind which each address is. If several interfaces have the address, the last one counts."""
         self._indexes: dict[int, Key] = {}
+        self._containers: dict[str, dict[str, Known]] = {}
         self._holders: dict[Packed, list[Mac]] = {}
+        self._leaving: set[Key] = set()
         self._changed_macs = {bridge_mac}
         self._changed_addresses: set[Packed] = set()
 
     def holds(self, index: int) -> bool:
-        """Say whether a device is the host end of a recorded veth pair."""
-        return index in self._indexes
+        """Say whether a device is the host end of a recorded veth pair that we are not removing."""
+        return index in self._indexes and self._indexes[index] not in self._leaving
+
+    @contextmanager
+    def removing(self, key: Key) -> Iterator[None]:
+        """Expect a veth pair to vanish during the block. Otherwise the kernel's notice starts a check of all."""
+        self._leaving.add(key)
+        try:
+            yield
+        finally:
+            self._leaving.discard(key)
+
+    def of_container(self, container: str) -> Mapping[str, Known]:
+        """Return the records of one container, by interface."""
+        return self._containers.get(container, {})
 
     def put(self, key: Key, known: Known) -> None:
         """Add or replace the record of a veth pair."""
         self.drop(key)
         self.pairs[key] = known
+        self._containers.setdefault(key[0], {})[key[1]] = known
         self.macs[known.mac] += 1
         self._indexes[known.index] = key
         for address in known.packed:
@@ -65,6 +82,9 @@ class Roster:
         known = self.pairs.pop(key, None)
         if known is None:
             return
+        del self._containers[key[0]][key[1]]
+        if not self._containers[key[0]]:
+            del self._containers[key[0]]
         self.macs[known.mac] -= 1
         if not self.macs[known.mac]:
             del self.macs[known.mac]

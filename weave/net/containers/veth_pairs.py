@@ -162,8 +162,8 @@ class VethPairs:
 
     def _in_same_subnet(self, attachment: Attachment) -> list[Attachment]:
         """Return the other interfaces of a container that share a subnet, or a part of one, with this one."""
-        return [known.attachment for (container, interface), known in self.roster.pairs.items()
-                if container == attachment.container and interface != attachment.interface
+        return [known.attachment for interface, known in self.roster.of_container(attachment.container).items()
+                if interface != attachment.interface
                 and any(mine.version == other.version and mine.network.overlaps(other.network)
                         for mine in attachment.addresses for other in known.attachment.addresses)]
 
@@ -171,7 +171,8 @@ class VethPairs:
         """Remove a veth pair; say whether it existed."""
         name = naming.host_interface(container, interface)
         async with self._socket() as socket:
-            gone = await run_there_async(None, lambda _: attaching.remove(name, socket))
+            with self.roster.removing((container, interface)):
+                gone = await run_there_async(None, lambda _: attaching.remove(name, socket))
         # Change our records only now: until here `look` would find the veth pair again, and its removal may fail.
         known = self.roster.pairs.get((container, interface))
         for other in [] if known is None else self._in_same_subnet(known.attachment):

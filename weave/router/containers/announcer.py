@@ -5,6 +5,7 @@ take a third as long as attaching a container. Containers that start together ar
 """
 
 import logging
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -29,6 +30,8 @@ class Announcer:
         self._mesh = mesh
         self._me = me
         self._local: dict[str, Endpoint] = {}
+        self._labels: Counter[str] = Counter()
+        """How many of these endpoints have each label."""
         self._pending: dict[bytes, bytes | None] = {}
         """Entries to publish, by key; None deletes an entry."""
         self._has_pending = trio.Event()
@@ -37,6 +40,10 @@ class Announcer:
     def local(self) -> list[Endpoint]:
         """Return what we announce, sorted by MAC."""
         return [self._local[mac] for mac in sorted(self._local)]
+
+    def has_label(self, name: str) -> bool:
+        """Say whether any endpoint that we announce has a label."""
+        return name in self._labels
 
     def holder(self, mac: str) -> tuple[str, str] | None:
         """Return the container and interface that we announce with this MAC, or None."""
@@ -53,15 +60,21 @@ class Announcer:
             return
         key, value = encode_endpoint(ours)
         self._mesh.check(CHANNEL, key, value)
+        self._forget(ours.mac)
         self._local[ours.mac] = ours
+        self._labels.update(ours.labels.keys())
         self._enqueue(key, value)
 
     def withdraw(self, mac: str, container: str, interface: str) -> None:
         """Withdraw an endpoint soon, unless the MAC now belongs to another container or interface."""
         ours = self._local.get(mac)
         if ours is not None and (ours.container, ours.interface) == (container, interface):
-            del self._local[mac]
+            self._forget(mac)
             self._enqueue(key_of(mac), None)
+
+    def _forget(self, mac: str) -> None:
+        if mac in self._local:
+            self._labels -= Counter(self._local.pop(mac).labels.keys())
 
     def _enqueue(self, key: bytes, value: bytes | None) -> None:
         self._pending[key] = value

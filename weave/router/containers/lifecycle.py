@@ -253,8 +253,8 @@ class Containers:
         refuse_own(spec.container)
         async with self._container_locks.hold(spec.container):
             removed: list[IPInterface] = []
-            for key in sorted(self._attached):
-                if key[0] == spec.container and spec.interface in (None, key[1]):
+            for key in sorted(key for key in self._attached if key[0] == spec.container):
+                if spec.interface in (None, key[1]):
                     removed += await self._detach_one(self._attached[key], spec.requests)
             if not removed and not spec.requests:
                 await self._remove_leftovers(spec.container, spec.interface)
@@ -334,7 +334,9 @@ class Containers:
     async def _remove_leftovers(self, container: str, interface: str | None) -> None:
         """Remove what is left of an attachment without a record, such as interfaces after a failed rollback."""
         with shielded(f"the removal of container {container}"):
-            left = {found.interface for found in await self._datapath.attachments()
+            # runtimes repeat DEL, and listing all devices takes long
+            may_exist = interface is None or self._datapath.has_host_end(container, interface)
+            left = {found.interface for found in (await self._datapath.attachments() if may_exist else ())
                     if found.container == container and interface in (None, found.interface)}
             for each in sorted(left):
                 await self._datapath.detach(container, each)

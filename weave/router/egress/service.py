@@ -310,8 +310,7 @@ class Egress:
     @property
     def _is_used(self) -> bool:
         """Say whether any container may leave by a fixed address only. Most networks have none."""
-        return bool(self._labelled or self._tables.exist or not self._book.is_empty
-                    or any(LABEL in endpoint.labels for endpoint in self._announcer.local()))
+        return bool(self._labelled or self._tables.exist or not self._book.is_empty or self._announcer.has_label(LABEL))
 
     def _write(self, address: IPAddress, definition: Definition | None) -> None:
         self._mesh.publish(CHANNEL, address.packed, None if definition is None else encode_definition(definition))
