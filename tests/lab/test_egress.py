@@ -9,12 +9,12 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from tests.lab.world import LAB, SETTLE_S, World
-from weave.lab import kernel
+from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, UNDERLAY, namespace
 
 pytestmark = LAB
@@ -69,6 +69,29 @@ with socket.create_connection((sys.argv[1], int(sys.argv[2]))) as connection:
         time.sleep(0.05)
 """
 """Sends until the connection ends."""
+
+ECHO = """
+import socket, sys
+tcp, udp = socket.create_server(("", 80)), socket.socket(type=socket.SOCK_DGRAM)
+udp.bind(("", 80))
+print("up", flush=True)
+udp.sendto(*udp.recvfrom(100))
+with tcp.accept()[0] as connection:
+    connection.sendall(connection.makefile("rb").read())
+"""
+"""Answers a datagram, and a client that has closed its half of the connection."""
+
+VISIT = """
+import socket, sys
+socket.setdefaulttimeout(10)
+udp = socket.socket(type=socket.SOCK_DGRAM)
+udp.sendto(b"udp", (sys.argv[1], 80))
+with socket.create_connection((sys.argv[1], 80)) as tcp:
+    print(udp.recv(100).decode(), flush=True)
+    tcp.sendall(sys.stdin.buffer.read())
+    tcp.shutdown(socket.SHUT_WR)
+    print(tcp.makefile().read())
+"""
 
 
 class Judge:
@@ -177,3 +200,24 @@ def test_containers_leave_by_one_address_whichever_host_holds_it(net: World, jud
     finally:
         net.weave("h1", "egress", "rm", str(FIXED))
     net.until(lambda: {judge.sees("b1"), judge.sees("b2")}, lambda seen: seen == own, "still leave by the address")
+
+
+@pytest.mark.usefixtures("judge")
+def test_clients_outside_get_answers_and_only_open_connections_are_remembered_for_long(net: World) -> None:
+    switch, called = namespace(net.lab.name, SWITCH), "set bridge weave_egress called4"
+    address = json.loads(net.inside("b1", "ip", "-j", "-4", "address", "show", "ethwe"))[0]["addr_info"][0]["local"]
+    kernel.run("ip", "-n", switch, "route", "add", address, "via", str(UNDERLAY.network_address + 1))
+    with ExitStack() as stack:
+        net.inside("h1", "nft", "table ip keep { chain c { type nat hook postrouting priority 50; "
+                                f"ip saddr {OUTSIDE} snat to {OUTSIDE}; }}; }}")  # as for a published port
+        stack.callback(net.inside, "h1", "nft", "delete table ip keep")
+        net.weave("h1", "egress", "add", str(FIXED), "--from", "label:app=bank")
+        stack.callback(net.weave, "h1", "egress", "rm", str(FIXED))
+        server = stack.enter_context(probes.background(net.lab, "b1", sys.executable, "-ISc", ECHO))
+        assert server.stdout.readline() == "up\n"
+        client = stack.enter_context(subprocess.Popen(kernel.inside(switch, sys.executable, "-ISc", VISIT, address),
+                                                      stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
+        assert client.stdout.readline() == "udp\n"
+        assert len(net.expiries("h1", called)) == 1
+        assert client.communicate("tcp", timeout=SETTLE_S)[0] == "tcp\n"
+        net.until(lambda: net.expiries("h1", called), lambda seen: not seen, "closed connections would fill the set")

@@ -46,6 +46,22 @@ def test_servers_on_all_hosts_see_the_client_outside(lan: Outside, family: int) 
     lan.net.until(lambda: lan.ask(ADDRESSES[family], 40), lambda seen: seen == expected, f"not {expected}")
 
 
+@pytest.mark.parametrize("family", [4, 6])
+def test_only_open_connections_are_remembered_for_long(lan: Outside, family: int) -> None:
+    def lasting() -> set[bool]:
+        return {left > 180 for host in HOSTS for left in lan.net.expiries(host, ways)}
+
+    ways = f"map bridge weave_outside ways{family}"
+    lan.net.until(lambda: lan.ask(ADDRESSES[family], 40), lambda seen: len(seen) == len(HOSTS), "a server is not used")
+    for host in HOSTS:
+        lan.net.inside(host, "nft", f"flush {ways}")
+    lan.ask(ADDRESSES[family], 40)
+    lan.net.until(lasting, lambda seen: seen == {False}, "closed connections would fill the map")
+    with lan.hearing(ADDRESSES[family], ""):
+        assert True in lasting()
+    lan.net.until(lasting, lambda seen: seen == {False}, "connections that were reset would fill the map")
+
+
 def test_service_keeps_its_address_when_it_is_added_again(lan: Outside) -> None:
     again = lan.net.weave("h2", "service", "add", "shop", "80", "81", "--of", "label:app=web", "--outside", "any")
     assert set(ADDRESSES.values()) <= set(again.split())

@@ -12,6 +12,7 @@ of its own. Nothing here sleeps for a while and hopes: every wait names what it 
 
 import json
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -168,6 +169,10 @@ class World:
     def inside(self, place: str, *words: str, timeout: float = 30.0) -> str:
         """Run a command on a host or in a container and return what it printed; it must succeed."""
         return probes.run(self.lab, place, *words, timeout=timeout)
+
+    def expiries(self, host: str, what: str) -> list[int]:
+        """Return the seconds until each element of a set or map of nftables expires: `set FAMILY TABLE NAME`."""
+        return [int(found) for found in re.findall(r'"expires": (\d+)', self.inside(host, "nft", "-j", f"list {what}"))]
 
     def reaches(self, place: str, address: str) -> bool:
         """Say whether one of the pings of a second, from a host or container, is answered."""

@@ -23,6 +23,7 @@ from ipaddress import collapse_addresses, ip_network
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.net.naming import HOST_PREFIX
+from weave.nft.connections import IS_CLOSING, MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.places import (
     ANSWERS_OUTSIDE,
     BY_FIXED_ADDRESS,
@@ -39,8 +40,9 @@ FAMILIES = {4: ("ip", "ipv4_addr", "icmp type echo-reply"), 6: ("ip6", "ipv6_add
 NEAR = tuple(map(ip_network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/127", "fe80::/10",
                               "ff00::/8")))
 """Addresses that are no destination outside: of the host itself, of a link, and of groups."""
-MAX_CONNECTIONS = 65536
-"""Connections that were opened from outside, or by UDP. What does not fit is dropped, not let out."""
+_CONNECTIONS = {"called": "1d", "brief": SHORT_TIMEOUT, "opened": "5m"}
+"""Sets with their timeouts: TCP connections from outside; those that are closing, and UDP flows from outside; UDP flows
+that a container began. What does not fit is dropped, not let out."""
 MARK = f"meta mark set meta mark | {BY_FIXED_ADDRESS:#x}"
 MARK_ANSWER = f"meta mark set meta mark | {ANSWERS_OUTSIDE:#x}"
 IS_UNMARKED = f"meta mark & {BY_FIXED_ADDRESS:#x} == 0"
@@ -133,7 +135,7 @@ def _ways(macs: Macs) -> Iterator[str]:
         yield f"set inside{version} {{ type {kind}; flags interval; }}"
         yield f"set clients{version} {{ type {kind}; }}"
         yield f"map way{version} {{ type {kind} : ether_addr; }}"
-        for name, timeout in (("called", "1d"), ("opened", "5m")):
+        for name, timeout in _CONNECTIONS.items():
             yield (f"set {name}{version} {{ {connection}; size {MAX_CONNECTIONS}; flags dynamic,timeout; "
                    f"timeout {timeout}; }}")
     for version, (family, _, echo) in FAMILIES.items():
@@ -141,13 +143,15 @@ def _ways(macs: Macs) -> Iterator[str]:
         received = f"{family} daddr . {family} saddr . meta l4proto . th dport . th sport"
         yield from (f"chain leaving{version} {{", f"{family} daddr @inside{version} return",
                     f"{family} saddr != @clients{version} return", f"{echo} {MARK_ANSWER} return",
-                    f"{sent} @called{version} update @called{version} {{ {sent} }} {MARK_ANSWER} return",
+                    _closing(sent, version),
+                    *(f"{sent} @{name}{version} update @{name}{version} {{ {sent} }} {MARK_ANSWER} return"
+                      for name in ("called", "brief")),
                     f"meta l4proto udp update @opened{version} {{ {sent} }}", MARK,
                     f"ether daddr set {family} saddr map @way{version}", "}")
         yield from (f"chain arriving{version} {{", f"{family} saddr @inside{version} return",
-                    f"{family} daddr != @clients{version} return",
+                    f"{family} daddr != @clients{version} return", _closing(received, version),
                     f"tcp flags & (syn | ack) == syn update @called{version} {{ {received} }}",
-                    f"meta l4proto udp {received} != @opened{version} update @called{version} {{ {received} }}", "}")
+                    f"meta l4proto udp {received} != @opened{version} update @brief{version} {{ {received} }}", "}")
     ports = f'"{HOST_PREFIX}*"'
     yield from (f"chain steer {{ {hook_text(EGRESS_WAYS, 'steer')}",
                 f'iifname {ports} meta mark & {FROM_PROXY:#x} != 0 accept comment "goes to the HTTP proxy first"',
@@ -158,6 +162,12 @@ def _ways(macs: Macs) -> Iterator[str]:
                 f"ether daddr {macs.egress} ether daddr set {macs.own} meta pkttype set host {MARK}", "}")
     yield from (f"chain learn {{ {hook_text(EGRESS_WAYS, 'learn')}", f"oifname != {ports} accept",
                 *(f"ether type {family} jump arriving{version}" for version, (family, _, _) in FAMILIES.items()), "}")
+
+
+def _closing(connection: str, version: int) -> str:
+    """Return the rule that lets a connection from outside expire soon after one of its ends has closed it."""
+    return (f"{IS_CLOSING} {connection} @called{version} update @brief{version} {{ {connection} }} "
+            f"delete @called{version} {{ {connection} }}")
 
 
 def _sources(macs: Macs) -> Iterator[str]:

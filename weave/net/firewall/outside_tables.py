@@ -23,15 +23,15 @@ from typing import NamedTuple
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.net.containers.service_table import Frontend
+from weave.nft.connections import IS_CLOSING, MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.places import FROM_OUTSIDE, OUTSIDE, TUNNELS, WAY_BACK, hook_text
 
 SLOTS = 64
 """For each port. With more containers than this, some get no connections from outside."""
 SEED = 0x5747
 """Of all hashes, and the number of the zone."""
-WAYS = 65536
-"""Connections from outside to containers of one host; more of them would be answered by the wrong host."""
 WAY_TIMEOUT = "1h"
+"""For open TCP connections."""
 LEARNED_TIMEOUT = "10s"
 """How often the way of a connection is written while its packets enter by the same host. That begins with deleting the
 old one, and the kernel keeps deleted elements for a second. Thousands of them, one for each packet, would slow down and
@@ -154,25 +154,43 @@ def way_back_table(inside: Iterable[IPNetwork], own_mac: str) -> str:
         back = f"jhash {ip} daddr . {ip} saddr . th dport . th sport mod 4294967295 seed {SEED}"
         lines.append(f"set servers{version} {{ typeof {ip} daddr . th dport; }}")
         lines.append(f"map ways{version} {{ typeof numgen inc mod 4294967295 : ether saddr; flags dynamic,timeout; "
-                     f"timeout {WAY_TIMEOUT}; size {WAYS}; }}")
+                     f"timeout {WAY_TIMEOUT}; size {MAX_CONNECTIONS}; }}")
         lines.append(f"set learned{version} {{ typeof numgen inc mod 4294967295; flags dynamic,timeout; "
-                     f"timeout {LEARNED_TIMEOUT}; size {WAYS}; }}")
+                     f"timeout {LEARNED_TIMEOUT}; size {MAX_CONNECTIONS}; }}")
         networks = ", ".join(str(network) for network in ranges if network.version == version)
         if not networks:
             continue
         received = f"{ip} saddr != {{ {networks} }} {ip} daddr . th dport @servers{version}"
         forget = f"delete @ways{version} {{ {there} : ether saddr }}"
         entering.append(f"{received} {forget}")
+        lines.extend(_timeouts(version, there, back, entry))
         rules += [f"meta iifgroup {TUNNELS} {received} meta mark set meta mark | {FROM_OUTSIDE} "
                   f"{entry} != @learned{version} "
                   f"{forget} update @ways{version} {{ {there} : ether saddr }} "  # an update keeps the old MAC
                   f"add @learned{version} {{ {entry} }}",
                   f"meta iifgroup != {TUNNELS} {ip} daddr != {{ {networks} }} {ip} saddr . th sport @servers{version} "
-                  f"ether daddr set {back} map @ways{version} meta mark set meta mark | {FROM_OUTSIDE}"]
+                  f"ether daddr set {back} map @ways{version} meta mark set meta mark | {FROM_OUTSIDE}",
+                  f"meta mark & {FROM_OUTSIDE} == {FROM_OUTSIDE} ether type {ip} jump timeouts{version}"]
     rules.append(f"meta mark & {FROM_OUTSIDE} == {FROM_OUTSIDE} ether daddr @gone ether daddr set {own_mac} "
                  f"meta pkttype set host meta mark set meta mark ^ {FROM_OUTSIDE}")
     return _table(str(WAY_BACK), [*lines, _chain(hook_text(WAY_BACK, "answers"), "answers", rules),
                                   _chain(hook_text(WAY_BACK, "entering"), "entering", entering)])
+
+
+def _timeouts(version: int, there: str, back: str, entry: str) -> Sequence[str]:
+    """Return the chains that let the ways of UDP flows and of closed TCP connections expire soon.
+
+    `learned` keeps the last ACK from renewing a way. A SYN does renew it, because its client uses the port again.
+    """
+    update, from_client = f"update @ways{version}", f"meta iifgroup {TUNNELS}"
+    return [
+        _chain("", f"brief{version}", [
+            f"{from_client} {update} {{ {there} timeout {SHORT_TIMEOUT} : ether saddr }} "
+            f"meta l4proto tcp update @learned{version} {{ {entry} }}",
+            f"meta iifgroup != {TUNNELS} {update} {{ {back} timeout {SHORT_TIMEOUT} : ether daddr }}"]),
+        _chain("", f"timeouts{version}", [
+            f"meta l4proto udp goto brief{version}", f"{IS_CLOSING} goto brief{version}",
+            f"{from_client} tcp flags & syn != 0 {update} {{ {there} : ether saddr }}"])]
 
 
 def known_servers(entrances: Mapping[Frontend, Entrance], gone: Sequence[str]) -> str:
