@@ -11,7 +11,8 @@ python="${PYTHON:-python3}"
 DEMO=(ip:iproute2 nft:nftables sysctl:procps dig:bind9-dnsutils tcpdump:tcpdump ping:iputils-ping)
 TEST=("${DEMO[@]}" iperf3:iperf3 dnsmasq:dnsmasq-base cc:gcc /usr/include/stdio.h:libc6-dev
       musl-gcc:musl-tools /usr/lib/cni/bridge:containernetworking-plugins)
-BENCH=("${TEST[@]}" unbound:unbound dnsperf:dnsperf)
+BENCH=("${TEST[@]}" unbound:unbound dnsperf:dnsperf conntrack:conntrack curl:curl haproxy:haproxy dockerd:docker.io
+       /usr/bin/busybox:busybox-static)
 case "$purpose" in
     demo) needed=("${DEMO[@]}"); pins=(requirements/runtime.txt requirements/build.txt) ;;
     test) needed=("${TEST[@]}"); pins=(requirements/dev.txt) ;;
