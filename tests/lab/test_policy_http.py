@@ -7,6 +7,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -143,6 +144,18 @@ def test_a_change_of_rules_keeps_connections_and_judges_the_next_request(running
             assert told.readline().strip() == status, policies
 
 
+def test_connections_expire_soon_and_idle_ones_send_keepalives_before_that(running: Controllers) -> None:
+    running.set(rules(OPEN))
+    proxy = proxy_of(running.socket("h1").with_suffix(".http") / "haproxy.cfg")
+    with program(running, "h2", "far", KEEP, address(running, "api")) as (wanted, told):
+        print("/open/1", file=wanted, flush=True)
+        assert [told.readline(), told.readline()] == ["connected\n", "200\n"]
+        running.world.until(partial(kernel.run, "nsenter", "-n", "-t", str(proxy), "ss", "-nto"),
+                            lambda said: len(re.findall(r"keepalive,\d+sec", said)) == 2, "no keepalive in a minute")
+    for name in ("towards4", "back4"):
+        assert max(running.world.expiries("h1", f"set netdev weave-npc {name}")) <= 180
+
+
 def test_connections_outlive_the_controller_and_are_judged_without_it(running: Controllers) -> None:
     running.set(rules(OPEN))
     with program(running, "h2", "far", KEEP, address(running, "api")) as (wanted, told):
@@ -234,6 +247,20 @@ def waiting(running: Controllers, host: str) -> "Iterator[subprocess.Popen[bytes
             yield process
         finally:
             process.kill()
+
+
+def test_rules_hold_with_more_ports_than_one_chain_of_the_kernel_takes(running: Controllers) -> None:
+    inside = partial(running.world.inside, "h1")
+    inside("sh", "-c", "seq -f 'link add vethwe-%g group 77 master weave type veth' 300 | ip -batch -")
+    try:
+        running.set()
+        running.set(rules(OPEN))
+        assert "vethwe-300" in inside("nft", "list", "table", "netdev", "weave-npc")
+        assert [line[:3] for line in ask(running, "near", "GET /open/1", "GET /secret")] == ["200", "403"]
+    finally:
+        inside("ip", "link", "delete", "group", "77")
+    running.set()
+    assert ask(running, "near", "GET /secret")[0].startswith("200 ")
 
 
 def test_the_proxy_is_connected_again_to_a_new_bridge(running: Controllers) -> None:

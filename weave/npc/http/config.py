@@ -38,8 +38,8 @@ defaults
     log global
     option clitcpka
     option srvtcpka
-    clitcpka-idle 10m
-    srvtcpka-idle 10m
+    clitcpka-idle 1m  # the rules that steer a connection forget it after three minutes without a packet
+    srvtcpka-idle 1m
     timeout connect 5s
     timeout client 24h
     timeout server 24h

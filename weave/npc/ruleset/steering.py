@@ -21,17 +21,17 @@ table drops what reaches the port of a container that has no such rules yet.
 
 from collections.abc import Iterator, Mapping
 
+from weave.nft.connections import MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.places import FROM_HOST, FROM_PROXY, HTTP_PROXY, OWN, STEERING, UNSTEERED, hook_text
 from weave.npc.ruleset.model import ADDRESS, ADDRESS_PORT, FAMILIES, Steering, digest
 
-MAX_CONNECTIONS = 262144
-FORGOTTEN_AFTER = "1h"
-"""The proxy sends keepalives more often."""
+PORTS_OF_A_CHAIN = 255
+"""The kernel refuses a chain at more devices."""
 CALLING_PORTS = "10000-32767"
 """The proxy calls servers from these ports. They are others than those that clients use by default, because the host
 would take two connections with the same ends for one."""
 _CONNECTIONS = ("towards", "back", "outward")
-"""The sets that remember the connections of the proxy."""
+"""The sets that remember the connections of the proxy. Its keepalives renew those that are idle."""
 _PROTOCOL = {4: "ip", 6: "ip6"}
 _IS_JUDGED = f"meta mark & {FROM_PROXY} == {FROM_PROXY}"
 _JUDGED = f"meta mark set meta mark | {FROM_PROXY}"
@@ -61,7 +61,7 @@ def steering_lines(old: Steering | None, new: Steering | None,
             for family in FAMILIES:
                 port = ADDRESS_PORT[family].value
                 yield from (f"add set {STEERING} {name}{family} {{ type {port} . {port}; size {MAX_CONNECTIONS}; "
-                            f"flags dynamic,timeout; timeout {FORGOTTEN_AFTER}; }}" for name in _CONNECTIONS)
+                            f"flags dynamic,timeout; timeout {SHORT_TIMEOUT}; }}" for name in _CONNECTIONS)
         yield f"add chain {STEERING} steer"
         for family in FAMILIES:
             yield f"add rule {STEERING} steer update @towards{family} {{ {_REQUEST[family]} }}"
@@ -104,10 +104,16 @@ def _names(found: Mapping[str, tuple[str, ...]]) -> dict[tuple[str, ...], str]:
     return {ranges: digest(ranges) for ranges in sorted(set(found.values()))}
 
 
+def _port_groups(steering: Steering) -> Iterator[tuple[int, tuple[str, ...]]]:
+    """Return the ports in numbered groups, each of which gets its own chains."""
+    ports = steering.ports
+    return enumerate(ports[start:start + PORTS_OF_A_CHAIN] for start in range(0, len(ports), PORTS_OF_A_CHAIN))
+
+
 def _removed(old: Steering) -> Iterator[str]:
-    if old.ports:
-        yield f"delete chain {STEERING} entering"
-        yield f"delete chain {STEERING} leaving"
+    for number, _ in _port_groups(old):
+        yield f"delete chain {STEERING} entering{number}"
+        yield f"delete chain {STEERING} leaving{number}"
     yield from (f"delete map {STEERING} {name}{family}" for family in FAMILIES for name in ("servers", "clients"))
     for free, name in _names(old.servers).items():
         yield f"delete chain {STEERING} to-{name}"
@@ -131,24 +137,32 @@ def _added(new: Steering) -> Iterator[str]:
         yield f"add rule {STEERING} from-{name} {_PROTOCOL[_family(judged[0])]} daddr @judged-{name} goto out"
     yield from _targets("servers", "to", new.servers)
     yield from _targets("clients", "from", new.clients)
-    if not new.ports:
-        return
-    for chain in ("entering", "leaving"):
-        yield f"add chain {STEERING} {chain} {{ {hook_text(STEERING, chain, new.ports)} }}"
-    yield f"add rule {STEERING} leaving ether saddr {new.mac} counter drop"  # a container that poses as the proxy
-    rule = f"add rule {STEERING} entering"
-    yield f"{rule} meta l4proto != tcp accept"
-    yield f"{rule} ether saddr {new.mac} goto called"
-    yield f'{rule} {_IS_JUDGED} ether daddr set {new.mac} fwd to "{HTTP_PROXY}"'  # answers from outside
-    yield f"{rule} meta mark & {FROM_HOST} == {FROM_HOST} accept"  # a node always reaches its own pods
+    for number, ports in _port_groups(new):
+        for chain, rules in (("entering", _entering(new)), ("leaving", _leaving(new))):
+            yield f"add chain {STEERING} {chain}{number} {{ {hook_text(STEERING, chain, ports)} }}"
+            yield from (f"add rule {STEERING} {chain}{number} {rule}" for rule in rules)
+
+
+def _entering(new: Steering) -> Iterator[str]:
+    """Yield the rules for frames to a container."""
+    yield "meta l4proto != tcp accept"
+    yield f"ether saddr {new.mac} goto called"
+    yield f'{_IS_JUDGED} ether daddr set {new.mac} fwd to "{HTTP_PROXY}"'  # answers from outside
+    yield f"meta mark & {FROM_HOST} == {FROM_HOST} accept"  # a node always reaches its own pods
     for family in FAMILIES:
-        yield f"{rule} {_REQUEST[family]} @towards{family} goto steer"
-        yield f"{rule} {_PROTOCOL[family]} daddr . tcp dport vmap @servers{family}"
-        yield f"add rule {STEERING} leaving {_REQUEST[family]} @back{family} ether daddr set {new.mac} accept"
-    yield f"add rule {STEERING} leaving ether daddr != {new.gateway} accept"
+        yield f"{_REQUEST[family]} @towards{family} goto steer"
+        yield f"{_PROTOCOL[family]} daddr . tcp dport vmap @servers{family}"
+
+
+def _leaving(new: Steering) -> Iterator[str]:
+    """Yield the rules for frames from a container."""
+    yield f"ether saddr {new.mac} counter drop"  # a container that poses as the proxy
     for family in FAMILIES:
-        yield f"add rule {STEERING} leaving {_REQUEST[family]} @outward{family} goto out"
-        yield f"add rule {STEERING} leaving {_PROTOCOL[family]} saddr . tcp dport vmap @clients{family}"
+        yield f"{_REQUEST[family]} @back{family} ether daddr set {new.mac} accept"
+    yield f"ether daddr != {new.gateway} accept"
+    for family in FAMILIES:
+        yield f"{_REQUEST[family]} @outward{family} goto out"
+        yield f"{_PROTOCOL[family]} saddr . tcp dport vmap @clients{family}"
 
 
 def _ranges(name: str, ranges: tuple[str, ...]) -> Iterator[str]:
