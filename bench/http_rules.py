@@ -9,17 +9,16 @@ client or server, but neither what these two do, nor what they send.
 
 import argparse
 import json
-import os
 from collections.abc import Sequence
 from contextlib import ExitStack
-from pathlib import Path
 
-from bench.harness import CannotMeasure, need_root, run, scratch
-from bench.processes import answering
+from bench.harness import need_program, need_root, run, scratch
+from bench.processes import answering, cpu_seconds
 from bench.report import AT_MOST, Result, Row, Verdict
 from bench.stats import interleaved, median, paired_ratio
 from weave.lab.controllers import start_controllers
 from weave.lab.lab import Lab, temporary
+from weave.npc.http.namespace import PID
 
 NAME = "http"
 MEASURED = "a request through the proxy for HTTP rules: added latency; its processor time; 1,000 rules against 10"
@@ -33,12 +32,12 @@ MICRO = 1e6
 MILLI = 1e3
 
 SERVE = """
-import socket, threading
+import contextlib, socket, threading
 answer = b"HTTP/1.1 200 OK\\r\\nContent-Length: 2\\r\\n\\r\\nok"
 
 def serve(connection):
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    with connection:
+    with connection, contextlib.suppress(ConnectionResetError):  # the client is killed in the end
         while connection.recv(65536):
             connection.sendall(answer)
 
@@ -85,6 +84,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
 def measure(given: argparse.Namespace) -> Result:
     """Ask the servers in turns, over one connection and over many."""
     need_root()
+    need_program("haproxy", "haproxy")
     with temporary(LAB) as lab, scratch(NAME) as directory, ExitStack() as running:
         (directory / "rules.json").write_text(json.dumps({"items": [
             _policy(name, count) for name, count in RULES.items() if count]}))
@@ -94,16 +94,15 @@ def measure(given: argparse.Namespace) -> Result:
         for name in RULES:
             running.enter_context(answering(lab, "h1", name, SERVE))
         ask = running.enter_context(answering(lab, "h1", "client", ASK))
-        ticks = os.sysconf("SC_CLK_TCK")
 
         def latency(name: str) -> float:
             return MILLI * ask(f"{addresses[name]} 1 {given.requests // 4}")
 
         def cost(name: str) -> float:
             ask(f"{addresses[name]} {CONNECTIONS} {CONNECTIONS}")
-            before = _processor_ticks(lab)
+            before = _proxy_seconds(lab)
             ask(f"{addresses[name]} {CONNECTIONS} {4 * given.requests}")
-            return MICRO * (_processor_ticks(lab) - before) / ticks / (4 * given.requests)
+            return MICRO * (_proxy_seconds(lab) - before) / (4 * given.requests)
 
         times = interleaved({name: lambda name=name: latency(name) for name in RULES}, given.rounds)
         costs = interleaved({name: lambda name=name: cost(name) for name in ("few", "many")}, given.rounds)
@@ -130,14 +129,6 @@ def _container(lab: Lab, name: str) -> str:
     return lab.run("h1", name, arguments=["--label", f"app={name}"])[0].partition("/")[0]
 
 
-def _processor_ticks(lab: Lab) -> int:
+def _proxy_seconds(lab: Lab) -> float:
     """Return the processor time that the proxy of the lab has used."""
-    for process in Path("/proc").glob("[0-9]*"):
-        try:
-            words = (process / "cmdline").read_bytes().split(b"\0")
-            if words[0] == b"haproxy" and f"/{lab.name}/".encode() in words[-2]:
-                used = (process / "stat").read_text().rpartition(")")[2].split()
-                return int(used[11]) + int(used[12])
-        except (OSError, IndexError):
-            continue
-    raise CannotMeasure("the HTTP proxy does not run; is haproxy installed?")
+    return cpu_seconds(int((lab.npc_socket("h1").with_suffix(".http") / PID).read_text()))

@@ -15,6 +15,10 @@ MAX_CONNECTIONS_OF_ONE = 2000
 """So one client cannot keep others from their servers."""
 MAX_HEADERS_BYTES = 32768
 """Includes the first line. A request with more gets status 400. This is also the size of a connection's buffer."""
+MAX_THREADS = 4
+PROCESSORS_PER_THREAD = 2
+"""Clients and servers need the other processors. More threads pass no more requests: each finds fewer of them when it
+wakes up, which makes a request a quarter dearer."""
 REFUSALS = "refusals.sock"
 CONTROL = "control.sock"
 COUNTS = "counts"
@@ -32,6 +36,7 @@ global
     expose-experimental-directives
     tune.bufsize @HEADERS@
     tune.http.maxhdr 1000
+    tune.pattern.cache-size 200  # a search among the usual 10,000 results takes longer than matching the rules
     hard-stop-after 5s
     httpclient.ssl.verify none  # it has no such client, and need not read all certificates at its start
 defaults
@@ -133,9 +138,9 @@ _ENDS = {
 """How server and client are looked up; see `maps`."""
 
 
-def configuration(directory: str, threads: int, *, has_ipv6: bool) -> str:
+def configuration(directory: str, processors: int, *, has_ipv6: bool) -> str:
     """Return haproxy's configuration; its maps and sockets are in a directory."""
-    text = _GLOBAL
+    text, threads = _GLOBAL, max(1, min(MAX_THREADS, processors // PROCESSORS_PER_THREAD))
     for family, loopback, anybody in (("4", "127.0.0.1", "0.0.0.0"), ("6", "[::1]", "[::]")):  # noqa: S104 - anybody
         if family == "6" and not has_ipv6:
             break

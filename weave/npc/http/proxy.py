@@ -48,7 +48,6 @@ START_DEADLINE_S = 10.0
 RETRY_S = 1.0
 MAX_RETRY_S = 30.0
 LOOK_INTERVAL_S = 2.0
-MAX_THREADS = 4
 MAX_FORMER_SERVERS = 10_000
 REFUSAL_BYTES = 1 << 13
 MACS = "macs"
@@ -261,8 +260,7 @@ class HttpProxy:
         self._loaded, self._set = (self._plan, maps), frozenset()
 
     def _configuration(self) -> str:
-        return configuration(str(self.directory), min(MAX_THREADS, os.cpu_count() or 1),
-                             has_ipv6=Path("/proc/net/if_inet6").exists())
+        return configuration(str(self.directory), os.cpu_count() or 1, has_ipv6=Path("/proc/net/if_inet6").exists())
 
     async def _announce(self) -> None:
         """Wait until haproxy answers, and have the rules for it loaded."""
