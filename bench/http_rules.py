@@ -1,7 +1,7 @@
 """HTTP rules: what the proxy adds to a request, and what a request costs it with few and with many rules.
 
-Containers of one host: a client, and three servers that answer at once. One has no HTTP rule, the others have 10 and
-1,000. Each request of the client has another path, and matches the last rule.
+Containers of one host: a client, and four servers that answer at once. They have no HTTP rule, 10 rules, 1,000 for
+different paths, and 1,000 for different hosts. Each request has another path, and matches the rule that is tried last.
 
 The processor time is that of haproxy. It contains the kernel's work for what haproxy sends, up to the socket of the
 client or server, but neither what these two do, nor what they send.
@@ -26,7 +26,8 @@ GOAL = "≤ 0.15 ms; ≤ 60 µs; ≤ 1.2 times"
 IN_SUITE = ("--rounds", "7")
 
 LAB = "benchhttp"
-RULES = {"open": 0, "few": 10, "many": 1000}
+RULES = {"open": 0, "few": 10, "many": 1000, "hosts": 1000}
+TITLES = {"open": "no rules", "few": "10 rules", "many": "1,000 paths", "hosts": "1,000 hosts"}
 CONNECTIONS = 32
 MICRO = 1e6
 MILLI = 1e3
@@ -49,7 +50,7 @@ while True:
 
 ASK = """
 import itertools, json, socket, statistics, sys, time
-asked = (b"GET /last/%d HTTP/1.1\\r\\nHost: a\\r\\n\\r\\n" % number for number in itertools.count())
+asked = (b"GET /service999/items/%d HTTP/1.1\\r\\nHost: service999\\r\\n\\r\\n" % n for n in itertools.count())
 kept = {}
 print("ready", flush=True)
 for line in sys.stdin:
@@ -105,24 +106,26 @@ def measure(given: argparse.Namespace) -> Result:
             return MICRO * (_proxy_seconds(lab) - before) / (4 * given.requests)
 
         times = interleaved({name: lambda name=name: latency(name) for name in RULES}, given.rounds)
-        costs = interleaved({name: lambda name=name: cost(name) for name in ("few", "many")}, given.rounds)
+        costs = interleaved({name: lambda name=name: cost(name) for name in RULES if RULES[name]}, given.rounds)
     added = [one - other for one, other in zip(times["few"], times["open"], strict=True)]
     return Result(NAME, [
-        *(Row.of(f"request, {count or 'no'} rules", times[name], "ms") for name, count in RULES.items()),
-        *(Row.of(f"processor time of the proxy, {RULES[name]} rules", found, "µs") for name, found in costs.items()),
+        *(Row.of(f"request, {title}", times[name], "ms") for name, title in TITLES.items()),
+        *(Row.of(f"processor time of the proxy, {TITLES[name]}", found, "µs") for name, found in costs.items()),
     ], [
         Verdict("added", median(added), 0.15, AT_MOST, "ms"), Verdict("cost", median(costs["few"]), 60, AT_MOST, "µs"),
         Verdict("many rules", paired_ratio(costs["many"], costs["few"]), 1.2, AT_MOST),
+        Verdict("many hosts", paired_ratio(costs["hosts"], costs["few"]), 1.2, AT_MOST),
     ], [f"kept connections; processor time with {CONNECTIONS} connections"])
 
 
 def _policy(name: str, count: int) -> object:
-    patterns = [{"method": "GET", "path": f"/service{number}/items/[0-9]+"} for number in range(count - 1)]
+    patterns = [{"host": f"service{number}"} if name == "hosts" else
+                {"method": "GET", "path": f"/service{number}/items/[0-9]+"} for number in range(1000 - count, 1000)]
     return {"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": name}, "spec": {
         "endpointSelector": {"matchLabels": {"app": name}}, "ingress": [{
             "fromEndpoints": [{"matchLabels": {"app": "client"}}], "toPorts": [{
                 "ports": [{"port": "80", "protocol": "TCP"}],
-                "rules": {"http": [*patterns, {"method": "GET", "path": "/last/.*"}]}}]}]}}
+                "rules": {"http": patterns}}]}]}}
 
 
 def _container(lab: Lab, name: str) -> str:

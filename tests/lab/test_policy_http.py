@@ -109,6 +109,15 @@ def test_a_rule_without_a_path_opens_no_tunnel_and_a_plus_in_a_path_is_no_blank(
     assert [line[:3] for line in said] == ["200", "200", "403"]
 
 
+def test_the_proxy_compiles_the_largest_patterns(running: Controllers) -> None:
+    configuration = running.socket("h1").with_suffix(".http") / "haproxy.cfg"
+    before = proxy_of(configuration)
+    running.set(rules(OPEN, *({"path": f"/{number}(/[a-z]){{1,120}}"} for number in range(40)),
+                      {"method": "[AB]" * 250, "host": "[ab]" * 250, "path": "." * 1000}))
+    assert [line[:3] for line in ask(running, "near", "GET /open/1", "GET /7/a/b", "GET /7")] == ["200", "200", "403"]
+    assert proxy_of(configuration) == before
+
+
 def test_large_headers_pass_and_too_large_ones_are_refused_with_a_status(running: Controllers) -> None:
     running.set(rules(OPEN))
     judging(running)

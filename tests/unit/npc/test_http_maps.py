@@ -143,6 +143,30 @@ def ends(words: str) -> tuple[Any, Any]:
     return ip_address(first), ip_address(last or first)
 
 
+def test_many_rules_share_few_expressions_without_mixing_their_fields() -> None:
+    everything = list(product(("GET", "PUT"), (f"/{n}" for n in range(15)), (f"h{n}" for n in range(15)), "ab"))
+    chosen = random.Random(1).sample(everything, 400)
+    patterns = [{"method": method, "path": path, "host": host, "headers": [f"x-team: {team}"]}
+                for method, path, host, team in chosen]
+    policy = parse(manifest(ingress=[{**ANYBODY, "toPorts": ports("80", rules={"http": patterns})}]))
+    loaded = loaded_by(maps_of(plan_requests(gather([*PODS.values(), *SPACES, policy]), LOCAL), 1))
+    assert 2 < len(loaded["rules"]) < len(chosen) / 10
+    assert {one for one in everything
+            if is_allowed(loaded, SOURCES[0], HttpRequest(*one[:3], {"x-team": one[3]}))} == set(chosen)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_patterns_with_equal_beginnings_keep_their_meaning(seed: int) -> None:
+    rng = random.Random(seed)
+    parts = ["a", "a", "b", "b", "a?", "b*", "a{2}", "b+", "(a|bb)", "|/b", "."]
+    paths = ["/" + "".join(rng.choices(parts, k=rng.randint(0, 4))) for _ in range(5)]
+    opened = ports("80", rules={"http": [{"path": path} for path in paths]})
+    policy = parse(manifest(ingress=[{**ANYBODY, "toPorts": opened}]))
+    loaded = loaded_by(maps_of(plan_requests(gather([*PODS.values(), *SPACES, policy]), LOCAL), 1))
+    for asked in ("/" + "".join(letters) for length in range(6) for letters in product("ab", repeat=length)):
+        assert is_allowed(loaded, SOURCES[0], HttpRequest("GET", asked)) == any(re.fullmatch(p, asked) for p in paths)
+
+
 def test_clients_with_the_whole_port_need_no_proxy() -> None:
     rules = {"rules": {"http": [{"method": "GET"}]}}
     known = gather([*PODS.values(), *SPACES, parse(manifest(ingress=[

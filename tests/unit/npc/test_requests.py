@@ -10,7 +10,15 @@ import pytest
 from weave.npc.http.config import PLAIN
 from weave.npc.policy.fields import ManifestError
 from weave.npc.policy.model import RequestPattern
-from weave.npc.policy.requests import NOT_HTTP, HttpRequest, confined, matches_request, parse_pattern, resolve_path
+from weave.npc.policy.requests import (
+    NOT_HTTP,
+    HttpRequest,
+    confined,
+    matches_request,
+    parse_pattern,
+    resolve_path,
+    unrolled_length,
+)
 
 PIECES = ("/", "//", ".", "..", "%2e", "%2E%2e", "%2f", "%5C", "\\", "%00", "%0a", ";", "%3b", "a", "admin", "api",
           "%61dmin", "%252e", "%", "?", "é", "x=1", "%41", "+", "~")
@@ -109,3 +117,16 @@ def test_a_pattern_that_programs_read_differently_is_refused(pattern: str) -> No
 def test_a_confined_pattern_ends_with_its_field(pattern: str, inside: str, outside: str) -> None:
     assert re.fullmatch(confined(parse_pattern(pattern, "spec"), " "), inside)
     assert not re.fullmatch(confined(pattern, " "), outside)
+
+
+@pytest.mark.parametrize(("pattern", "length"), [
+    ("a{999}", 6), ("(ab){3}", 12), ("(ab){3,}", 12), ("((a){1,10}){10}", 320), (r"\){9}", 5), (r"([(\]]){2}", 14)])
+def test_repeated_groups_count_as_often_as_they_may_occur(pattern: str, length: int) -> None:
+    assert unrolled_length(pattern) == length
+
+
+def test_a_pattern_that_is_too_large_for_the_proxy_is_refused() -> None:
+    with pytest.raises(ManifestError, match="repeated groups"):
+        parse_pattern("(/[a-z]+[0-9]){1,999}", "path")
+    with pytest.raises(ManifestError, match="100 groups"):
+        parse_pattern("(" * 499 + "a" + ")" * 499, "path")

@@ -19,18 +19,24 @@ maps in such an order that every request is judged by all old or by all new rule
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import groupby, takewhile
+from operator import eq, itemgetter
 
 from weave.npc.policy.domains import domain_expression
 from weave.npc.policy.model import ContentPattern, RequestPattern, ServerNamePattern
-from weave.npc.policy.requests import confined
+from weave.npc.policy.requests import confined, unrolled_length
 from weave.npc.ruleset.requests import PortRequests, RequestPlan
 
 Rows = tuple[tuple[str, str], ...]
+Rule = tuple[str, ...]
+"""Expressions for consecutive parts of a request. Rules are joined to a prefix tree of these parts."""
 MAPS = ("servers", "clients", "outside", "rules")
-MAX_PATHS_CHARACTERS = 4000
-"""A command to haproxy has at most 16 KiB, and a path pattern 1,000 characters."""
+MAX_JOINED_CHARACTERS = 4000
+"""A command to haproxy has at most 16 KiB, and a compiled expression 64 KiB."""
 _LINE = "\r\n"
-_ANY_KIND = "^(TLS )?"
+_ANY_KIND = "(?:TLS )?"
+_PLAIN_BEGINNING = re.compile(r"[\w/-]{1,40}(?![*+?{])")
+"""Each of these characters may begin a nested group, and PCRE allows 250 levels."""
 _OPEN = "open"
 """Stands for a server without HTTP rules. The connections that its clients had before go on."""
 
@@ -52,7 +58,7 @@ class Maps:
 def maps_of(plan: RequestPlan, generation: int, former: Sequence[str] = ()) -> Maps:
     """Return the maps for a plan. `former` are servers that had HTTP rules before."""
     numbers: dict[object, str] = {}
-    servers, rules = [], [_escaped(f"{_ANY_KIND}{_OPEN} ")]
+    servers, rules = [], [_escaped(f"^{_ANY_KIND}{_OPEN} ")]
     for name, server in (*((f"{address}:{port}", found) for (address, port), found in plan.servers.items()),
                          *((f"{address}>{port}", found) for (address, port), found in plan.senders.items())):
         identity = (server.policies, tuple(server.opened.items()))
@@ -70,42 +76,63 @@ def maps_of(plan: RequestPlan, generation: int, former: Sequence[str] = ()) -> M
 
 
 def _rules(number: str, server: PortRequests, generation: int) -> Iterator[str]:
-    """Yield the expressions for one server.
-
-    Requests that differ only by their path share one, because haproxy tries all expressions one after the other.
-    """
+    """Return the expressions for one server. They are few, because haproxy tries them one after the other."""
     clients: dict[ContentPattern | None, list[int]] = {}
     for client, opened in server.opened.items():
         for pattern in {None: None} if opened is None else dict.fromkeys(pattern for _, pattern in opened):
             clients.setdefault(pattern, []).append(client)
-    paths: dict[tuple[str, str], list[str]] = {}
-    for pattern, allowed in clients.items():
-        ends = f"{number} [^ ]*,({'|'.join(map(str, allowed))})g{generation},[^ ]* "
-        if pattern is None:
-            yield _escaped(f"{_ANY_KIND}{ends}")
-            continue
-        if isinstance(pattern, ServerNamePattern):
-            yield _escaped(f"^TLS {ends}{domain_expression(pattern.name)}$(?!{_LINE[1]})")
-            continue
-        begin = f"^{ends}"
-        begin += "".join(f"({confined(part, ' ')}) " if part else "[^ ]* " for part in (pattern.method, pattern.host))
-        headers = "".join(_header(name, value) for name, value in pattern.headers)
-        path = confined(pattern.path, _LINE) if pattern.path else f"[^{_LINE}]*"
-        paths.setdefault((begin, headers), []).append(path)
-    for (begin, headers), listed in paths.items():
-        for some in _batches(listed):
-            yield _escaped(f"{begin}({'|'.join(some)})(?={_LINE}){headers}")
+    rules = sorted(_rule(f"{number} [^ ]*,(?:{'|'.join(map(str, allowed))})g{generation},[^ ]* ", pattern)
+                   for pattern, allowed in clients.items())
+    return (_escaped(f"^{_joined(batch)}") for batch in _batches(rules))
 
 
-def _batches(paths: Sequence[str]) -> Iterator[Sequence[str]]:
-    """Yield the paths in groups that fit into one expression."""
-    batch: list[str] = []
-    for path in paths:
-        if batch and sum(map(len, batch)) + len(path) > MAX_PATHS_CHARACTERS:
+def _rule(ends: str, pattern: ContentPattern | None) -> Rule:
+    """Return the rule for a pattern, or for everything (None), between a server and its clients."""
+    if pattern is None:
+        return (f"{_ANY_KIND}{ends}",)
+    if isinstance(pattern, ServerNamePattern):
+        return f"TLS {ends}", *_split(domain_expression(pattern.name)), f"$(?!{_LINE[1]})"
+    method, host, path = (_split(confined(field or ".*", separators)) for field, separators in (
+        (pattern.method, " "), (pattern.host, " "), (pattern.path, _LINE)))
+    return ends, *method, " ", *host, " ", *path, f"(?={_LINE})", "".join(_header(*one) for one in pattern.headers)
+
+
+def _split(expression: str) -> Rule:
+    """Return the plain characters at the beginning of an expression one by one, and then the rest."""
+    if "|" in expression:
+        return (f"(?:{expression})",)
+    plain = _PLAIN_BEGINNING.match(expression)
+    end = plain.end() if plain else 0
+    return *expression[:end], expression[end:]
+
+
+def _batches(rules: Sequence[Rule]) -> Iterator[Sequence[Rule]]:
+    """Yield sorted rules in groups that fit into one expression."""
+    batch: list[Rule] = []
+    length = 0
+    for rule in rules:
+        shared = len(list(takewhile(bool, map(eq, rule, batch[-1] if batch else ()))))
+        length += sum(map(unrolled_length, rule[shared:])) + len("(?:|)")
+        if batch and length > MAX_JOINED_CHARACTERS:
             yield batch
-            batch = []
-        batch.append(path)
-    yield batch
+            batch, length = [], sum(map(unrolled_length, rule))
+        batch.append(rule)
+    if batch:
+        yield batch
+
+
+def _joined(rules: Sequence[Rule]) -> str:
+    """Return an expression that matches what any of the sorted rules does, with equal beginnings and ends only once."""
+    if len(rules) == 1 or not rules[0]:
+        return "".join(rules[0])
+    beginnings: dict[str, list[str]] = {}
+    for first, same in groupby(rules, itemgetter(0)):
+        beginnings.setdefault(_joined([rule[1:] for rule in same]), []).append(first)
+    return _either([_either(firsts) + rest for rest, firsts in beginnings.items()])
+
+
+def _either(branches: Sequence[str]) -> str:
+    return branches[0] if len(branches) == 1 else f"(?:{'|'.join(branches)})"
 
 
 def _escaped(expression: str) -> str:

@@ -19,6 +19,8 @@ from weave.npc.policy.fields import ManifestError, quoted, text
 from weave.npc.policy.model import ContentPattern, RequestPattern, ServerNamePattern
 
 MAX_PATTERN_CHARACTERS = 1000
+MAX_GROUPS = 100
+"""The proxy cannot compile groups that are nested much deeper."""
 AMBIGUOUS = r"[^!-~]|\\|%(2[fF]|5[cC]|7[fF]|[01])|%(?![0-9a-fA-F]{2})|/(\.|%2[eE]){1,2}(;|%3[bB])"
 """Parts of a path that servers resolve differently. Some remove what follows a semicolon before they remove dots. This
 is also a pattern of the proxy."""
@@ -32,6 +34,8 @@ _TOKEN = re.compile(r"""
     | \{[0-9]{1,3}(?:,[0-9]{0,3})?\}
     | [A-Za-z0-9_~!@#%&=:;,/+*?()|-]
 """, re.VERBOSE)
+_PIECE = re.compile(r"\\.|\[(?:\\.|[^]])+]|\)\{([0-9]+),?([0-9]*)}|.", re.DOTALL)
+"""An escaped character, a set, the end of a group with its counts, or one character."""
 _REPEATED_TWICE = re.compile(r"(?<!\\)[*+?}][*+?{]")
 _RESERVED = re.compile(r"--|&&|~~|\|\||\[([:.=]).*\1\]")
 """Python reserves the former in sets. PCRE refuses sets such as `[:a:]` and `[.a.]`."""
@@ -82,11 +86,32 @@ def parse_pattern(value: object, where: str) -> str:
         position = token.end()
     if "(?" in pattern or _REPEATED_TWICE.search(pattern):
         raise ManifestError(f"{where} should be a plain regular expression, not {quoted(written)}")
+    if pattern.count("(") > MAX_GROUPS:
+        raise ManifestError(f"{where} has more than {MAX_GROUPS} groups; split it into several rules")
     try:
         re.compile(pattern, re.ASCII)
     except (re.error, OverflowError) as exc:
         raise ManifestError(f"{where} is not a regular expression: {exc}") from exc
+    if unrolled_length(pattern) > MAX_PATTERN_CHARACTERS:
+        raise ManifestError(f"{where} has more than {MAX_PATTERN_CHARACTERS} characters when its repeated groups are "
+                            "written out; repeat them with + or *")
     return pattern
+
+
+def unrolled_length(expression: str) -> int:
+    """Return the length of a valid expression with `(ab){3}` written as `(ab)(ab)(ab)`, as PCRE compiles it."""
+    if "){" not in expression:
+        return len(expression)
+    lengths = [0]
+    for piece in _PIECE.finditer(expression):
+        if piece[0] == "(":
+            lengths.append(1)
+        elif piece[0].startswith(")"):
+            group = lengths.pop() + 1
+            lengths[-1] += group * max(1, *(int(count or 0) for count in piece.groups()))
+        else:
+            lengths[-1] += len(piece[0])
+    return lengths[0]
 
 
 def confined(pattern: str, excluded: str) -> str:
