@@ -48,9 +48,10 @@ def test_without_containers_there_are_no_slots():
     assert slots([]) == ()
 
 
-def test_the_way_of_a_connection_is_not_written_for_each_packet():
+def test_the_way_of_a_connection_is_not_replaced_for_each_packet():
     """The kernel keeps each deleted element for a second, so thousands of them would slow down and break a transfer."""
-    rules = [line for line in way_back_table(RANGES, MAC).splitlines() if "update @ways" in line]
+    rules = [line for line in way_back_table(RANGES, MAC).splitlines()
+             if "update @ways" in line and "delete @ways" in line]  # an update alone only renews the timeout
     assert len(rules) == len(RANGES)
     for rule in rules:
         condition, _, writing = rule.partition(" delete @ways")
