@@ -85,7 +85,7 @@ class BackendTracker:
         return self._former
 
     def update(self, changes: PoolChanges) -> None:
-        """Record changed pools."""
+        """Record the changed backend pools, and set `must_scan` if a pool has lost a backend."""
         for frontend, new in changes.items():
             old, former = self._pools.pop(frontend, NO_POOL), self._former.pop(frontend, frozenset())
             self._departed.update(target.address for target in old.members - (new or NO_POOL).members)
@@ -108,7 +108,10 @@ class BackendTracker:
         self._former = {frontend: targets for frontend, targets in self._former.items() if targets}
 
     def take_scan(self, containers: Callable[[], Collection[IPAddress]], *, is_complete: bool) -> Destinations | None:
-        """Return the pools and containers to check conntrack entries against; None if there are no frontends."""
+        """Return the snapshot for the next conntrack scan, and clear the pending changes.
+
+        Return None if no frontend exists and none has just been removed.
+        """
         found = Destinations(
             dict(self._pools), [frontend for frontend in self._pools if frontend.last], containers(), self._departed,
             self._removed, is_complete, self._removed_vips) if self._pools or self._removed_vips else None

@@ -72,7 +72,7 @@ class Content:
         return _transactions(self._steps(updates, added, removed))
 
     def filling(self) -> Iterator[list[Message]]:
-        """Return the transactions that fill an empty table."""
+        """Return the netlink transactions that add the elements of all frontends to an empty nftables table."""
         return _transactions(self._steps([(key, EMPTY, new) for key, new in self.frontends.items()], [*self._vips], []))
 
     def _steps(self, updates: Iterable[tuple[Frontend, Assignment, Assignment]], added: Iterable[IPAddress],
@@ -98,7 +98,10 @@ def _transactions(steps: Iterable[Step]) -> Iterator[list[Message]]:
 
 @lru_cache(maxsize=CACHED_UPDATES)
 def _update_steps(table: str, frontend: Frontend, old: Assignment, new: Assignment) -> Sequence[Step]:
-    """Add new elements before removing old elements, so that the frontend has a backend after every step."""
+    """Return the netlink steps that change a frontend's map elements from the assignment `old` to `new`.
+
+    New elements are added before old elements are removed, so that the frontend has a backend after every step.
+    """
     before, after = _elements(frontend, old), _elements(frontend, new)
     keys = [key for key in after if after[key] != before.get(key)] + [key for key in before if key not in after]
     chunks = (keys[start:start + ELEMENTS_PER_STEP] for start in range(0, len(keys), ELEMENTS_PER_STEP))

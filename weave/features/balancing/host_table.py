@@ -39,12 +39,12 @@ class HostTable:
 
     @property
     def frontends(self) -> Assignments:
-        """Return the content that was last written to the kernel."""
+        """Return the frontends that were last written to the kernel's table."""
         return self._content.frontends
 
     @property
     def is_applied(self) -> bool:
-        """Return whether all updates are in effect."""
+        """Return whether the kernel's table includes all changes that were passed to `update`."""
         return not self._pending and (not self.frontends or self._managed.loaded(self._name) is not None)
 
     def vips_with_backend(self, addresses: Iterable[IPAddress]) -> frozenset[IPAddress]:

@@ -79,7 +79,7 @@ class PoolRegistry:
 
     @property
     def has_changes(self) -> bool:
-        """Return whether `take_changes` would return a frontend."""
+        """Return whether any frontend has changed since the last call of `take_changes`."""
         return bool(self._changed)
 
     def set(self, service: str, pools: Pools) -> None:
@@ -99,6 +99,6 @@ class PoolRegistry:
                 self._changed.add(frontend)
 
     def take_changes(self) -> PoolChanges:
-        """Return the changes since the previous call."""
+        """Return the frontends whose backend pools have changed since the previous call."""
         changed, self._changed = self._changed, {*()}
         return {frontend: self.pools.get(frontend) for frontend in changed}

@@ -49,15 +49,15 @@ def has_rules(frontend: Frontend, assignment: Assignment) -> bool:
 
 
 def range_map(frontend: Frontend) -> str:
-    """Return the name of the map of a port range."""
+    """Return the name of the nftables map that holds the backends of a frontend with a port range."""
     return f"{RANGE_PREFIX}{frontend.address.packed.hex()}_{frontend.protocol}_{frontend.port}_{frontend.last}"
 
 
 def describe(name: TableName, content: Assignments, *, is_filled: bool = True, is_rootless: bool = False) -> Table:
-    """Return a load balancer table. Without `is_filled`, the table has the rules for `content`, but no elements.
+    """Return the nftables table that load-balances the frontends in `content`.
 
-    With `is_rootless`, a retry may choose the same backend again: recent kernels forbid header rewrites in a user
-    namespace.
+    If `is_filled` is false, the table has its rules, but no elements. With `is_rootless`, a refused connection may be
+    retried on the same backend, because recent kernels forbid header rewrites in a user namespace.
     """
     special = {frontend: item for frontend, item in content.items() if has_rules(frontend, item)}
     special = {frontend: special[frontend] for frontend in sorted(special, key=range_map)}

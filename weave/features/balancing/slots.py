@@ -55,7 +55,10 @@ def assign_all(changes: PoolChanges) -> dict[Frontend, Assignment | None]:
 
 
 def keep_unreported(pool: Pool, client: IPAddress, before: Assignment, reported: Collection[bytes]) -> Assignment:
-    """Assign backends to slots. Keep the previous backends of any host that has not reported its backends yet."""
+    """Assign a pool's backends to hash slots after a router restart, while backend reports are still arriving.
+
+    A backend of the previous assignment `before` is kept unless its address is in `reported`.
+    """
     return _assign({slot for slot in before.slots if slot[:-2] not in reported}, pool, client)
 
 
@@ -100,7 +103,8 @@ def _rendezvous(backends: Slots) -> Slots:
 def _subdivide(slots: Slots, backends: Slots) -> Slots:
     """Enlarge the hash table by the factor `GROWTH`, and rebalance the slots among the backends.
 
-    The kernel scales a hash to the number of slots, so most connections keep their backend when the size changes.
+    Each slot is split into adjacent slots with the same backend. The kernel scales a connection's hash to the number of
+    slots, so most connections keep their backend.
     """
     table = [backend for backend in slots for _ in range(GROWTH)]
     counts, share = Counter(table), len(table) // len(backends)

@@ -68,11 +68,13 @@ class BgpSpeaker:
                  routes: Callable[[], HostRoutes | None],
                  host_addresses: Callable[[], Mapping[IPAddress, str]], rng: Random,
                  ready: Callable[[], Awaitable[None]], anycast: Anycast) -> None:
-        """`routes` returns the prefixes to advertise, or None until `weave expose` gives this host an overlay IP.
+        """Create the BGP speaker for the neighbours in `routers`.
 
+        `routes` returns the prefixes to advertise, or None until `weave expose` gives this host an overlay IP.
         `host_addresses` returns the interface of each of this host's addresses, the most stable address first.
-        `ready` waits until those prefixes are complete after a start. No session starts earlier, because a neighbour
-        deletes the routes of the previous router process that the new session does not advertise.
+
+        `ready` waits until the prefixes are complete after a router start. No session starts earlier, because the
+        neighbour would delete the retained routes that the new session does not advertise again.
         """
         self._neighbours = [_Neighbour(router) for router in routers]
         self._asn = asn
@@ -144,7 +146,7 @@ class BgpSpeaker:
                 "Routes": [str(route) for route in routes], "Omitted": self._omitted(neighbour.session)}
 
     def _omitted(self, session: Session | None) -> list[str]:
-        """Return a message with the reason for each address or address family that is not advertised."""
+        """Return messages that explain why some addresses or address families are not advertised in a session."""
         if self._selected is None:
             return [NOT_EXPOSED]
         if self._is_drained:

@@ -219,7 +219,7 @@ def _as_path(path: Path) -> bytes:
 
 
 def _two_octet_asn(asn: int) -> int:
-    """Return the value of an AS number in a two-octet field."""
+    """Return an AS number for a two-octet field: the number itself, or AS_TRANS if it is too large."""
     return asn if asn < 1 << 16 else AS_TRANS
 
 

@@ -32,9 +32,10 @@ class HostRoutes:
 
 def host_routes(blocks: Iterable[IPNetwork], containers: Iterable[IPAddress], services: Iterable[IPAddress] = (),
                 idle: Iterable[tuple[str, IPAddress]] = ()) -> HostRoutes:
-    """Return the prefixes to advertise: IPAM blocks, container IPs, and service IPs and VIPs with a local backend.
+    """Return the prefixes that this host advertises by BGP: its IPAM blocks, container IPs and `services`.
 
-    `idle` has the name and IP of each service without a local backend.
+    `services` are the service IPs and VIPs that have a local backend. `idle` has the name and IP of each service
+    without a local backend; these IPs are only reported as not advertised.
     """
     blocks, containers, services = list(blocks), list(containers), frozenset(services)
     chosen = [_routes([block for block in blocks if block.version == version],

@@ -76,7 +76,7 @@ class State(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Speaker:
-    """The configuration of a session."""
+    """The configuration of one BGP session."""
 
     asn: int
     router_asn: int
@@ -111,7 +111,7 @@ class Session:
         return data
 
     def deadline(self) -> float:
-        """Return the time to call `step`."""
+        """Return the time at which the caller must next call `step`."""
         return min(self._hold_deadline, self._keepalive_due)
 
     def step(self, now: float) -> None:
@@ -163,7 +163,7 @@ class Session:
     def _handle_open(self, router: Open, now: float) -> None:
         if router.asn != self.speaker.router_asn:
             raise BgpError(2, 2, f"the neighbour has AS {router.asn}, but --bgp specifies {self.speaker.router_asn}; "
-                           f"write as={router.asn}")
+                           f"if AS {router.asn} is correct, write as={router.asn} in --bgp")
         if router.router_id == self.speaker.router_id and router.asn == self.speaker.asn:
             raise BgpError(2, 3, f"the neighbour uses this host's router ID {router.router_id}; IDs must be unique")
         self.families = router.families & self.speaker.next_hops.keys()

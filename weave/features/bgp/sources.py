@@ -20,7 +20,7 @@ class ServiceSource(Protocol):
     """The interface through which BGP reads the service IPs to advertise."""
 
     def advertised(self) -> tuple[Collection[IPAddress], Collection[tuple[str, IPAddress]]]:
-        """Return the service IPs that have a local backend, and the name and IP of each other service."""
+        """Return two lists: the service IPs with a local backend, and (name, IP) of the services without one."""
 
     def draining_addresses(self) -> frozenset[IPAddress]:
         """Return the service IPs and external IPs of the services that have a draining backend on this host."""

@@ -67,7 +67,7 @@ class Bundles:
             self._chunks = [packed[start:start + CHUNK_BYTES] for start in range(0, len(packed), CHUNK_BYTES)]
             self._chunks = self._chunks[:MAX_CHUNKS]
         if number >= len(self._chunks):
-            raise WireError(f"chunk {number} does not exist")
+            raise WireError(f"the bug report bundle has no chunk {number}")
         return {"z": self._chunks[number], "n": len(self._chunks)}
 
 

@@ -124,7 +124,10 @@ class Checker:
         return path_report([found[number] for number in range(len(targets))])
 
     async def _lost_containers(self, args: Sequence[str]) -> CheckReport | None:
-        """Return findings for the containers in `args` that lost their weave interface in a restart, or None."""
+        """Return a report on the containers in `args` that lost their weave interface when they restarted.
+
+        Return None if `args` names no such container.
+        """
         if any("." in arg for arg in args):
             return None  # an external name
         report = await self.everywhere()
@@ -133,7 +136,10 @@ class Checker:
         return conclude(found, hosts=report["Hosts"], silent=(), summary="") if found else None
 
     async def _resolve_external(self, report: Report, source: str, name: str) -> tuple[End, End] | CheckReport:
-        """Resolve an external name as the source container would. Return both endpoints, or a failure report."""
+        """Resolve an external DNS name with the resolver of the source container.
+
+        Return the source and destination endpoints, or a failure report if the name does not resolve.
+        """
         src, _ = find_ends(report, source, PLACEHOLDER)
         if "." not in name or src.is_host or not src.is_local or is_registered_here(report, name):
             find_ends(report, source, name)  # raises an error that explains what is wrong with the name
@@ -145,8 +151,7 @@ class Checker:
         return conclude(causes, hosts=[host], silent=(), summary="")
 
     async def _services(self, src: End, dst: End) -> list[Flow]:
-        """Return the ports to probe: the destination's listening ports, or else the TCP ports in recorded flows.
-        """
+        """Return the ports to probe: the destination's listening ports, or the TCP ports of its recorded flows."""
         served = await self._paths.listening(dst)
         if dst.endpoint is not None and served:
             return served

@@ -64,7 +64,10 @@ def _destination_name(path: PathReport, *, of: int) -> str:
 
 
 def passes(path: PathReport) -> bool:
-    """Return whether a probe to a TCP or UDP port succeeded. If no port was probed, any successful probe counts."""
+    """Return whether a path works: at least one probe to a port of the destination succeeded.
+
+    If no port was probed, a successful ICMP probe is enough.
+    """
     services = [item for item in path["Packets"] if item["Flow"] in path["Services"]]
     return any(item["Verdict"]["State"] != BROKEN for item in services or path["Packets"])
 
@@ -125,7 +128,7 @@ def _of_silent_routers(causes: list[FindingReport]) -> list[FindingReport]:
 
 
 def _causes(path: PathReport, *, is_proven: bool) -> Iterator[FindingReport]:
-    """Convert the problematic trace steps of the source host and the destination host to findings."""
+    """Yield a finding for each trace step that reports a problem, on the source host and the destination host."""
     is_poor = any(item["Step"] == QUALITY for item in path["Names"])
     hosts = [direction["NickName"] for direction in path["Trace"][DIRECTIONS]]
     for direction, other in zip(path["Trace"][DIRECTIONS], reversed(hosts), strict=True):
@@ -136,13 +139,13 @@ def _causes(path: PathReport, *, is_proven: bool) -> Iterator[FindingReport]:
 
 
 def _most_likely(causes: Sequence[FindingReport]) -> FindingReport | None:
-    """Return the first finding with definite packet loss, or else the first finding with possible packet loss."""
+    """Return the most likely cause of packet loss: the first `BROKEN` finding, or else the first suspect finding."""
     return next((item for item in causes if item["State"] == BROKEN), None) or next(
         (item for item in causes if item["Subject"] == LINK or (item["Subject"] in SUSPECTS and item["Command"])), None)
 
 
 def _first_failed(packets: Sequence[PacketsReport], *, is_proven: bool) -> list[PacketsReport]:
-    """Return the first failed probe."""
+    """Return a list of the first probe result that is `BROKEN`, or with `is_proven` the first `WARNING`."""
     if not is_proven:
         return [item for item in packets if item["Verdict"]["State"] == BROKEN][:1]
     return [item for item in packets if item["Verdict"]["State"] == WARNING][:1]
@@ -169,9 +172,10 @@ def _lost(packets: PacketsReport, host: str) -> FindingReport:
 
 
 def _finding(step: StepReport, host: str, *, is_proven: bool = False, is_poor: bool = False) -> FindingReport | None:
-    """Convert a step to a finding; return None if the step is not a problem.
+    """Convert a trace step to a finding; return None if the step reports no problem.
 
-    `is_proven`: probes were answered. `is_poor`: some probes were lost, so every possible cause of loss is reported.
+    `is_proven` means that probes were answered, which refutes some warnings. `is_poor` means that some probes were
+    lost, so every possible cause of loss is reported.
     """
     if step["Step"] == REPAIRED:
         return repaired(host, step)
@@ -188,7 +192,7 @@ def _finding(step: StepReport, host: str, *, is_proven: bool = False, is_poor: b
 
 
 def repaired(host: str, step: StepReport) -> FindingReport:
-    """Return a recent repair as a finding."""
+    """Convert a trace step that reports an automatic repair to a finding."""
     subject, _, text = step["Text"].partition(": ")
     return finding("repaired", subject, host, text)
 

@@ -55,14 +55,14 @@ class Listener:
 
     @property
     def symptom(self) -> str:
-        """Describe the symptom of a stuck server."""
+        """Describe the symptom of a server that has stopped accepting connections or reading datagrams."""
         if self.protocol == "tcp":
             return f"is not accepting connections ({self.waiting} are queued)"
         return "is not reading its socket, and the receive queue is full"
 
     @property
     def evidence(self) -> str:
-        """Describe the queue of a stuck server, as the evidence of a finding."""
+        """Describe how many connections or bytes have stayed unread in this socket's queue."""
         what = "connections were not accepted" if self.protocol == "tcp" else "bytes were not read"
         return f"{self.waiting} {what} for one second"
 

@@ -51,7 +51,7 @@ class CarrierHistory:
     """Samples the carrier loss counter of each NIC, so that recent losses can be counted."""
 
     def __init__(self, first: Mapping[str, int]) -> None:
-        """Start with `first`, the current value of each counter."""
+        """Start the history with `first`, the current carrier loss count of each NIC."""
         self._samples = deque([(time.monotonic(), first)], maxlen=MAX_SAMPLES)
 
     def losses(self, counts: Mapping[str, int]) -> dict[str, tuple[int, float]]:
@@ -83,8 +83,8 @@ class HostChecker:
     async def findings(self, report: Report, *, is_initiator: bool) -> list[FindingReport]:
         """Return the findings about this host and its links.
 
-        `is_initiator`: the user ran `weave check` on this host, so this host measures all its links. Otherwise, only
-        one of the two hosts of a link measures the link.
+        If the user ran `weave check` on this host (`is_initiator`), this host measures all its links. Otherwise it
+        measures only its share of them, so that no link is measured from both ends.
         """
         host = report["Router"]["NickName"]
         found: list[FindingReport] = []
@@ -198,7 +198,7 @@ def _read(settings: Settings, bridge: str, addresses: list[IPAddress]) -> HostFa
 
 
 def _addresses(report: Report) -> Iterator[IPAddress]:
-    """Yield other hosts' underlay IPs, and up to `MAX_CONTAINERS` remote container IPs in the bridge's subnets."""
+    """Yield the IPs whose routes are checked: other hosts' underlay IPs, and a sample of remote container IPs."""
     yield from underlay_addresses(report)
     subnets = [ip_interface(text).network for text in report["Bridge"]["Addresses"]]
     remote = (ip_interface(text).ip for row in report["Endpoints"] if not row["Local"] for text in row["Addresses"])

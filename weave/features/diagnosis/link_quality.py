@@ -50,9 +50,9 @@ class LinkMeter:
 
     async def _measure_after_change(self, report: Report, found: Mapping[str, Quality], *,
                                     is_initiator: bool) -> tuple[Report, Mapping[str, Quality]]:
-        """Wait for the router to fail over dead links, and measure again.
+        """Wait for the router to switch unresponsive links to another transport, then measure the links again.
 
-        If no link changes, the peer only drops ICMP.
+        If the router switches no link, the links work, and the peers that did not reply are assumed to block ICMP.
         """
         with trio.move_on_after(PROOF_S):
             while True:
@@ -80,7 +80,7 @@ def _is_starting(report: Report) -> bool:
 
 
 async def measure_links(report: Report, *, is_initiator: bool) -> Mapping[str, Quality]:
-    """Measure each link; return the results by nickname. For each link, only one of the two hosts sends probes."""
+    """Measure the links to other hosts with probe bursts; return the results by the nickname of the host."""
     targets = host_addresses(report, is_initiator=is_initiator)
     found: dict[str, Quality] = {}
 

@@ -109,7 +109,7 @@ class Paths:
         return sorted({(item.protocol, item.port) for item in reached})[:MAX_PORTS]
 
     async def ports(self, request: Body) -> Mapping[str, Plain]:
-        """Respond to another router with the open ports of a local address."""
+        """Respond to another router with the listening ports of a local endpoint."""
         end = at_address(self._report(), decode_address(request.get("t")))
         if not end.is_local:
             raise WireError(f"the endpoint {end.address} is not on this host")

@@ -54,24 +54,25 @@ class Captures:
         self._number = 0
 
     def places(self, end: End, *, is_first: bool) -> dict[str, str]:
-        """Return the interfaces on the path of a local endpoint's probe, in order, keyed by description."""
+        """Return the interfaces of this host that a probe passes, in order, as a map from description to name."""
         port = {f"the port of {end.title}": self._reader.port_of(end)}
         tunnels = {f"tunnel {device}": device for device in self._devices}
         return {**port, **tunnels} if is_first else {**tunnels, **port}
 
     async def begin(self, request: Body) -> Mapping[str, Plain]:
-        """Start to count packets for another router."""
+        """Start a packet capture that counts another router's probes on this host."""
         probe = _probe(request)
         end = at_address(self._report(), probe.destination)
         if end.endpoint is None or not end.is_local or len(self._counters) >= MAX_CAPTURES:
-            raise WireError(f"cannot count packets for {probe.destination} on this host")
+            raise WireError(f"cannot count packets for {probe.destination}: it is not an endpoint on this host, or too "
+                            "many packet captures are running")
         counter = PacketCounter(probe, self.places(end, is_first=False))
         self._number += 1
         self._counters[self._number] = trio.current_time() + CAPTURE_S, counter
         return {"w": self._number}
 
     async def end(self, request: Body) -> Mapping[str, Plain]:
-        """Stop counting, and return the counts."""
+        """Stop a packet capture that another router started, and return its probe counts."""
         _, counter = self._counters.pop(expect_int(request.get("w"), "a watch"), (0.0, None))
         if counter is None:
             raise WireError("the packet capture does not exist or has expired")
@@ -185,7 +186,10 @@ def _report(flow: Flow, ends: tuple[str, str], outcomes: Sequence[AttemptOutcome
 
 
 def _hops(host: str, counts: Sequence[Count]) -> list[HopReport]:
-    """Return a host's probe counters per interface. Omit idle tunnel interfaces, but keep at least one."""
+    """Return a host's probe and reply counts for each interface.
+
+    Tunnel interfaces that saw no packet are omitted. If no tunnel saw a packet, the first tunnel is kept.
+    """
     tunnels = [count for count in counts if count.place.startswith("tunnel")]
     used = [count for count in tunnels if count.probes or count.replies] or tunnels[:1]
     return [{"Host": host, "Place": count.place, "There": count.probes, "Back": count.replies}

@@ -58,7 +58,7 @@ class ListedNetwork:
 
     @property
     def subnets(self) -> tuple[IPNetwork, ...]:
-        """Return the network's dedicated subnets. The common subnet, which Docker shows as 0.0.0.0/0, is omitted."""
+        """Return the network's own subnets, omitting weave's shared default subnet, which Docker shows as 0.0.0.0/0."""
         shown = [parse_network(str(pool["Subnet"])) for pool in self.pools if pool.get("Subnet")]
         return tuple(subnet for subnet in shown if subnet.prefixlen)
 
@@ -190,7 +190,8 @@ class Daemon:
     async def joining(self, network: str, endpoint: str) -> JoiningContainer | None:
         """Return the container that Docker is connecting to a network; None if Docker is unresponsive.
 
-        This query ignores the circuit breaker, which stays open for up to two seconds after Docker has started.
+        Unlike other queries, this query pings Docker again if it is marked as unresponsive, because that mark can be up
+        to two seconds out of date.
         """
         if self.is_serving() or await self._ping():
             with trio.move_on_after(SERVING_TIMEOUT_S), suppress(EnvironmentFailure):
@@ -200,7 +201,7 @@ class Daemon:
     async def starting(self, names: Collection[str]) -> frozenset[str]:
         """Return the containers in `names` that Docker is starting right now.
 
-        Docker locks a container while it starts that container, so only requests to inspect a starting container block.
+        Docker locks a container while starting it. So a container counts as starting if a request to inspect it blocks.
         """
         blocked = set(sorted(names)[:MAX_INSPECTED])
 

@@ -15,7 +15,10 @@ log = logging.getLogger("weave.docker")
 
 
 class ForwardPolicy:
-    """Sets the FORWARD chain's policy only until Docker has started, so that an operator's later change is kept."""
+    """Sets the policy of the iptables FORWARD chain on behalf of Docker.
+
+    Once Docker has started, the policy is never set again, so that an operator's later change is kept.
+    """
 
     def __init__(self, is_needed: Callable[[], bool], iptables: Callable[[str], Awaitable[str]] = run_iptables) -> None:
         """`is_needed` returns whether this router has enabled IP forwarding and may change the host's firewall."""
@@ -25,7 +28,7 @@ class ForwardPolicy:
         self._is_done = False
 
     async def docker_will_start(self) -> None:
-        """Set the policy now, because Docker starts containers before it serves its API."""
+        """Set the FORWARD policy to DROP, if needed, before Docker starts its containers at boot."""
         try:
             if self._is_needed() and "-P FORWARD ACCEPT" in await self._rules():
                 await self._set("DROP")
@@ -34,7 +37,10 @@ class ForwardPolicy:
             log.warning("cannot set the FORWARD policy before Docker starts", extra=fields(reason=exc))
 
     async def docker_started(self) -> None:
-        """Use the DROP policy only if Docker manages iptables; raise `EnvironmentFailure` if iptables fails."""
+        """Settle the FORWARD policy: DROP if Docker manages iptables; otherwise undo this router's earlier DROP.
+
+        Raise `EnvironmentFailure` if iptables fails.
+        """
         if self._is_done or not self._is_needed():
             return
         rules = await self._rules()

@@ -57,13 +57,13 @@ class HairpinRule:
                             "published ports of this host", extra=fields(reason=exc))
 
     async def docker_started(self) -> None:
-        """Recheck the hairpin rule if it was checked before: Docker's settings or the firewall may have changed."""
+        """Recheck the hairpin rule after Docker restarts, because its settings or the firewall may have changed."""
         if self._is_checked:
             self._is_checked = False
             await self.ensure()
 
     async def remove(self) -> None:
-        """Remove the rule, if it exists."""
+        """Remove the hairpin rule from the chain `DOCKER-USER`, if the rule exists."""
         async with self._lock:
             self._is_checked = False
             try:

@@ -72,7 +72,7 @@ class NetworkIsolation:
                                 Host(self._bridge, self._mac, frozenset(self._exposed()), self._uplinks))
 
     def _ports(self) -> Ports:
-        """Return the bridge ports of local containers by isolated subnet."""
+        """Return the bridge ports of the local containers in each isolated subnet."""
         found: dict[IPNetwork, list[str]] = {}
         for attachment in self._containers.attachments() if self._subnets else ():
             for address in attachment.addresses:

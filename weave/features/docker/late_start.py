@@ -37,7 +37,7 @@ async def start_failed(daemon: Daemon, expect: Callable[[str], None] = lambda _:
     await daemon.wait_responsive()
     listed = await daemon.networks()
     if listed is None:
-        raise EnvironmentFailure("Docker does not respond")
+        raise EnvironmentFailure("cannot list the weave networks: Docker does not respond")
     networks = {network.name for network in listed}
     query = {"all": "1", "filters": json.dumps({"status": ["exited"]})}
     found = await daemon.engine.call("GET", "containers", "json", query=query) if networks else None

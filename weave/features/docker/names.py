@@ -90,7 +90,7 @@ class DockerNames:
             try:
                 await self._serve(scope, descriptor, network, tuple(addresses))
             except WeaveError as exc:
-                log.warning("cannot intercept a container's DNS queries, so it resolves only names on this host",
+                log.warning("cannot intercept a container's DNS queries, so it cannot resolve remote containers",
                             extra=fields(
                     namespace=netns, reason=exc))
             finally:
@@ -164,7 +164,7 @@ class DockerNames:
                     await self.naming.remove(container, fqdn, address.ip)
 
     def registrable(self, names: Iterable[str]) -> tuple[str, ...]:
-        """Append the weave domain to names and return the valid FQDNs. Invalid names are left to Docker's resolver."""
+        """Return the FQDNs in weave's domain for these names, omitting names that are not valid in DNS."""
         if not self.naming.enabled:
             return ()
         domain = self.naming.catalogue.domain
@@ -180,7 +180,7 @@ class DockerNames:
         return tuple(sorted(found))
 
     def _attached(self) -> list[ContainerAttachment]:
-        """Return the attachments that Docker has created."""
+        """Return the container attachments that were created through the Docker driver."""
         return [row for row in self.containers.attachments() if (row.network or "").startswith(NETWORK)]
 
 

@@ -119,7 +119,7 @@ class Networks:
         return sorted(self._docker_name(network.name, self._me) for network in self.local.values() if network.name)
 
     def host_scoped(self, name: str) -> str:
-        """Return the published name of a network that is confined to this host."""
+        """Return `NAME@PEER`, the name under which a Docker network with `scope=host` is gossiped."""
         return f"{name}{HOST_SEPARATOR}{self._me}"
 
     async def put(self, identity: str, network: DockerNetwork) -> None:

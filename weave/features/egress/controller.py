@@ -75,9 +75,9 @@ MAX_RULES = 1000
 
 
 class BypassDetector:
-    """Caches whether each egress client's default route bypasses weave.
+    """Detects and caches which containers with an egress IP have a default route that bypasses weave.
 
-    The outbound packets of such clients never pass the egress tables, and are masqueraded to their host's IP.
+    The outbound packets of such a container never pass the egress tables, and are masqueraded to the host's IP.
     """
 
     def __init__(self) -> None:
@@ -153,7 +153,7 @@ class Egress:
     # --- operations ----------------------------------------------------------------------------------------------
 
     async def add(self, rule: EgressRule) -> EgressReport:
-        """Add or change a rule. Wait until the egress IP has an owner, or no host is eligible."""
+        """Add or change an egress rule. Wait until the egress IP has an owner, or no host is eligible."""
         if any(rule.address in network for network in self._ranges):
             raise LocalError(f"{rule.address} is in the container range; choose an unused address of the hosts' LAN")
         if self._rules.get(rule.address) is None:
@@ -177,7 +177,7 @@ class Egress:
         return report
 
     async def remove(self, address: IPAddress) -> None:
-        """Remove a rule from all hosts."""
+        """Remove an egress rule from all hosts."""
         if self._rules.get(address) is None:
             raise NotFound(f"there is no egress rule for {address}; to list the rules, run `weave egress ls`")
         await self._replica.put(address, None)
@@ -211,7 +211,7 @@ class Egress:
             self._tables.trigger()
 
     async def shut_down(self) -> None:
-        """Wait until the egress IPs of local clients have failed over, and point the tables to the new owners."""
+        """Before shutdown, wait until other hosts own the egress IPs of local containers, and route via those hosts."""
         used = {client.egress_ip for client in self._clients() if client.endpoint.peer == self._me and client.egress_ip}
         if not used:
             return
@@ -220,7 +220,8 @@ class Egress:
         try:
             await self._tables.apply()
         except WeaveError as exc:
-            log.warning("cannot update the egress gateways before the shutdown", extra=fields(reason=exc))
+            log.warning("cannot switch local containers to the new owners of their egress IPs before shutdown",
+                        extra=fields(reason=exc))
 
     async def _apply_stored(self, change: str) -> None:
         try:
@@ -301,7 +302,11 @@ class Egress:
         self._flushed = state.egress_ips
 
     async def _reconcile_routes(self) -> None:
-        """Assign this host an IP in the subnet of each SNATed container, and detect containers that bypass weave."""
+        """Reconcile the routing that egress IPs depend on.
+
+        This host gets an IP in the subnet of each container that it SNATs. Local containers are checked for a default
+        route that bypasses weave.
+        """
         found, owned = self._clients() if self._applied else [], self._vips.owned()
         with trio.fail_after(EXPOSE_TIMEOUT_S):
             for subnet in sorted({client.address.network for client in found if client.egress_ip in owned}, key=str):
@@ -311,7 +316,7 @@ class Egress:
         await self._bypass.check(local, self._containers.attachments() if local else ())
 
     def _clients(self) -> list[Client]:
-        """Return the clients on all hosts, including the local containers that are being attached."""
+        """Return the containers on all hosts that must use an egress IP, including those being attached here."""
         local, now = self._announcer.local(), trio.current_time()
         attached = {(endpoint.container, endpoint.interface) for endpoint in local}
         self._attaching = {key: item for key, item in self._attaching.items() if key not in attached and now < item[1]}
@@ -320,7 +325,7 @@ class Egress:
 
     @property
     def _is_used(self) -> bool:
-        """Return whether egress rules, clients or nftables tables may exist. If none do, reconciliation is skipped."""
+        """Return whether any egress rule, egress label or egress table may exist, so that a reconcile is needed."""
         return bool(self._is_frozen or self._described or self._applied or self._attaching or self._labelled
                     or self._rules.all_keys() or self._announcer.has_label(LABEL))
 

@@ -14,7 +14,8 @@ def egress_reports(rules: Iterable[EgressRule], clients: Sequence[Client],
                    outdated: Collection[PeerName] = (), bypassing: Collection[str] = ()) -> list[EgressReport]:
     """Return a report for each egress IP, sorted by address.
 
-    `outdated` are the hosts whose version has no egress IPs; `bypassing` are the containers that bypass weave.
+    `outdated` are the hosts whose router is too old to support egress IPs. `bypassing` are the containers whose default
+    route does not use the weave interface.
     """
     def name(peer: PeerName) -> str:
         return nicknames.get(peer) or peer

@@ -96,7 +96,7 @@ def egress_tables(state: EgressState, bridge: Bridge) -> list[Table]:
 
 
 def block_clients(addresses: Iterable[IPAddress]) -> str:
-    """Return the nft commands that block new local clients' outbound traffic until their egress gateway is known."""
+    """Return the nft commands that drop these containers' outbound traffic until their egress gateway is known."""
     return "".join(element_command("add", EGRESS_REDIRECT, f"clients{ip.version}", [str(ip)]) for ip in addresses)
 
 

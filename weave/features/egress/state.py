@@ -48,7 +48,7 @@ def egress_ips(rules: Iterable[EgressRule], endpoint: Endpoint) -> dict[int, IPA
 
 
 def vip_requests(rules: Iterable[EgressRule], found: Iterable[Client], me: PeerName) -> dict[IPAddress, VipRequest]:
-    """Return a VIP request for each egress IP of a rule or of a container's label."""
+    """Return a VIP request for each egress IP that an egress rule or a container's label specifies."""
     requests = {rule.address: replace(_REQUEST, owners=rule.owners) for rule in rules}
     hosts: dict[IPAddress, set[PeerName]] = {}
     for client in found:
@@ -60,7 +60,10 @@ def vip_requests(rules: Iterable[EgressRule], found: Iterable[Client], me: PeerN
 
 def internal_networks(ranges: Iterable[IPNetwork], endpoints: Iterable[Endpoint], addresses: Iterable[IPAddress],
                       peers: Iterable[PeerView], connections: Iterable[ConnectionView]) -> frozenset[IPNetwork]:
-    """Return the container subnets and all host addresses. `addresses` are this host's addresses and the VIPs."""
+    """Return the destinations that are exempt from egress rules: the container subnets and all host IPs.
+
+    `addresses` are this host's addresses and the VIPs.
+    """
     advertised = (parse_address(word) for peer in peers for word in peer.addresses if is_address(word))
     connected = (address for view in connections if (address := host_of(view.address)) is not None)
     return frozenset([*ranges, *(address.network for endpoint in endpoints for address in endpoint.addresses),

@@ -1,7 +1,8 @@
-"""Admit busy flows to the loaded cache, retire them, and keep the programs on the busy devices.
+"""Add busy flows to the flow cache, remove idle flows, and attach the eBPF programs to the busy devices.
 
-The programs propose a flow through a ring buffer, and the next reconcile pass admits it. Once a second, a pass also
-sweeps: it reads the counters of the entries and of the container ports. No verdict depends on these passes.
+The programs report a busy flow through a ring buffer, and the next reconcile pass adds the flow to the cache. Once a
+second, a pass also reads the packet counters of the cached flows and of the container ports. These passes affect only
+performance, never whether a packet is allowed.
 """
 
 import errno
@@ -64,7 +65,7 @@ class ActiveCache:
         return unreported
 
     def retire_all(self) -> None:
-        """Return all flows to the normal path."""
+        """Remove all flows from the cache, so that their packets pass the bridge and nftables again."""
         self._retire(list(self.entries))
 
     async def _proposed(self) -> None:

@@ -1,10 +1,13 @@
-"""Keep conntrack from dropping a TCP connection of which it sees only one packet per second.
+"""Keep the conntrack entries of TCP connections valid while the flow cache forwards their packets.
 
-Such a packet is outside the window that conntrack tracks, so it would be INVALID. Like nftables' flowtable, this module
-disables the window check for the cached connections only. It also clears two flags that would go stale: with the
-highest ACK, conntrack would reject a valid RST after 2 GiB; with unacknowledged data, it would forget an idle
-connection after five minutes. A connection without a conntrack entry needs nothing, because conntrack does not check
-the window of a connection that it picks up midstream.
+Conntrack sees only one packet per second of a cached connection. That packet is outside the tracked TCP window, so it
+would be INVALID. Like nftables' flowtable, this module disables the window check for the cached connections only.
+
+It also clears two conntrack flags that would go stale. With the flag for the highest ACK, conntrack would reject a
+valid RST after 2 GiB. With the flag for unacknowledged data, it would expire an idle connection after five minutes.
+
+A connection without a conntrack entry needs no change, because conntrack does not check the window of a connection that
+it picks up midstream.
 """
 
 import errno
@@ -31,7 +34,7 @@ def relax(netfilter: Netlink, flows: Sequence[Flow]) -> None:
 
 
 def restore_timeouts(netfilter: Netlink, flows: Sequence[Flow]) -> None:
-    """Give the full idle timeout to the established TCP connections among these flows, which have left the cache."""
+    """Reset the conntrack timeout of the established TCP connections among `flows`, after they leave the cache."""
     established = [flow for flow in flows if flow.protocol == TCP
                    and conntrack.is_established(_get(netfilter, flow.five_tuple, _PURPOSE))]
     if established:

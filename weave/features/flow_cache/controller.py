@@ -39,7 +39,7 @@ class FlowCache:
         self.part = Part(name="flow cache", tasks=(self._run,) if enabled else (), metrics=self._metrics)
 
     def containers_changed(self) -> None:
-        """Start or stop polling the container ports."""
+        """Reconcile the flow cache, because a container was attached or detached."""
         if self._active is not None:
             self._active.reconciler.trigger()
 

@@ -1,8 +1,9 @@
 """Load the programs and maps of the flow cache, and attach the programs to devices.
 
-The kernel invalidates the cache by itself. This module subscribes netlink sockets to changes of nftables, devices,
-neighbours, routes, qdiscs and IPsec, and installs a program as each socket's filter. The filter runs before the
-changing system call returns, whichever process made the change, and even while the router is busy or suspended.
+The cache is invalidated inside the kernel, without the router. This module subscribes netlink sockets to changes of
+nftables, devices, neighbours, routes, qdiscs and IPsec, and installs a program as each socket's filter. The filter runs
+before the changing system call returns, whichever process made the change, and even while the router is busy or
+suspended.
 """
 
 import errno
@@ -86,7 +87,7 @@ class KernelCache:
             listener.setsockopt(socket.SOL_SOCKET, bpf.SO_ATTACH_BPF, self._programs[name])
 
     def close(self) -> None:
-        """Detach the programs, then remove all other objects. Blocks."""
+        """Detach the eBPF programs, then release the cache's other kernel objects. Blocks."""
         with self._resources:
             self.set_devices((), ())
 
@@ -130,14 +131,14 @@ class KernelCache:
         return int(state.CHANGES.unpack(self._maps["changes"].get(_FIRST))[0])
 
     def admit(self, key: bytes, target: Target, qdisc_changes: int) -> None:
-        """Add an entry. The entry forwards no frame until the normal path has forwarded one."""
+        """Add a flow to the cache. It is served from the cache only after the bridge has forwarded one more frame."""
         self._maps["flows"].put(key, state.ADMISSION.pack(target.port, target.is_to_tunnel, target.vtep or b"",
                                                           qdisc_changes))
 
     def usage(self, key: bytes) -> Usage:
-        """Read the counters of an entry."""
+        """Read the counters of a cached flow."""
         return Usage(*state.ENTRY.unpack(self._maps["flows"].get(key)))
 
     def retire(self, key: bytes) -> None:
-        """Delete an entry."""
+        """Delete a flow from the cache."""
         self._maps["flows"].delete(key)

@@ -1,7 +1,8 @@
-"""Decide which flows the cache admits and retires, and which bridge ports get its programs. Pure.
+"""Decide which flows are added to and removed from the flow cache, and which bridge ports run its programs. Pure.
 
-Admission does not allow any frame: the programs forward only what the normal path has just forwarded. Admission
-selects the flows for which skipping the normal path has no side effect. The structures match those in `programs.c`.
+Caching a flow never allows additional traffic: the eBPF programs forward only what the bridge and nftables have just
+forwarded. A flow is cached only if skipping the bridge and nftables has no side effect. The structures match those in
+`programs.c`.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -64,7 +65,7 @@ class Flow(NamedTuple):
 
 
 class Usage(NamedTuple):
-    """The fields of an entry that the programs write."""
+    """The fields of a flow cache entry that the eBPF programs update while they forward the flow."""
 
     packets: int = 0
     bytes: int = 0
@@ -76,7 +77,7 @@ _UNUSED = Usage()
 
 
 class Target(NamedTuple):
-    """The destination of a flow's cached frames."""
+    """The destination to which the flow cache forwards a flow's frames."""
 
     port: int
     is_to_tunnel: bool
@@ -109,16 +110,16 @@ class Qdiscs:
 
     @classmethod
     def of(cls, changes: int, qdiscs: Collection[Qdisc]) -> Self:
-        """Classify the devices by their qdiscs."""
+        """Classify the network devices by whether they have qdiscs or tc filters that the cache must not bypass."""
         return cls(changes, frozenset(item.device for item in qdiscs if item.kind != "noqueue"),
                    frozenset(item.device for item in qdiscs if item.kind in ("ingress", "clsact")))
 
 
 def target_of(flow: Flow, egress: int, ports: BridgePorts, qdiscs: Qdiscs) -> Target | None:
-    """Return the target of a flow that leaves the bridge at `egress`; None if the flow must not be cached.
+    """Return where the cache forwards a flow that leaves the bridge at the port `egress`; None if not cacheable.
 
-    Both ends must be known endpoints at their own ports. So a flooded frame is never cached towards a wrong port, and
-    the dynamic nftables sets that track external connections see every packet.
+    Source and destination must both be known endpoints, each behind its expected bridge port. So a flooded frame is
+    never cached with a wrong port, and the dynamic nftables sets that track external connections see every packet.
     """
     ends = ((flow.port, flow.source_mac, flow.source), (egress, flow.destination_mac, flow.destination))
     vteps = []
@@ -142,7 +143,10 @@ def _vxlan_for(vtep: Packed, ports: BridgePorts) -> int | None:
 
 
 def is_retired(entry: Admitted, usage: Usage, ports: BridgePorts, qdiscs: Qdiscs) -> bool:
-    """Return whether a flow has ended, has become slow, or no longer qualifies. Call this once per sweep."""
+    """Return whether to remove a flow from the cache because it has ended, slowed down or become uncacheable.
+
+    Call this once each time that the counters are read.
+    """
     is_slow = entry.swept_packets is not None and usage.packets - entry.swept_packets < BUSY_PACKETS
     return (bool(usage.is_closed) or is_slow or entry.qdisc_changes != qdiscs.changes
             or target_of(entry.flow, entry.target.port, ports, qdiscs) != entry.target)
@@ -156,9 +160,9 @@ class PortActivity:
         self._busy_at: dict[int, float] = {}
 
     def update(self, packets: Mapping[int, int], now: float) -> Iterable[int]:
-        """Record the counters of all ports, and return the ports that should have the programs.
+        """Record the packet counters of all bridge ports, and return the ports that should run the eBPF programs.
 
-        The rate of a selected port counts twice, so that the programs do not move back and forth between ports.
+        For hysteresis, the packet rate of a port that already runs the programs is doubled in the ranking.
         """
         rates = {port: count - self._packets.get(port, count) for port, count in packets.items()}
         busy = sorted((port for port, rate in rates.items() if rate >= BUSY_PACKETS),

@@ -1,9 +1,8 @@
 """Aggregate the kernel's counters into the flows of the last hour, with endpoint names. Pure.
 
-The kernel counts each flow from its first connection on. The increase since the last reading is added to the current
-minute, so that any recent period can be summed. A flow keeps the names of its endpoints after the containers are
-removed. Another container with the same address starts a new flow. A flow expires an hour after its last packet, or
-when there are too many flows.
+The kernel's counters are cumulative. The increase since the last poll is added to a one-minute bucket, so that any
+recent period can be summed. A flow keeps the names of its endpoints after the containers are removed. Another container
+with the same address starts a new flow. A flow expires an hour after its last packet, or when there are too many flows.
 
 The kernel keeps counting while the router restarts, so `weave.features.flows.snapshot` saves the flows.
 """
@@ -101,7 +100,7 @@ class FlowStore:
         """The kernel's counters at the last reading."""
 
     def update(self, totals: Totals, now: float) -> None:
-        """Add the deltas of the kernel's flow counters since the previous poll to the stored flows."""
+        """Add the increase of the kernel's flow counters since the previous poll to the stored flows."""
         for name, counted in totals.items():
             seen = self.seen.get(name, {})
             for key, total in counted.items():

@@ -54,7 +54,7 @@ OLD = "has a policy controller of another version, so denied connections are mis
 
 
 class PolicyVerdicts(NamedTuple):
-    """The reply of a policy controller."""
+    """The denied flows and the HTTP request counts that weave-npc reports."""
 
     refused: Sequence[FlowReport] = ()
     requests: Sequence[RequestCountReport] = ()
@@ -62,7 +62,10 @@ class PolicyVerdicts(NamedTuple):
 
 
 async def denied_flows(socket: Path, ends: EndpointNames, since_s: int, host: str) -> PolicyVerdicts:
-    """Return the flows that weave-npc denied, and a warning if the list is incomplete. Empty without weave-npc."""
+    """Return the flows that weave-npc denied, and a warning if the list is incomplete.
+
+    The result is empty if weave-npc is not running.
+    """
     request = partial(Client(socket).value, "GET", "policy", "denials", query={"since": str(since_s)},
                       timeout_s=TIMEOUT_S)
     try:
@@ -102,9 +105,10 @@ class FlowCollector:
                  changes: ChangeCounter,
                  nickname: str, file: Path, memory: HistoryFile,
                  policy_socket: Path, cached: Callable[[], Mapping[FiveTuple, int]] = dict) -> None:
-        """`endpoints` returns the endpoints of all hosts; `changes` advances when they change.
+        """Create the collector of this host's flows.
 
-        `cached` returns the bytes that the flow cache has forwarded since the previous call.
+        `endpoints` returns the endpoints of all hosts, and the counter `changes` advances when they change. `cached`
+        returns the bytes that the flow cache has forwarded since the previous call.
         """
         self._cached = cached
         self._names = ends
@@ -212,7 +216,7 @@ class FlowCollector:
         except FileNotFoundError:
             log.debug("no connection counters were saved")
         except (OSError, ValueError) as exc:
-            log.info("connection counters were reset", extra=fields(reason=exc))
+            log.info("cannot load the saved connection counters; restarting them from zero", extra=fields(reason=exc))
         else:
             if self._table.kernel.outline(FLOWS) is not None:
                 return saved

@@ -1,6 +1,7 @@
 """Map addresses to container and host names. A removed container's name is retained for a limited time. Pure.
 
-Names are looked up when an endpoint or a name changes. When a flow is read, they may have been removed already.
+Names are cached as soon as an endpoint or a DNS name changes, because a container may be gone by the time that its
+flows are read from the kernel.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -39,7 +39,10 @@ class FlowHistory:
         self.flows = {pair_key(flow.client, flow.server, flow.protocol, flow.port): flow for flow in flows}
 
     def update(self, counted: Iterable[CountedFlow], beyond: float, offset: float) -> None:
-        """Merge the flows that were active after the time `beyond`. `offset` converts monotonic time to Unix time."""
+        """Merge the flows whose last activity is later than the monotonic time `beyond` into the history.
+
+        `offset` converts monotonic time to Unix time.
+        """
         for flow in counted:
             if flow.last > beyond:
                 _, _, protocol, port = read_key(flow.key)

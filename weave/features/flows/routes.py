@@ -1,4 +1,4 @@
-"""The operation that lists recent connections."""
+"""The API operation that lists recent connections."""
 
 from functools import partial
 

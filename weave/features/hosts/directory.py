@@ -88,7 +88,7 @@ class HostDirectory:
         return rows
 
     def with_targets(self, targets: Iterable[str]) -> Mapping[str, Host]:
-        """Return the hosts by peer name. Before any peer has connected, the configured peer IPs count as hosts."""
+        """Return the hosts by peer name. While no other host is known, add a host for each peer IP in `targets`."""
         found: dict[str, Host] = {str(name): host for name, host in self.hosts.items()}
         if len(found) > 1:
             return found

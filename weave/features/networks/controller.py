@@ -262,7 +262,7 @@ def _check_mac(record: ExtraRecord) -> None:
 
 
 def _checked_namespace(path: str) -> str:
-    """Return the identity of the namespace at a path. Raise `CniError` unless it is a container's namespace."""
+    """Return an identifier of the network namespace at `path`; raise `CniError` if it is missing or the host's."""
     found = namespace_at(path)
     if not found:
         raise CniError(Code.UNKNOWN_CONTAINER, f"there is no network namespace at {path}; is the container running?")

@@ -1,9 +1,9 @@
 """Store the network selections of this node's pods, as the Kubernetes agent reports them.
 
-The kubelet may start a pod before the agent has reported it, so ADD waits briefly for the agent. An unreported pod does
-not start, because an annotation may give it an egress IP, a subnet or another interface. The selections are stored, so
-a reported pod starts again without the agent and the API server. A static pod starts even if it is unreported, because
-the API server itself may be a static pod.
+The kubelet may start a pod before the agent has reported it, so CNI ADD waits briefly for the agent. A pod that the
+agent has not reported does not start, because an annotation may give it an egress IP, a subnet or another interface.
+The selections are stored, so a reported pod can restart while the agent or the API server is down. A static pod starts
+even if it is unreported, because the API server itself may be a static pod.
 """
 
 import json
@@ -83,8 +83,8 @@ class PodInterfaces:
     async def update(self, data: bytes) -> bool:
         """Apply an update from the agent. Return whether a full sync has completed since the router started.
 
-        An update has the keys `changed` (pods), `gone` (names of deleted pods) and `used`. A full sync consists of one
-        or more updates; the first has `begins` and the last has `ends`.
+        An update has the keys `changed` (pods), `gone` (names of deleted pods) and the flag `used`. A full sync
+        consists of one or more updates; the first has `begins` and the last has `ends`.
         """
         top = decode(data)
         if top.flag("begins"):
@@ -138,7 +138,8 @@ class PodInterfaces:
     def _is_settled(self, pod: str, uid: str) -> bool:
         """Return whether CNI ADD can stop waiting for the agent to report the pod's network selection.
 
-        An error may be transient, as definitions are often created with pods.
+        ADD keeps waiting if the selection has an error, because a missing NetworkAttachmentDefinition is often created
+        at the same time as the pod.
         """
         selection = self._known(pod, uid)
         if selection is None:
@@ -156,9 +157,10 @@ class PodInterfaces:
         return selection if selection is not None and uid in ("", selection.uid) else None
 
     def _is_static(self, pod: str, uid: str) -> bool:
-        """Return whether a pod is a static pod, whose UID is a hash without hyphens.
+        """Return whether a pod is a static pod.
 
-        Some runtimes pass no UID. The kubelet appends the node name to the name of a static pod.
+        The UID of a static pod is a hash without hyphens. If the runtime passes no UID, the pod's name decides: the
+        kubelet appends the node name to the name of a static pod.
         """
         return "-" not in uid if uid else pod.endswith(f"-{self._node}")
 

@@ -47,7 +47,7 @@ class ExtraRecord:
 
     @property
     def key(self) -> tuple[str, str]:
-        """Return container and interface, which identify the record on this host."""
+        """Return the container id and the interface name, which together identify the record on this host."""
         return self.place.container, self.extra.interface
 
     @property

@@ -41,7 +41,7 @@ class NetavarkPlugin:
         if call.verb is Verb.ADD:
             return json.dumps(await self._setup(call, decode(request.stdin)))
         if call.verb is not Verb.DEL:
-            raise LocalError(f"netavark has no operation for CNI {call.verb.value}")
+            raise LocalError(f"the netavark plugin does not support the CNI command {call.verb.value}")
         await self._net.delete(call)
         await self._ports.publish(call.container, call.interface, ())
         return ""

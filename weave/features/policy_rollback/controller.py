@@ -74,7 +74,7 @@ class PolicyFiles:
         return await trio.to_thread.run_sync(read_file, Path(place))
 
     async def adapt(self, place: str, content: bytes) -> bytes:  # noqa: ARG002 - files are replaced as a whole
-        """Return the content unchanged."""
+        """Return the content unchanged, because a policy file has no metadata from other tools to merge."""
         return content
 
     async def write(self, place: str, content: bytes) -> bytes:
@@ -272,7 +272,7 @@ async def restore(journal: Journal) -> list[str]:
                 elif action is Restoration.WRITE and written.before is not None:
                     await backend.write(written.place, written.before)
     if scope.cancelled_caught:
-        raise EnvironmentFailure(f"the previous policies were not restored within {RESTORE_DEADLINE_S:g} s")
+        raise EnvironmentFailure(f"the rollback of the policy change did not finish within {RESTORE_DEADLINE_S:g} s")
     return skipped
 
 

@@ -35,13 +35,13 @@ class Lease:
         return self.deadline if self.open_polls and not self.is_lost else min(self.deadline, self.client_until)
 
     def overdue(self, now: float) -> str:
-        """Return the reason why the change must be rolled back now; empty if the lease is still valid."""
+        """Return why an unconfirmed policy change must be rolled back now; empty if its lease is still valid."""
         if now < self.due:
             return ""
         return LATE if now >= self.deadline else LOST
 
     def poll_started(self) -> None:
-        """Record that the client has started a long poll."""
+        """Record that the client has started a long poll for the outcome of the policy change."""
         self.open_polls += 1
 
     def poll_ended(self, now: float, *, is_broken: bool) -> None:
@@ -75,7 +75,7 @@ class Restoration(Enum):
 
 
 def restoration(written: WrittenContent, current: bytes | None) -> Restoration:
-    """Return the action that restores a file or object whose content is now `current`."""
+    """Return how to roll back a policy file or object, given its `current` content."""
     if current == written.before:
         return Restoration.NOTHING
     if written.after is not None and current != written.after:

@@ -51,7 +51,10 @@ class ClientBalancer:
 
     def __init__(self, state: ServiceState, containers: Callable[[], Sequence[Client]],
                  container_addresses: Callable[[], Collection[IPAddress]]) -> None:
-        """`containers` returns the local containers. `container_addresses` returns all reachable container IPs."""
+        """Create the load balancer for this host's clients.
+
+        `containers` returns the local containers. `container_addresses` returns the IPs of all reachable containers.
+        """
         self._state, self._containers, self._container_addresses = state, containers, container_addresses
         self.tables = ClientTables()
         self.host = HostTable("services-host", SERVICES, impact="processes of this host cannot reach services")
@@ -99,7 +102,7 @@ class ClientBalancer:
             await self._end_stale_connections()
 
     async def apply_one(self, container: str) -> None:
-        """Load the table of a new container."""
+        """Load the load balancer table into the network namespace of a new container."""
         async with self._lock:
             clients = [client for client in self._containers() if client.container == container]
             await self.tables.track(clients, is_complete=False)

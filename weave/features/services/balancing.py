@@ -35,7 +35,7 @@ def candidates(backends: Backends, network: IPNetwork, hosts: Hosts, *, prefer_l
 
 def pools(service: Service, vip: IPAddress, networks: Sequence[IPNetwork], backends: Backends, hosts: Hosts, *,
           prefer_local: bool = False) -> dict[Frontend, Pool]:
-    """Return the pool of each port of a service IP or external IP, with the backends in `networks`."""
+    """Return a backend pool for each port of the service IP or external IP `vip`, using backends in `networks`."""
     spec = service.spec
     ready = [address for network in networks
              for address in candidates(backends, network, hosts, prefer_local=prefer_local or spec.is_near)]

@@ -126,7 +126,10 @@ class Services:
 
     async def add(self, spec: ServiceSpec, requests: Sequence[AddressRequest] = (), *,
                   from_label: bool = False) -> ServiceReport:
-        """Add or update a service. Wait until it is stored and, after the initial sync, until it is active locally."""
+        """Add or update a service, and wait until it is stored.
+
+        Once the router has completed its initial sync, also wait until the service works on this host.
+        """
         if self._naming.enabled:
             self._naming.check(spec.name)
         replaced = await self._registry.add(spec, requests, from_label=from_label)
@@ -163,7 +166,7 @@ class Services:
         return report
 
     def drain_host(self, is_drained: bool) -> None:
-        """Drain all backends on this host, or undo that. The caller stores the setting."""
+        """Drain or undrain all backends on this host. This method does not persist the setting."""
         self._drains.is_host_drained = is_drained
         self._select_all()
 
@@ -180,7 +183,7 @@ class Services:
                                 if key in self._down_since})
 
     def advertised(self) -> tuple[Collection[IPAddress], Collection[tuple[str, IPAddress]]]:
-        """Return the service IPs to advertise by BGP, and the name and IP of each service without a local backend."""
+        """Return two lists: the service IPs to advertise by BGP, and (name, IP) of services with no local backend."""
         local = self._balancer.inbound.vips_with_backend(
             backend.address for backends in self._state.backend_table.published_by(self._me).values()
             for backend in backends)
@@ -262,7 +265,7 @@ class Services:
             nursery.start_soon(self._garbage_collection.run)
 
     async def _select_backends(self) -> None:
-        """Match the local containers against the services. A container that is being detached is dropped at once."""
+        """Recompute which local containers are backends of which services, omitting containers being detached."""
         names, self._unselected = self._unselected, set()
         services = self._state.subset(names)
         announced = self._container_addresses() if services else ()

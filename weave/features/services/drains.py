@@ -96,13 +96,16 @@ class Drains:
             await self._confirm(service, peer, address, is_drained=is_drained)
 
     async def forget(self, service: str) -> None:
-        """Delete the drains of a removed service."""
+        """Delete the drain state of all backends of a removed service."""
         for key in sorted(self._drains.current()):
             if key[0] == service:
                 await self.replica.put(key, None)
 
     async def collect_garbage(self) -> None:
-        """Compact the channel, and delete this peer's drain entries for services that an older router removed."""
+        """Compact the gossip channel `drains`, and delete this peer's entries for services that no longer exist.
+
+        Such entries remain if an older router removed the service.
+        """
         await self.replica.compact()
         for key in self._drains.published_by(self._me):
             if self._drains.get(key) and self._state.definitions.get(key[0]) is None:
@@ -138,9 +141,9 @@ class Drains:
             return
         host = self._nickname(peer)
         if is_drained:
-            raise RemoteError(f"the drain is stored, but the host {host} has not applied it to the backend {address} "
+            raise RemoteError(f"the drain request was saved, but the host {host} has not drained the backend {address} "
                               f"within {CONFIRM_TIMEOUT_S:g} s; run `weave status` on {host}")
-        raise RemoteError(f"the drain is undone, but the backend {address} is still draining; if its whole host is "
+        raise RemoteError(f"the backend {address} is still draining although its own drain was undone; if its host is "
                           f"drained, run `weave drain --undo` on {host}")
 
     def _nickname(self, peer: PeerName) -> str:

@@ -141,7 +141,7 @@ def _service(name: str, body: Mapping[str, object]) -> Service:
     if not addresses:
         raise WireError(f"the service {name} has no service IP")
     if len({address.network for address in addresses}) < len(addresses):
-        raise WireError(f"the service {name} can have only one service IP in each subnet")
+        raise WireError(f"the service {name} has several service IPs in one subnet; only one is allowed")
     ports = tuple(map(parse_port, texts("r" if "r" in body else "p", "the port", MAX_PORTS)))
     spec = ServiceSpec(name, ports, expect_str(body.get("m"), "a backend selector", most=1000), _check(body, ports),
                        expect_bool(body.get("s", False), "sticky"), expect_bool(body.get("n", False), "near"),

@@ -1,6 +1,6 @@
 """Select this host's backends of each service, and run their health checks.
 
-A backend is reported only after its first health check. So after a router restart, the other hosts keep using the
+A backend is gossiped only after its first health check. So after a router restart, the other hosts keep using the
 previous report, and no healthy backend drops out in the meantime.
 """
 

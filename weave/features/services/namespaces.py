@@ -62,7 +62,10 @@ def clients_of(attachments: Iterable[ContainerAttachment]) -> list[Client]:
 
 
 async def in_each(clients: Iterable[Client], job: Callable[[Client, Netlink], T]) -> dict[Client, T | WeaveError]:
-    """Run a short job for each client, with a netfilter socket of its namespace; return results and failures."""
+    """Run a short job in the network namespace of each client; return each client's result or error.
+
+    The job receives a netfilter netlink socket of that namespace.
+    """
     waiting, results = list(clients), dict[Client, T | WeaveError]()
     for start in range(0, len(waiting), BATCH_SIZE):
         results |= await _in_batch(waiting[start:start + BATCH_SIZE], job)
@@ -94,7 +97,10 @@ async def _in_batch(clients: Iterable[Client], job: Callable[[Client, Netlink], 
 
 
 def verify_namespace(interface: str, mac: str) -> None:
-    """Raise `EnvironmentFailure` unless the current namespace has the container's interface. This detects PID reuse."""
+    """Raise `EnvironmentFailure` unless the current network namespace has this interface with this MAC.
+
+    This detects a namespace path whose PID now belongs to another process.
+    """
     try:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
             reply = fcntl.ioctl(probe, SIOCGIFHWADDR, _IFREQ.pack(interface.encode(), 0, b""))

@@ -139,7 +139,10 @@ class Registry:
 
 
 def _further_subnets(service: Service, spec: ServiceSpec, requests: Sequence[AddressRequest]) -> list[AddressRequest]:
-    """Return the IPAM requests for subnets in which the service lacks an IP; raise `Conflict` on a name clash."""
+    """Return the IPAM requests for the subnets in which an existing service has no service IP yet.
+
+    Raise `Conflict` if the name belongs to a different service in another network, or the service has too many IPs.
+    """
     served = [AnyInSubnet(address.network) for address in service.addresses]
     further = [request for request in requests if request not in served]
     if len(further) == len(requests) and (spec != service.spec or service.external_ips):

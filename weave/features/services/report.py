@@ -13,9 +13,10 @@ from weave.names import PeerName
 def service_reports(state: ServiceState, services: Mapping[str, Service], reachable: Collection[PeerName],
                     nicknames: Mapping[PeerName, str], containers: Mapping[IPAddress, str],
                     vips: Mapping[str, VipReport], down: Mapping[str, float]) -> list[ServiceReport]:
-    """Return the reports of `services`; `containers` maps addresses to container ids.
+    """Return a report for each of `services`, with its backends.
 
-    `vips` maps each VIP to its report. `down` has the seconds since a service last had a backend that was up.
+    `containers` maps addresses to container ids, and `vips` maps each VIP to its report. `down` maps each service to
+    the seconds since it last had a healthy backend.
     """
     def backend(peer: PeerName, item: Backend) -> BackendReport:
         return {"Address": str(item.address), "ContainerID": containers.get(item.address, ""),

@@ -43,9 +43,10 @@ class ServiceState:
         return [*self.definitions.conflicts(name).values()]
 
     def harmless_conflicts(self, me: PeerName) -> list[str]:
-        """Return the services with concurrent definitions that this peer can resolve without the operator.
+        """Return the services whose conflicting definitions this peer can resolve without the operator.
 
-        All their definitions come from the same container label, so clients use the name and not the service IP.
+        That is the case if identical container labels created all definitions. Clients of such a service use its name,
+        so dropping one of the service IPs is harmless.
         """
         return [name for name, entry in self.definitions.published_by(me).items()
                 if entry.value is not None and entry.value.spec.members == labelled_members(name)

@@ -35,7 +35,7 @@ WARNING_DELAY_S = 10.0
 
 
 class Loaded(Enum):
-    """The state of a table in the kernel."""
+    """The load state of a container's load balancer table in the kernel."""
 
     NO = auto()
     """The table does not exist."""
@@ -46,7 +46,7 @@ class Loaded(Enum):
 
 @dataclass(slots=True)
 class _Table:
-    """The table of one container."""
+    """The load balancer table of one container."""
 
     content: Content = field(default_factory=lambda: Content(SERVICES))
     loaded: Loaded = Loaded.NO
@@ -58,7 +58,7 @@ class _Table:
 
     @property
     def needs_load(self) -> bool:
-        """Return whether `nft` has to load the table."""
+        """Return whether this container's table is missing or outdated, so that `nft` has to load it."""
         return self.loaded is Loaded.WRONG or (self.loaded is Loaded.NO and bool(self.content.frontends))
 
 
@@ -98,7 +98,10 @@ class ClientTables:
             table.is_current = False
 
     async def track(self, clients: Collection[Client], *, is_complete: bool) -> None:
-        """Adopt the existing tables of new containers. With `is_complete`, stop tracking all other containers."""
+        """Start tracking new containers, and adopt any load balancer table that they already have.
+
+        With `is_complete`, stop tracking the containers that are not in `clients`.
+        """
         async with self._lock:
             self._tables |= {client: _Table(loaded=Loaded.WRONG) if isinstance(found, WeaveError) else found
                              for client, found in (await in_each(
@@ -109,7 +112,7 @@ class ClientTables:
                 self.problems = {client: reason for client, reason in self.problems.items() if client in self._tables}
 
     async def apply(self, changes: Mapping[Client, Changes]) -> None:
-        """Change the tables of these tracked containers."""
+        """Apply frontend changes to the load balancer table of each container in `changes`."""
         for client in changes:  # in case this task is cancelled while it waits for the lock
             self._tables[client].is_current = False
         async with self._lock:
@@ -146,7 +149,10 @@ class ClientTables:
                 self._tables[client].loaded = Loaded.YES
 
     async def _load(self, clients: Iterable[Client]) -> None:
-        """Load the tables that need `nft`. A new table is filled by netlink, which is faster."""
+        """Load each missing or outdated container table with `nft`.
+
+        A new table is loaded empty and then filled through netlink, which is faster.
+        """
         self.load_error = None
         for client in [client for client in clients if self._tables[client].needs_load]:
             table = self._tables[client]

@@ -52,10 +52,10 @@ def query(mac: str, address: IPAddress, source: IPAddress | None) -> bytes:
 
 
 def reply(received: Packet, mac: str, source: IPAddress) -> bytes:
-    """Return the reply to a query, from the NIC with this MAC and IP address.
+    """Return the ARP reply or neighbour advertisement that answers a query, sent from this MAC and IP address.
 
-    An advertisement has no override flag, as is the rule for a proxy. So the late reply of a stalled router cannot
-    replace the MAC of the VIP's next owner.
+    As for any NDP proxy, the override flag of the advertisement is not set. So a late reply from a stalled router
+    cannot overwrite the neighbour entry for the VIP's next owner.
     """
     own, client, address = mac_bytes(mac), mac_bytes(received.mac), received.address.packed
     if received.address.version == 4:

@@ -1,8 +1,8 @@
 """Delete stale conntrack entries of connections that moved to another VIP owner in a failover.
 
-Conntrack follows the TCP window of each connection, and misses the progress while another host owns the VIP. If the VIP
-came back, the kernel would drop the connection's packets as out of window. Without an entry, it picks the connection up
-again.
+While another host owns a VIP, this host's conntrack entries keep outdated TCP sequence numbers. If the VIP failed back,
+the kernel would drop the packets of these connections as out of window. Once an entry is deleted, conntrack picks the
+connection up midstream.
 """
 
 import logging
@@ -37,7 +37,10 @@ class StaleConnections:
         return self._with_last_owner(owners) == self._owners
 
     async def update(self, owners: Owners) -> None:
-        """Snapshot the conntrack entries of each VIP that moved to another host. Delete them on the VIP's next move."""
+        """Record the conntrack entries of each VIP that has moved to another host.
+
+        The recorded entries are deleted when the VIP changes its owner again.
+        """
         before, self._owners = self._owners, self._with_last_owner(owners)
         moved = {address for address, owner in self._owners.items() if owner != before.get(address)}
         moved_again = {address for address in moved if before.get(address) not in (None, self._me)}

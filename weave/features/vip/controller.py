@@ -110,7 +110,7 @@ class VipController:
             self._election.trigger()
 
     def require(self, source: str, tables: Reconciler) -> None:
-        """Make this host ineligible for the VIPs of a feature while the feature's tables cannot be loaded."""
+        """Make this host ineligible for the VIPs that `source` requests whenever the reconciler `tables` fails."""
         self._required[source] = tables
 
     def drain(self, is_drained: bool) -> None:
@@ -141,7 +141,7 @@ class VipController:
         return self._interfaces.owned
 
     def routed(self) -> frozenset[IPAddress]:
-        """Return the VIPs without an owner that this host may advertise by BGP."""
+        """Return the VIPs that this host may advertise by BGP, because no host owns them on a LAN."""
         return frozenset(vip for vip in self.requested()
                          if self._claims.local(vip).problem == BY_BGP and self.owner(vip) is None)
 
@@ -279,7 +279,11 @@ class VipController:
         return bool(hosts) and hosts.isdisjoint(self._reachable())
 
     def _dad_received(self, vip: IPAddress, mac: str) -> None:
-        """Release an owned VIP if an unreachable peer sends a DAD probe and all the VIP's backends are unreachable."""
+        """Handle a duplicate address detection (DAD) probe for a VIP that this host owns.
+
+        If the sender is a peer that the mesh cannot reach, and this host can reach no backend of the VIP, this host
+        declares itself ineligible, so that the peer can take over.
+        """
         peer = self._claims.peer_with_mac(mac)
         if peer is not None and peer not in self._reachable() and self._is_cut_off(vip):
             self._claims.publish(vip, replace(self._claims.local(vip), problem=CUT_OFF))
@@ -369,7 +373,7 @@ class VipController:
         self._claims.publish(vip, Claim(problem=problem))
 
     def _withdraw(self, vips: Collection[IPAddress]) -> bool:
-        """Release VIPs and withdraw this host's claims for them. Return whether there were any."""
+        """Release these VIPs and withdraw this host's claims for them. Return False if `vips` is empty."""
         for vip in vips:
             self._release(vip)
             self._claims.publish(vip, None)
@@ -398,7 +402,10 @@ class VipController:
             self._election.trigger()
 
     async def _is_unused(self, vip: IPAddress) -> bool:
-        """Probe a claimed VIP by ARP or NDP; return whether it is unused. Wait while a peer still answers for it."""
+        """Probe a VIP by ARP or NDP before acquiring it; return whether no other machine uses it.
+
+        If the reply comes from another weave host, keep probing until that host has released the VIP.
+        """
         remaining = 1 if self._claims.was_owned(vip) else FIRST_PROBES
         is_peer_replying = False
         while remaining and self._decide(vip) is Action.KEEP:

@@ -79,7 +79,7 @@ class DnatController:
                            self._conntrack.run), channels={ENDPOINTS: self._endpoints_changed})
 
     def expect(self, source: str) -> None:
-        """Keep the tables of the previous router process until the feature `source` has called `set_ready`."""
+        """Delay updates of the DNAT tables after a router restart until the feature `source` calls `set_ready`."""
         self._pending_sources.add(source)
 
     def set_ready(self, source: str) -> None:
@@ -99,7 +99,7 @@ class DnatController:
             self.reconciler.trigger()
 
     def containers_changed(self) -> None:
-        """Check whether the container of a former backend has been removed."""
+        """Trigger a reconcile if removed backends may have open connections: their containers may be gone now."""
         if self._backends.former:
             self.reconciler.trigger()
 
@@ -200,7 +200,7 @@ class DnatController:
         return {vip: self._vips.owner(vip) for vip in {frontend.address for frontend in self._registry.pools}}
 
     def _find_dead_macs(self) -> frozenset[str]:
-        """Return the bridge MACs of the hosts that can no longer reverse the NAT of replies."""
+        """Return the bridge MACs of the failed ingress hosts, to which replies must no longer be sent."""
         owners = self._owners()
         superseded = frozenset[PeerName]().union(*map(self._vips.superseded_owners, owners))
         dead = self._unreachable.dead({*filter(None, owners.values())}, superseded, trio.current_time())

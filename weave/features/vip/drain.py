@@ -35,7 +35,7 @@ class HostDrain:
 
     @property
     def part(self) -> Part:
-        """Return the tasks and handlers that the router runs for this controller."""
+        """Return the tasks and handlers that the router runs for `weave drain`."""
         return Part(name="drain", recover=self._recover)
 
     async def set(self, *, is_drained: bool) -> DrainReport:
@@ -49,7 +49,7 @@ class HostDrain:
             with trio.move_on_after(RELEASE_TIMEOUT_S) as scope:
                 await poll_until(lambda: not (is_drained and self._vips.owned()))
             if scope.cancelled_caught:
-                raise EnvironmentFailure("the drain is stored, but this host has not released its VIPs within "
+                raise EnvironmentFailure("this host is marked as drained, but has not released its VIPs within "
                                          f"{RELEASE_TIMEOUT_S:g} s; for the cause, run `weave status`")
             await self._vips.wait_for_owners(owned)
         released = set(map(str, owned))

@@ -98,7 +98,7 @@ def candidates(vip: IPAddress, claims: Mapping[PeerName, Claim], reachable: froz
 
 
 def claimant_of(vip: IPAddress, claims: Mapping[PeerName, Claim]) -> PeerName | None:
-    """Return the host with the winning claim. That host may have failed; the standby detects the failure."""
+    """Return the host whose claim for a VIP has the highest election term, even if that host has failed."""
     claimed = [peer for peer, claim in claims.items() if claim.term]
     return max(claimed, key=lambda peer: (claims[peer].term, _rank(vip, peer)), default=None)
 

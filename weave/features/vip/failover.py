@@ -61,9 +61,11 @@ class _Probes:
 
 
 def is_confirmed(witnesses: Collection[str], results: Mapping[str, bool]) -> bool:
-    """Return whether the owner has failed. `results` has the VIP probe result of each responding peer.
+    """Return whether other peers confirm that the owner of a VIP has failed.
 
-    If there are witnesses and none of them responds, this host is the one that is partitioned.
+    `witnesses` are the peers that were asked to probe the VIP. `results` maps each peer that responded to whether its
+    probe was answered. If no witness responds, the failure is not confirmed, because this host itself may be
+    partitioned.
     """
     return not any(results.values()) and (not witnesses or any(peer in results for peer in witnesses))
 
@@ -73,7 +75,10 @@ class FailureDetector:
 
     def __init__(self, mesh: MeshService, me: PeerName, interfaces: Interfaces,
                  is_answered: Callable[[IPAddress], Awaitable[bool]], on_failed: Callable[[Watched], None]) -> None:
-        """`is_answered` returns whether this host claims a VIP or gets a reply when probing the VIP."""
+        """Create the failure detector, which calls `on_failed` when the owner of a group of VIPs has failed.
+
+        `is_answered` returns whether this host claims a VIP or gets a reply when it probes the VIP.
+        """
         self._mesh, self._me, self._interfaces = mesh, me, interfaces
         self._is_answered, self._on_failed = is_answered, on_failed
         self._watched: dict[Watched, _Probes] = {}
@@ -81,7 +86,7 @@ class FailureDetector:
         self.reconciler = Reconciler("vip-monitor", self._monitor, impact="VIPs may not fail over to this host")
 
     def watch(self, groups: Sequence[Watched]) -> None:
-        """Replace the monitored VIPs."""
+        """Replace the groups of VIPs whose owners this host monitors."""
         self._watched = {group: self._watched.get(group) or _Probes() for group in groups}
         if groups:
             self.reconciler.trigger_at(trio.current_time() + MONITOR_INTERVAL_S)
@@ -109,7 +114,7 @@ class FailureDetector:
                     nursery.start_soon(self._confirm, group, probes)
 
     def _probe(self, group: Watched, probes: _Probes) -> bool:
-        """Collect the reply to the last probe, and send the next probe. Return whether the owner is suspected."""
+        """Check the reply to the last probe of a VIP, and probe again; return whether too many replies are missing."""
         prober, vip = self._interfaces.prober, group.vips[0]
         if reply := prober.reply(group.nic, vip, probes.last):
             probes.missed, probes.source = 0, reply.source
@@ -134,7 +139,7 @@ class FailureDetector:
             self._on_failed(group)
 
     async def _is_only_slow(self, group: Watched, probes: _Probes) -> bool:
-        """Return whether the VIP owner is slow rather than dead: its kernel responds, and its lease has not expired."""
+        """Return whether a VIP's owner is slow rather than dead: it answers for its own IP, within the VIP lease."""
         if probes.source is None or probes.source == group.vips[0] or probes.missed * RETRY_INTERVAL_S > LEASE_S:
             return False
         try:

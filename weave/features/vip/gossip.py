@@ -68,12 +68,12 @@ def decode_claim(value: bytes) -> Claim:
 
 
 def encode_host(entry: HostEntry) -> bytes:
-    """Encode a host's entry."""
+    """Encode a host's MACs and drain flag for gossip."""
     return pack({"m": [mac_bytes(mac) for mac in sorted(entry.macs)[:MAX_MACS]], "d": entry.is_drained})
 
 
 def decode_host(value: bytes) -> HostEntry:
-    """Decode a host's entry; raise `WireError` if it is invalid."""
+    """Decode a host's MACs and drain flag; raise `WireError` if they are invalid."""
     body = expect_map(unpack(value), "the MACs of a host")
     return HostEntry(frozenset(expect_bytes(item, "a MAC", size=MAC_BYTES).hex(":")
                                for item in expect_list(body.get("m"), "MACs", most=MAX_MACS)),

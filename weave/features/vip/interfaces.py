@@ -125,7 +125,7 @@ class Interfaces:
         return None if reply is None else reply.mac
 
     async def find_user(self, address: IPAddress) -> str:
-        """Return the local interface or the remote MAC that uses an address; empty if the address is unused."""
+        """Return who already uses an IP: an interface of this host, or another machine's MAC; empty if unused."""
         if address in self.lan.local:
             return f"this host ({self.lan.local[address]})"
         for _ in range(ADMISSION_PROBES):
@@ -136,7 +136,8 @@ class Interfaces:
     async def adopt(self) -> None:
         """Adopt the previous router process's VIPs whose lease has not expired, and remove its other VIPs.
 
-        Older releases added a VIP to the NIC as an address. That address is removed after its replacement is in place.
+        Older releases configured a VIP as an address of the NIC. Such an address is removed once the VIP's route and
+        proxy neighbour entry are in place.
         """
         routed = lan.routed_vips(self._netlink)
         self._read_lan()
@@ -225,7 +226,10 @@ class Interfaces:
         return True
 
     def _find_conflicts(self) -> Mapping[IPAddress, str]:
-        """Collect the replies to the probes of the previous renewal, and probe the next VIPs."""
+        """Return the owned VIPs for which another machine answered the last probes, each with that machine's MAC.
+
+        Also send probes for the next batch of owned VIPs.
+        """
         replies = {vip: self.prober.reply(self._owned[vip], vip, number)
                    for vip, number in self._conflict_probes.items() if vip in self._owned}
         self._unprobed = self._unprobed or [*self._owned]

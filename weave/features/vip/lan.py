@@ -39,7 +39,7 @@ def read_lan(netlink: Netlink, bridge: str) -> Lan:
 
 
 def watch_lan() -> socket.socket:
-    """Open a socket for `has_changed`."""
+    """Open a netlink socket that receives the change notifications that `has_changed` reads."""
     return listen(nl.NETLINK_ROUTE, (nl.RTNLGRP_LINK, nl.RTNLGRP_IPV4_IFADDR, nl.RTNLGRP_IPV6_IFADDR,
                                      nl.RTNLGRP_IPV4_ROUTE, nl.RTNLGRP_IPV6_ROUTE))
 
@@ -73,7 +73,7 @@ def add_vips(netlink: Netlink, nics: Mapping[IPAddress, Nic], bridge: int) -> No
 
 
 def remove_vips(netlink: Netlink, nics: Mapping[IPAddress, Nic], bridge: int) -> None:
-    """Revert `add_vips`."""
+    """Remove the routes and proxy neighbour entries that `add_vips` added for these VIPs."""
     _delete(netlink, [message for vip, nic in nics.items()
                       for message in (vips.delete_proxy(nic.index, vip), vips.delete_route(bridge, vip))])
 
@@ -88,7 +88,7 @@ def routed_vips(netlink: Netlink) -> dict[IPAddress, int]:
 def remove_others(netlink: Netlink, keep: Mapping[IPAddress, Nic], bridge: int, legacy: Sequence[Address]) -> None:
     """Remove the routes and proxy neighbour entries of all VIPs except `keep`. Also remove the `legacy` addresses.
 
-    VIPs that are routed to another bridge belong to a second router on this host.
+    VIPs that are routed to another bridge are left unchanged, because they belong to a second router on this host.
     """
     routed = routed_vips(netlink)
     proxies = (read_neighbour(body) for version in _versions()

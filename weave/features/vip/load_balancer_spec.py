@@ -109,8 +109,8 @@ def vip_requests(services: Iterable[BalancedService], nodes: Mapping[PeerName, s
 def pools(service: BalancedService, node: str, reachable: Set[str]) -> dict[Frontend, Pool]:
     """Return this node's backend pool for each frontend of a service.
 
-    Pods on unreachable nodes get no new connections if there are other pods. The API server detects a failed node much
-    later.
+    Pods on nodes that the mesh cannot reach get no new connections, unless no other pod exists. The mesh detects a
+    failed node much sooner than the API server does.
     """
     found = {}
     for address in service.addresses:

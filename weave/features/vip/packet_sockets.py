@@ -92,7 +92,7 @@ class Prober:
         return self._sent
 
     def reply(self, nic: Nic, address: IPAddress, probe: int) -> Packet | None:
-        """Return the reply that has arrived since the probe with this number was sent."""
+        """Return the ARP or NDP reply for `address` received since probe number `probe` was sent; None if none."""
         self._read_replies(nic)
         sent, packet = self._replies.get(address, (0, None))
         return packet if sent >= probe else None
@@ -131,7 +131,7 @@ class Responder:
         self._listeners: dict[tuple[Nic, Frames], trio.CancelScope] = {}
 
     def listen(self, nics: Mapping[Nic, Frames]) -> None:
-        """Receive these frames on these NICs, and stop listening on other NICs."""
+        """Listen on each NIC in `nics` with its frame filter, and stop listening on all other NICs."""
         for key in self._listeners.keys() - nics.items():
             self._listeners.pop(key).cancel()
         for nic, frames in nics.items() - self._listeners.keys():

@@ -1,7 +1,8 @@
 """Relay external packets that have no local conntrack entry to the other ingress hosts. Pure.
 
-An orphan reply (`ruleset`) goes to each possible ingress host of its backend. The ingress host that has the conntrack
-entry forwards the reply. So a connection survives `nft flush ruleset`, and any time of silence.
+An ingress host is a host that DNATs connections to an external IP. If a backend's host does not know the ingress host
+of a reply, it copies the reply to each possible ingress host. The ingress host that has the conntrack entry forwards
+the reply. So a connection survives `nft flush ruleset`, and idle periods of any length.
 
 With ECMP, a router may send an ICMP error, such as "packet too big", to any host that advertises the VIP. That host
 copies the error to the other hosts. The copy has the bridge address as its source, so that it passes `rp_filter`.
@@ -25,7 +26,7 @@ _IS_ERROR = {4: "icmp type destination-unreachable", 6: "icmpv6 type { destinati
 
 @dataclass(frozen=True, slots=True)
 class Relay:
-    """A frontend that has backends on this host, with the other hosts that receive its external traffic."""
+    """A frontend with backends on this host, and the other ingress hosts to which its packets are copied."""
 
     frontend: Frontend
     backends: Collection[Target]
@@ -73,9 +74,11 @@ def _orphans(relays: Collection[Relay], version: int, bridge: str) -> Iterator[s
 
 def find_relays(members: Mapping[Frontend, Collection[Target]], owners: Mapping[IPAddress, str | None], me: str,
                 hosts: Mapping[IPAddress, str], gateways: Mapping[tuple[str, int], IPAddress]) -> list[Relay]:
-    """Return the relays of this host. A VIP without an owner may be advertised by every host with a backend.
+    """Return a `Relay` for each frontend that has both a local backend and another possible ingress host.
 
-    `hosts` has the host of each container address. `gateways` has the bridge address by host and IP version.
+    The ingress host is the VIP's owner. If a VIP has no owner, every host with a backend may advertise it by BGP.
+
+    `hosts` maps each container address to its host. `gateways` maps (host, IP version) to that host's bridge address.
     """
     found = []
     for frontend, targets in members.items():

@@ -50,7 +50,7 @@ class ReplyRoutes:
         self.part = Part(name="reply routes", tasks=(self._table.run, self._reconciler.run, self._watch_kernel))
 
     def set_vips(self, vips: frozenset[IPAddress]) -> None:
-        """Set the external IPs."""
+        """Set the external IPs whose replies need policy routing, and resync the routes if the IPs have changed."""
         if vips != self._vips:
             self._vips = vips
             self._resync()

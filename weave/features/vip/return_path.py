@@ -27,8 +27,10 @@ class UnreachableHosts:
     def dead(self, owners: Collection[PeerName], superseded: Collection[PeerName], now: float) -> frozenset[PeerName]:
         """Return the former ingress hosts that are presumed dead and no longer forward traffic.
 
-        `owners` own a VIP; `superseded` hosts still claim a VIP that has failed over. An owner whose router has crashed
-        still forwards traffic. If there are no owners, the VIPs are advertised by BGP.
+        `owners` are the current VIP owners, and `superseded` the hosts that still claim a VIP after its failover. Being
+        unreachable does not make an owner dead, because its kernel keeps forwarding after a router crash. Without
+        owners, the VIPs are advertised by BGP, and an unreachable host counts as dead after the BGP graceful restart
+        time.
         """
         if not owners:
             return frozenset(peer for peer, start in self._unreachable_since.items()

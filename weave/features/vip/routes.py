@@ -15,7 +15,7 @@ OWNER_FIELDS = (
 
 
 def owner_policy(call: ApiCall) -> OwnerPolicy:
-    """Parse the `OWNER_FIELDS` of a request."""
+    """Parse the preferred and excluded VIP owners (`OWNER_FIELDS`) of an API request."""
     return parse_owner_policy(call.texts("prefer_hosts"), call.texts("exclude_hosts"))
 
 

@@ -64,7 +64,7 @@ def return_path_tables(path: ReturnPath) -> list[Table]:
 
 
 def new_backends(path: ReturnPath, pools: Pools) -> list[Element]:
-    """Return the set elements that enable next-hop learning for the backends that are not yet in `path`."""
+    """Return the nftables set elements for the backends in `pools` that the return path tables still lack."""
     return sorted({Element(NFPROTO_BRIDGE, VIP_RETURN_PATH.name,
                            f"{'range_' if frontend.last else ''}backends{frontend.address.version}",
                            target.address.packed + PROTOCOL_NUMBERS[frontend.protocol].to_bytes(4, "little")
@@ -193,10 +193,10 @@ def _flow_hash(ip: str, client: str, backend: str, prefix: str = "") -> str:
 
 
 def _connection_chains(version: int) -> list[Chain]:
-    """Return the chains that learn the next hop from requests, and apply the next hop to replies.
+    """Return the chains that record a request's source MAC as the next hop, and send the replies to that MAC.
 
-    UDP flows and closed TCP connections get a short timeout. The set `learned` keeps the final ACK from renewing the
-    next hop. A SYN renews the next hop, because the port is being reused.
+    The entries of UDP flows and closed TCP connections get a short timeout. The set `learned` keeps the final ACK of a
+    connection from restoring the long timeout. A SYN does restore it, because a new connection is reusing the port.
     """
     ip, hops, recent, learned = IP[version], f"@next_hops{version}", f"@recent_hops{version}", f"@learned{version}"
     request, reply = _flow_hash(ip, "s", "d"), _flow_hash(ip, "d", "s")

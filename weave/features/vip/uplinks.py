@@ -43,7 +43,7 @@ class Uplink:
 
     @property
     def mark(self) -> int:
-        """Return the packet mark and conntrack mark."""
+        """Return the value that marks this uplink's packets and conntrack entries."""
         return self.number * (UPLINK_MASK // MAX_UPLINKS)
 
     @property
@@ -77,10 +77,10 @@ def find_uplinks(vips: Collection[IPAddress], bgp_peers: Collection[IPAddress], 
 
 
 def is_routing_change(notification: KernelReply) -> bool:
-    """Return whether a route or rule notification requires a resync of the uplinks. Weave's own additions do not.
+    """Return whether a netlink notification about a route or an ip rule requires a resync of the uplinks.
 
-    The kernel deletes the IPv4 routes of a NIC that goes down without a notification, but reports the NIC's subnet
-    route when the NIC comes up again.
+    Routes and rules that weave adds are ignored. When a NIC goes down, the kernel deletes its IPv4 routes without a
+    notification. The resync then happens when the NIC comes up and the kernel reports its subnet route.
     """
     if notification.kind not in (nl.RTM_NEWROUTE, nl.RTM_DELROUTE):
         return notification.kind == nl.RTM_DELRULE

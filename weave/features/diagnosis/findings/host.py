@@ -37,7 +37,10 @@ MAX_PEERS = 64
 
 
 def host_findings(report: Report, facts: HostFacts, *, vxlan_port: int, is_gateway: bool) -> Iterator[FindingReport]:
-    """Yield the findings about a host. `is_gateway`: the host is the default gateway of its containers."""
+    """Yield the findings about a host's sysctls, firewall, routes, MTU, bridge ports and processes.
+
+    `is_gateway` is true if the host is the default gateway of its containers.
+    """
     host = report["Router"]["NickName"]
     for item in (*_settings(facts, is_gateway=is_gateway), *_firewall(report, facts, vxlan_port),
                  *_routes(report, facts), *_underlay_mtu(report, facts),
@@ -85,7 +88,7 @@ def _between_hosts(report: Report, facts: HostFacts, vxlan_port: int) -> Iterato
 
 
 def _of_containers(report: Report, facts: HostFacts) -> Iterator[RequiredFlow]:
-    """Yield the flows between containers, and from containers to weave DNS."""
+    """Yield the container flows that the host firewall must accept: to other containers, and to weave DNS."""
     bridge = report["Bridge"]["Name"]
     for text in report["Bridge"]["Addresses"]:
         address = ip_interface(text)
@@ -141,9 +144,9 @@ def _underlay_mtu(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
 
 
 def underlay_addresses(report: Report) -> dict[IPAddress, str]:
-    """Return the underlay address and name of each host that this host tries to reach.
+    """Return the underlay IP and the nickname of each peer that this host has a link or a mesh connection to.
 
-    A relayed link has no underlay address, so the mesh connections are read too, even failing ones. Rejected inbound
+    Failing outbound connections count, because a relayed link does not show the peer's underlay IP. Rejected inbound
     connections are skipped, because any client, including a container, can cause them.
     """
     found: dict[IPAddress, str] = {}

@@ -79,7 +79,10 @@ def uses_dns(nsswitch: str) -> bool:
 
 def file_steps(title: str, name: str, files: ResolverFiles, known: Collection[str], *,
                is_requested: bool) -> list[StepReport]:
-    """Return a trace step if /etc/hosts or nsswitch.conf bypasses DNS for a name; otherwise an empty list."""
+    """Return a trace step if a container's /etc/hosts or nsswitch.conf keeps a name from being resolved by DNS.
+
+    Otherwise return an empty list.
+    """
     conflicting = [address for address in files.listed if address not in known]
     if conflicting and known:
         return [_step(BROKEN if is_requested else WARNING, f"/etc/hosts of {title} maps {name} to "
@@ -103,11 +106,12 @@ def candidates(conf: ResolvConf, name: str) -> list[str]:
 def names_steps(title: str, name: str, conf: ResolvConf | None, responses: Sequence[DnsResponse],
                 known: Collection[str], weave_dns: Collection[str], *, is_requested: bool,
                 lost: str = "", upstream: Collection[str] = ()) -> list[StepReport]:
-    """Return the steps that report whether a container can resolve a name.
+    """Return the trace steps that report whether a container can resolve a name.
 
-    `known` has the registered addresses of the name, and `weave_dns` the addresses of weave DNS. `is_requested`: the
-    user specified the destination by this name, so a failure is an error rather than a warning. `lost` is the
-    unreachable host that registered the name, if any. `upstream` has the upstream servers if the name is external.
+    `known` has the addresses that are registered for the name, and `weave_dns` the addresses of weave DNS.
+    `is_requested` means that the user gave this name as the destination, so a failure is an error rather than a
+    warning. `lost` names the host that registered the name, if that host is unreachable. `upstream` has the upstream
+    DNS servers if the name is external.
     """
     if conf is None:
         return [_step(WARNING, f"the resolv.conf of {title} could not be found, so DNS was not checked")]

@@ -36,7 +36,7 @@ def unresponsive_router(host: str, requester: str) -> FindingReport:
 
 
 def outdated(host: str) -> FindingReport:
-    """Return the finding for a router whose version does not support checks."""
+    """Return the finding for a host whose router is too old to support `weave check`."""
     return finding(WARNING, "router", host, f"{host} was not checked, because its version of weave does not support "
                    "`weave check`", f"upgrade weave on {host}")
 

@@ -59,7 +59,7 @@ def router_finding(host: str, found: ProcessFacts | None, socket: str, use: Proc
 
 
 def kernel_finding(host: str, facts: HostFacts) -> FindingReport:
-    """Return the finding about the containers on a host whose router is down."""
+    """Return the finding that reports how many containers the kernel still forwards for while the router is down."""
     containers = sum(name.startswith("vethwe") for name in facts.network.ports)
     if not facts.network.ports:
         return finding(WARNING, "bridge", host,

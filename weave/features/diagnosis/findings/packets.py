@@ -30,10 +30,11 @@ class Lost:
 
 def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], rtt_ms: float | None,
                     hops: Sequence[HopReport], far_host: str, *, is_served: bool = False) -> StepReport:
-    """Return the verdict on the probes of one flow. An empty outcome means that the probe got no reply.
+    """Return the trace step that summarises the probes of one flow.
 
-    `is_served`: a server should accept connections, so a refused connection is a failure. Otherwise, a refused
-    connection proves that the destination is reachable.
+    `outcomes` has the result of each probe; an empty string means no reply. A refused connection normally proves that
+    the destination is reachable. With `is_served`, a server is expected on the port, so a refused connection is a
+    failure.
     """
     answered = sum(outcome in ANSWERS for outcome in outcomes)
     sent = len(outcomes)

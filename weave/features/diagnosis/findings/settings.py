@@ -22,7 +22,7 @@ def mismatch_findings(host: str, local: SharedSettings,
                       others: Mapping[str, SharedSettings | None]) -> Iterator[FindingReport]:
     """Yield a finding for each setting that differs between this host and `others`.
 
-    Hosts of an earlier version have the value None.
+    A host whose router is too old to report its settings has the value None in `others`, and is skipped.
     """
     for name, remote in others.items():
         if remote is None:

@@ -29,7 +29,10 @@ def loss_cause_findings(host: str, found: LossCauses) -> Iterator[FindingReport]
 
 
 def carrier_findings(host: str, losses: Mapping[str, tuple[int, float]]) -> Iterator[FindingReport]:
-    """Yield a finding for each flapping NIC. `losses` has each NIC's carrier loss count and period in seconds."""
+    """Yield a finding for each flapping NIC.
+
+    `losses` maps each NIC to its number of carrier losses and the length of the observed period in seconds.
+    """
     for device, (count, seconds) in losses.items():
         if count >= MIN_CARRIER_LOSSES:
             span = f"{seconds / 60:.0f} minutes" if seconds >= 120 else f"{seconds:.0f} s"

@@ -60,7 +60,10 @@ def _with_evidence(found: list[FindingReport]) -> list[FindingReport]:
 
 
 def _explained_by(cause: FindingReport) -> tuple[bool, ...]:
-    """Return the symptom sources that a root cause explains: True for probe results, False for router reports."""
+    """Return which kinds of link symptom a root cause can explain.
+
+    In the result, True stands for symptoms that probes measured, and False for symptoms that a router reported.
+    """
     if cause["Subject"] == "sleeve" and cause["State"] == BROKEN:
         return True, False
     if cause["Subject"] == "firewall" and cause["Cause"].startswith(UNCERTAIN):
@@ -69,7 +72,7 @@ def _explained_by(cause: FindingReport) -> tuple[bool, ...]:
 
 
 def without_harmless(findings: Iterable[FindingReport]) -> list[FindingReport]:
-    """Drop the findings about potential causes of loss, such as qdiscs, that explain no observed symptom."""
+    """Drop each finding about a possible cause of packet loss, such as a qdisc, if no loss was traced to it."""
     return [item for item in findings if item["Subject"] not in _EXPLAINS or item["Seen"]]
 
 
@@ -86,7 +89,7 @@ def _links_once(findings: Sequence[FindingReport]) -> Iterable[FindingReport]:
 
 
 def _merge_hosts(item: FindingReport, hosts: Sequence[str]) -> FindingReport:
-    """Merge identical findings of several hosts into one finding. `--fix` skips merged findings."""
+    """Merge identical findings of several hosts into one finding, which `weave check --fix` does not repair."""
     shown = ", ".join(hosts[:MAX_HOSTS])
     together = shown if len(hosts) <= MAX_HOSTS else f"{shown} and {len(hosts) - MAX_HOSTS} others"
     return {**item, "Host": together, "Safe": False}

@@ -71,9 +71,9 @@ def _parts(tokens: Sequence[str], family: str) -> Iterator[Json]:
 
 
 def _jump(target: str, verb: str) -> Json:
-    """Return a jump to a chain.
+    """Return a jump to a chain, in the JSON format of nft.
 
-    A target such as LOG also becomes a jump, which `evaluator` skips as an unknown chain.
+    An iptables target such as LOG is also converted to a jump. The evaluator finds no such chain, and skips the jump.
     """
     return {verb: {"target": target}}
 

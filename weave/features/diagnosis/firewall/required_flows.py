@@ -50,7 +50,7 @@ class Drop:
 
 
 def drops(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> Iterator[Drop]:
-    """Yield each rule that drops a required flow, once per rule."""
+    """Yield each firewall rule that drops a flow that weave requires. Each rule is yielded once."""
     reported: set[tuple[str, str]] = set()
     for flow in flows:
         partial_drop = find_partial_drop(rules, flow.packet, flow.path)
@@ -101,7 +101,10 @@ def tunnel_flows(link: LinkReport, host: IPAddress, device: str, port: int, vxla
 
 
 def _ports(link: LinkReport, port: int, vxlan_port: int) -> list[tuple[int, str]]:
-    """Return the UDP port of the link's current mode, followed by the VXLAN port if VXLAN has failed."""
+    """Return the UDP ports that the firewall must accept for a link, each with its transport (VXLAN or sleeve).
+
+    A link that fell back to sleeve because VXLAN failed needs both ports.
+    """
     vxlan = [(vxlan_port, MODE_VXLAN)]
     if link["Mode"] in PLAIN:
         return vxlan

@@ -59,7 +59,7 @@ def _versions() -> str:
 
 
 def _log(descriptor: int) -> str:
-    """Return the tail of the log file, or a pointer to the journal if the log is not a file."""
+    """Return the tail of the router's log file; if it does not log to a file, a hint to run `journalctl`."""
     try:
         path = Path(os.readlink(f"/proc/self/fd/{descriptor}"))
         if not path.is_file():

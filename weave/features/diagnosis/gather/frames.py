@@ -1,7 +1,7 @@
 """Count probes and replies on network interfaces, with non-blocking packet sockets (packet(7)).
 
-A probe is identified by its addresses, its protocol, and a mark for each attempt: the source port, or the identifier of
-an ICMP echo request. A BPF filter matches the addresses, so that other traffic costs no time.
+A probe packet is identified by its addresses, its protocol, and its source port or ICMP echo identifier. A BPF filter
+matches the addresses, so that other traffic costs no time.
 """
 
 import ctypes

@@ -56,7 +56,7 @@ def namespace_state(destination: IPAddress) -> NamespaceState:
 
 
 def routes(addresses: Iterable[IPAddress]) -> tuple[Mapping[IPAddress, RouteLookup], Mapping[IPAddress, str]]:
-    """Return the route to each address, and the local interface that is in the subnet of each address."""
+    """Return two maps keyed by address: the route to the address, and the interface on which it is on-link."""
     with Netlink() as netlink:
         links = list_links(netlink)
         targets = list(addresses)
@@ -73,7 +73,11 @@ def device_mtus() -> Mapping[str, int]:
 
 def host_network(bridge: str, source: IPAddress | None = None, underlay: IPAddress | None = None,
                  external: IPAddress | None = None) -> HostNetwork:
-    """Read the host's firewall, sysctls and bridge ports, and its routes to `underlay` and `external`."""
+    """Read the host's firewall rules, sysctls and bridge ports, and look up two routes.
+
+    The routes lead to `underlay`, another host's underlay IP, and to `external`, a destination outside the weave
+    network.
+    """
     with Netlink() as netlink:
         links = list_links(netlink)
         index = next((link.index for link in links if link.name == bridge), 0)
@@ -151,7 +155,7 @@ def interface_state(interface: str, sockets: Sequence[Listener] | None = None) -
 
 
 def _is_in(address: IPInterface, local: IPInterface) -> bool:
-    """Return whether an address, such as a VIP on the loopback interface, is in the subnet of the address `local`."""
+    """Return whether `address` is in the subnet of the interface address `local`."""
     return address.version == local.version and address.ip in local.network
 
 
@@ -202,7 +206,8 @@ def run(*command: str) -> str:
 def listeners() -> tuple[Listener, ...]:
     """Return the listening TCP sockets and the unconnected UDP sockets.
 
-    A long queue is read again after `STUCK_S`, because a healthy server has drained its queue by then.
+    If a socket has a long receive queue, the sockets are read again after `STUCK_S`. This distinguishes a busy server
+    from a server that has stopped reading.
     """
     found = _listeners()
     if any(item.address.is_unspecified and item.address.version == 6 for item in found):

@@ -43,7 +43,7 @@ class Attempt(Protocol):
 
 
 def open_attempts(protocol: str, source: IPAddress, destination: IPAddress, port: int) -> Sequence[Attempt]:
-    """Open the sockets for the attempts of one probe, in the network namespace of the calling thread."""
+    """Open `ATTEMPTS` probe sockets to one destination, in the network namespace of the calling thread."""
     if protocol == "icmp":
         return [EchoRequest(source, destination) for _ in range(ATTEMPTS)]
     kind = socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM

@@ -86,7 +86,7 @@ def find_ends(report: Report, source: str, destination: str) -> tuple[End, End]:
 
 
 def alternatives(report: Report, chosen: End) -> list[End]:
-    """Return the other addresses of the same family that the endpoint's name resolves to."""
+    """Return the other endpoints that match the same user argument as `chosen`, in the same address family."""
     try:
         found = _find(report, chosen.arg)
     except LocalError:

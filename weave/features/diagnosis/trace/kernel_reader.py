@@ -197,7 +197,7 @@ def _inspect_all(items: Sequence[ContainerAttachment]) -> list[tuple[ContainerAt
 
 
 def _underlay(report: Report, other: End) -> IPAddress | None:
-    """Return the underlay address of the other host; None for this host or if it is unknown."""
+    """Return the underlay IP of the host of the endpoint `other`; None if it is local or the IP is unknown."""
     if other.endpoint is None or other.is_local:
         return None
     link = next((link for link in report["Links"] if link["Peer"] == other.endpoint["Peer"]), None)

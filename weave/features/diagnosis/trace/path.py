@@ -52,7 +52,10 @@ def read_flow(port: str | None) -> Flow:
 
 
 def backend_flow(report: Report, arg: str, flow: Flow) -> Flow:
-    """Translate a service's port to the target port of its backends. Return any other flow unchanged."""
+    """If the argument `arg` names a service, return the flow with the backends' target port as its port.
+
+    Otherwise return the flow unchanged.
+    """
     service = service_of(report, arg)
     if service is None or (flow.is_chosen and not flow.port):
         return flow
@@ -127,7 +130,7 @@ class TracePath:
 
     @property
     def link(self) -> LinkReport | None:
-        """Return the link to the other host."""
+        """Return the link from this host to the host of the other endpoint."""
         if self.other.endpoint is None:
             return None
         peer = self.other.endpoint["Peer"]
@@ -135,7 +138,7 @@ class TracePath:
 
     @property
     def other_host(self) -> str:
-        """Return the name of the other host."""
+        """Return the nickname of the other endpoint's host."""
         return "" if self.other.endpoint is None else self.other.endpoint["NickName"] or self.other.endpoint["Peer"]
 
     @property

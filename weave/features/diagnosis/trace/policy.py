@@ -53,7 +53,9 @@ class PolicyController:
         return await self._value("status") is None
 
     async def unmatched(self, *near: IPAddress) -> list[str]:
-        """Return a warning for each selector that matches no container. Check only the policies for these addresses.
+        """Return a warning for each policy selector that matches no container or node.
+
+        The search is limited to the cluster policies and to the namespaces of the pods with the IPs `near`.
         """
         value = await self._value("unmatched", near=",".join(map(str, near)))
         found = value.get("unmatched") if value is not None else None

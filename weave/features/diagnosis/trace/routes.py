@@ -44,7 +44,7 @@ def _wrong_route(path: TracePath, lookup: RouteLookup, is_configured: bool) -> S
 
 
 def _configured(path: TracePath) -> StepReport | None:
-    """Return the step for the route through the weave interface; None if there is no such route."""
+    """Return the trace step for the sender's route via the weave interface; None if there is no such route."""
     address = path.other.address
     found = _best_route(address, _networks(path), path.kernel)
     if found is None:

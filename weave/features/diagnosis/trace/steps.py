@@ -116,7 +116,7 @@ def _right_inside(path: TracePath, inside: InsideState, name: str) -> StepReport
 
 
 def _wrong_inside(path: TracePath, inside: InsideState, name: str) -> Iterator[StepReport]:
-    """Yield each wrong setting of the interface, with the command that corrects it."""
+    """Yield a trace step, with a fix, for each wrong setting of a container's weave interface."""
     assert path.end.endpoint is not None
     mac, mtu, title = path.end.endpoint["MAC"], path.report["Bridge"]["MTU"], path.end.title
 

@@ -74,7 +74,7 @@ class Tracer:
         return {"Peer": peer, "NickName": nickname, "Steps": found}
 
     async def _local(self, report: Report, end: End, other: End, flow: Flow) -> list[StepReport]:
-        """Return the steps for a local sender. If `flow.repairs` is set, repair broken steps first."""
+        """Return the trace steps for a sender on this host. With `flow.repairs`, first repair the faults found."""
         found = await self._compare(report, end, other, flow)
         if flow.repairs and any(map(_is_repairable, found)):
             await self._reader.repair()
@@ -116,7 +116,10 @@ class Tracer:
 
 
 def _is_repairable(item: StepReport) -> bool:
-    """Return whether a reconcile can repair a step. The router changes no settings inside a running container."""
+    """Return whether reconciling the datapath can repair the fault that a trace step reports.
+
+    Faults inside a running container do not qualify, because the router changes no settings there.
+    """
     is_inside = item["Step"] == "container" and item.get("Safe", False)
     return item["State"] == BROKEN and item["Step"] in REPAIRABLE and not is_inside
 

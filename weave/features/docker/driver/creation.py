@@ -93,20 +93,20 @@ class NetworkProvisioner:
         taken = self._networks.isolated_subnets()
         if (options.get(SUBNET_OPTION) == COMMON or len(self.dedicated_subnets(chosen)) < len(chosen)
                 or any(is_within(subnet, other) or is_within(other, subnet) for subnet in chosen for other in taken)):
-            raise LocalError(f"a network with {SCOPE_OPTION}={HOST} cannot share its subnet with another network; omit "
-                             f"--subnet and {SUBNET_OPTION}={COMMON}")
+            raise LocalError(f"a network with {SCOPE_OPTION}={HOST} cannot share its subnet with another network; "
+                             f"create it without --subnet and without {SUBNET_OPTION}={COMMON}")
 
     def dedicated_subnets(self, subnets: Sequence[IPNetwork]) -> tuple[IPNetwork, ...]:
-        """Return the subnets that neither equal nor contain weave's default subnet."""
+        """Return those of `subnets` that are dedicated to one network: they do not cover weave's default subnet."""
         return tuple(subnet for subnet in subnets if not any(
             is_within(default, subnet) for default in self._default_subnets))
 
     def name_of(self, subnets: Sequence[IPNetwork]) -> str:
-        """Return the name of the network that is being recreated with these subnets; empty if there is none.
+        """Return the name of the Docker network that is being recreated with these subnets; empty if there is none.
 
-        Docker passes only the id to the driver, but other hosts must receive the name together with the subnets.
-        Otherwise, a host that creates the same network concurrently would consider the subnets taken and choose
-        different subnets.
+        Docker does not pass a new network's name to the driver, but the name must be gossiped together with the
+        subnets. Without the name, a host that creates the same network concurrently would treat the subnets as taken by
+        another network, and choose different subnets.
         """
         return next((name for name, chosen in self._chosen.items() if set(chosen) == set(subnets)), "")
 
@@ -158,7 +158,7 @@ class NetworkProvisioner:
         return None
 
     def _desired_subnets(self, found: ListedNetwork) -> tuple[IPNetwork, ...]:
-        """Return the subnets that a network should have."""
+        """Return the subnets that weave assigns to a Docker network."""
         chosen = tuple(subnet for subnet in found.subnets if self._addresses.is_managed(subnet))
         if chosen:
             return chosen
@@ -223,5 +223,8 @@ def _pool(subnet: IPNetwork, configured: Mapping[str, Any]) -> dict[str, object]
 
 
 def _is_dockers_choice(found: ListedNetwork) -> bool:
-    """Return whether Docker auto-assigned the subnets. Docker lists a gateway for each auto-assigned subnet."""
+    """Return whether Docker, rather than the user, chose a network's subnets.
+
+    Docker lists a gateway for each subnet that it chose.
+    """
     return all(pool.get("Gateway") for pool in found.pools)

@@ -20,7 +20,10 @@ NAME_OPTION = "com.docker.network.endpoint.ifname"
 
 
 def choose_name(requested: str, endpoint: str, number: int, *, is_running: bool) -> tuple[str, str]:
-    """Return the name of a new interface, and the name prefix for Docker. `number` counts the existing interfaces."""
+    """Return the name of a container's new interface, and the name prefix to pass to Docker.
+
+    `number` is the number of weave interfaces that the container already has.
+    """
     unique = f"{DEFAULT_INTERFACE}-{endpoint[:4]}-"
     if requested:
         return requested, requested[:-1] if requested[1:].endswith("0") else unique
@@ -46,6 +49,6 @@ def rename(mac: str, name: str) -> None:
             if exc.code != errno.EBUSY:
                 raise
             inside.run([messages.add_altname(link.index, name)], f"add the alternative name {name} to {link.name}")
-            log.warning("Linux before 6.2 cannot rename an interface that is up, so the requested name is only an "
-                        "alternative name (altname); choose a name that ends in 0",
+            log.warning("the requested interface name was added only as an altname, because Linux before 6.2 "
+                        "cannot rename an interface that is up; names that end in 0 need no renaming",
                         extra=fields(interface=link.name, name=name))

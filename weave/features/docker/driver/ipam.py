@@ -114,7 +114,7 @@ class DockerAddresses:
                                                  {*self._networks.static_ips(), *last})
 
     def expect(self, name: str) -> None:
-        """Attribute Docker's next address requests to this container. An empty name clears the attribution."""
+        """Treat Docker's next address requests as requests for the container `name`; an empty name ends that."""
         self._expected = name
 
     # -- pools --------------------------------------------------------------------------------------------------------
@@ -146,7 +146,10 @@ class DockerAddresses:
         return bool(self._new_pools)
 
     def created(self, subnets: Collection[IPNetwork]) -> None:
-        """Record that Docker has created the network with these subnets. Later IP requests are for containers."""
+        """Record that Docker has finished creating the network with these subnets.
+
+        From now on, address requests in these subnets are for containers, not for gateways or auxiliary addresses.
+        """
         self._new_pools = {pool for pool in self._new_pools if _pool(pool)[0] not in subnets}
 
     def check_subnet(self, subnet: IPNetwork) -> None:
@@ -253,9 +256,9 @@ class DockerAddresses:
     def missing(self, name: str, interface: Collection[IPInterface]) -> list[IPInterface]:
         """Return the container's previous IPs that are still unused and can be added to this interface.
 
-        If many containers start concurrently, the driver cannot match a request to its container. Each container
-        then gets a new address, plus its previous address, which clients may still use. A container with a static IP
-        gets only that IP.
+        If many containers start concurrently, the driver cannot tell which container an address request is for, and
+        allocates a new IP. The previous IP is then added as a second address, because clients may still use it. A
+        container with a static IP gets only that IP.
         """
         used = self.in_use()
         prefixes = {self._subnet_of(address.ip): address.network.prefixlen for address in interface}

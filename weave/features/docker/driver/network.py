@@ -140,7 +140,7 @@ class DockerDriver:
             raise EnvironmentFailure("internal error; see the router's log") from exc
 
     async def _refresh(self) -> None:
-        """Resync with Docker, to pick up network and container changes that trigger no plugin request."""
+        """Resync with Docker, to detect network and container changes about which Docker does not notify plugins."""
         settled = self._networks.local.keys() - self._provisioner.pending
         is_creating = self._provisioner.pending or self._addresses.has_new_pools
         replaced = frozenset() if is_creating else self._addresses.reserved  # Docker may not list a new network yet
@@ -165,7 +165,7 @@ class DockerDriver:
         """Accept a network. If it needs a different subnet, recreate it in the background."""
         identity, options = _text(request, "NetworkID"), request.get("Options")
         if not identity:
-            raise LocalError("the request has no NetworkID")
+            raise LocalError("Docker's request to create a network has no NetworkID")
         pools = [(pool.get("AddressSpace") == DRIVER, parse_network(str(pool.get("Pool")))) for pool in [
             *_items(request, "IPv4Data"), *_items(request, "IPv6Data")] if pool.get("Pool")]
         chosen = options.get(DRIVER_OPTIONS) if isinstance(options, dict) else None

@@ -80,7 +80,10 @@ class Sandboxes:
         """The sandboxes, by their path in Docker."""
 
     def find(self, path: str, found: JoiningContainer | None) -> Sandbox:
-        """Find or register the sandbox at `path`. Without `found`, a new sandbox gets a provisional container id."""
+        """Return the sandbox (network namespace) at `path`, registering it if it is new.
+
+        If Docker has not identified the container (`found` is None), a new sandbox gets a provisional container id.
+        """
         netns = Path(f"/proc/{self._daemon.engine.pid}/root{path}")
         return self._known.setdefault(path, Sandbox(
             netns, *((PROVISIONAL + path.rpartition("/")[2], "") if found is None else (found.container, found.name))))
@@ -89,7 +92,7 @@ class Sandboxes:
         """Record that an endpoint needs this interface name; raise `LocalError` if the container already uses it."""
         if await _in_namespace(sandbox.netns, partial(interface_names.is_taken, name)):
             raise LocalError(f"the container already has an interface {name}; choose another interface name, or "
-                             "connect this network first")
+                             "connect the container to this network before its other networks")
         sandbox.named.add(endpoint)
 
     async def hide_overlapping_routes(self, sandbox: Sandbox, endpoint: str, spec: AttachSpec) -> None:

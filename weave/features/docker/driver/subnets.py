@@ -35,10 +35,10 @@ def block_prefix(range_: IPNetwork) -> int | None:
 def choose_subnet(name: str, range_: IPNetwork, taken: Collection[IPNetwork],
                   used: Collection[IPInterface],
                   is_usable: Callable[[IPNetwork], bool] = lambda _: True) -> IPNetwork | None:
-    """Choose a subnet for a network name. Skip subnets that overlap `taken` or contain an address in use.
+    """Choose a subnet of `range_` for the Docker network `name`; return None if no subnet is free.
 
-    An address whose subnet is exactly the block is ignored: it belongs to the same network, which another host has just
-    created.
+    A candidate is skipped if it overlaps `taken` or contains an address in `used`. The exception is an address that is
+    configured with exactly the candidate subnet: it belongs to the same network, which another host has just created.
     """
     others = [subnet for subnet in taken if subnet.version == range_.version]
     busy = [(int(address.ip), address.network) for address in used if address.version == range_.version]
