@@ -75,7 +75,7 @@ class Denials:
             self._forget_oldest()
 
     def _bounded(self, request: str) -> str:
-        """Truncate a request's text for the denial list. In a full list, new requests become "other requests"."""
+        """Return the text under which a denied HTTP request is listed: truncated, or "other requests" at the limit."""
         shown = request[:MAX_REQUEST_CHARACTERS]
         is_full = len(self._requests) - ("" in self._requests) >= MAX_REQUESTS
         return "other requests" if is_full and shown not in self._requests else shown

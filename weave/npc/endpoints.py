@@ -47,7 +47,7 @@ class RouterEndpoint:
 
     @property
     def key(self) -> Key:
-        """Return the container's namespace and name for policies. The name need not be unique across hosts."""
+        """Return the namespace and name under which policies see this container. Other hosts may use the same name."""
         return Key(*namespaced(self.labels, self.container))
 
 
@@ -88,7 +88,8 @@ def read_endpoints(value: object) -> tuple[int, list[RouterEndpoint]]:
         raise RemoteError("the router's response has no endpoints; run the same version of the router and weave-npc")
     generation = value.get("generation")
     if not isinstance(generation, int):
-        raise RemoteError("the router's response has no generation; run the same version of the router and weave-npc")
+        raise RemoteError("the router's endpoint list has no generation number; run the same version of the router and "
+                          "weave-npc")
     return generation, [_read(item) for item in value["endpoints"]]
 
 
@@ -122,7 +123,7 @@ class EndpointStore:
     _until: float = 0.0
 
     def restarted(self, now: float) -> None:
-        """Record that the router has restarted."""
+        """Record a router restart: the known remote endpoints stay valid for `GRACE_S`, while the router resyncs."""
         remote = {mac: endpoint for mac, endpoint in self._current.items() if not endpoint.is_local}
         self._before = {**(self._before if now < self._until else {}), **remote}
         self._until = now + GRACE_S
@@ -133,7 +134,7 @@ class EndpointStore:
         self._current = {endpoint.mac: self._same(endpoint) for endpoint in endpoints}
 
     def deadline(self) -> float | None:
-        """Return the expiry time of the endpoints that were restored after a restart; None if there are none."""
+        """Return when the remote endpoints retained from before a router restart expire; None if there are none."""
         return self._until if self._before else None
 
     def endpoints(self, now: float) -> list[RouterEndpoint]:

@@ -128,7 +128,8 @@ class Placement:
 def _with_bridges(hosts: Sequence[MeshHost], endpoints: Sequence[RouterEndpoint]) -> list[MeshHost]:
     """Add each host's bridge IPs to its addresses. Older routers announce bridge IPs only as endpoints.
 
-    Remove addresses that containers use: the bridge address of a removed host may have been allocated again.
+    Addresses that containers use are removed from the hosts, because the bridge IP of a removed host may have been
+    reallocated to a container.
     """
     found = {host.peer: host for host in hosts}
     used: set[IPAddress] = set()
@@ -170,8 +171,8 @@ def _located(pod: Pod, here: Set[IPAddress], endpoints: Sequence[RouterEndpoint]
 def _disambiguate(groups: Mapping[_Home, Sequence[RouterEndpoint]]) -> dict[Key, Sequence[RouterEndpoint]]:
     """Return the endpoints of each container, keyed by a name that is unique across hosts.
 
-    Containers on different hosts may have the same name (`ip netns add blue`). Such a container has this name on its
-    own host, and `blue@h2` on others.
+    Containers on different hosts may have the same name (`ip netns add blue`). The local container then keeps the name
+    `blue`, and the container on host h2 is called `blue@h2`.
     """
     homes = Counter(key for key, _, _ in groups)
     named: dict[Key, Sequence[RouterEndpoint]] = {}

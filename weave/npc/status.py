@@ -201,7 +201,10 @@ def _manifests(cluster: Cluster) -> Iterator[object]:
 
 
 def _service_manifests(cluster: Cluster) -> Iterator[object]:
-    """Yield the manifests of services and EndpointSlices. A separate JSON key keeps older CLIs compatible."""
+    """Yield the manifests of services and EndpointSlices.
+
+    The response lists them under a separate JSON key, which older CLIs ignore.
+    """
     for service in cluster.services.values():
         yield {"apiVersion": "v1", "kind": "Service",
                "metadata": {"namespace": service.namespace, "name": service.name, "labels": dict(service.labels)},

@@ -41,7 +41,7 @@ class ResolvedAddresses:
             self._globs = tuple(filter(is_glob, self._until))
 
     def learn(self, resolution: Resolution, now: float) -> list[tuple[str, IPAddress]]:
-        """Learn the addresses in a reply; return the new ones, with the matching name or wildcard."""
+        """Cache the addresses in a DNS reply; return each new address with the domain pattern that matched."""
         until = now + min(resolution.ttl_s, MAX_TTL_S) + GRACE_S
         names = [name for name in patterns_of(resolution.name) if name in self._until]
         names += (glob for glob in self._globs if matches_domain(glob, resolution.name))

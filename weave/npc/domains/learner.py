@@ -80,7 +80,7 @@ class PacketSender:
             opened.close()
 
     def send(self, packet: ParsedPacket) -> None:
-        """Send a packet. If this fails, the packet is lost."""
+        """Send a packet to the bridge. A packet that cannot be sent is dropped."""
         mtu = self._mtu() if len(packet.data) > SAFE_MTU else SAFE_MTU
         destination = socket.inet_ntop(FAMILIES[packet.version], packet.destination)
         try:
@@ -127,7 +127,7 @@ class NameLearner:
     _waiting: int = 0
 
     def follow(self, rules: PolicyRuleset) -> None:
-        """Set the policy rules whose domain names are matched against DNS replies."""
+        """Set the domain names to look for in DNS replies, from the current ruleset."""
         self.addresses.set_names({domain for domain, _ in rules.domain_sets})
         if rules.delays_replies:
             self._is_needed.set()
@@ -220,7 +220,7 @@ class NameLearner:
                 await self.enforcer.add_addresses(fresh)
                 await self.prepared(fresh)
         except EnvironmentFailure as exc:
-            log.warning("cannot add the addresses of a domain name; reloading the rules",
+            log.warning("cannot add a domain name's resolved IPs to the nftables sets; reloading the policy rules",
                         extra=fields(reason=exc))
             self.changed()
         finally:

@@ -77,7 +77,10 @@ def read_packet(data: bytes) -> ParsedPacket | None:
 
 
 def ready(packet: ParsedPacket, mtu: int) -> Iterator[bytes]:
-    """Yield the packets to send: the packet with its checksums, or several parts if it exceeds the MTU."""
+    """Yield a diverted DNS reply ready for reinjection, with valid checksums.
+
+    If the packet exceeds the MTU, a TCP packet is split into segments, and a UDP reply is truncated.
+    """
     if len(packet.data) <= mtu:
         yield _with_checksum(packet, bytearray(packet.data))
     elif packet.protocol == UDP:

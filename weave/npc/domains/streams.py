@@ -27,7 +27,7 @@ class Streams:
         self._streams: dict[bytes, _Stream] = {}
 
     def feed(self, packet: ParsedPacket) -> Iterator[bytes]:
-        """Yield the messages that a segment completes."""
+        """Add a TCP segment to its stream, and yield the DNS messages that are now complete."""
         stream = self._streams.get(packet.stream)
         if stream is None or packet.is_opening:
             self._streams.pop(packet.stream, None)

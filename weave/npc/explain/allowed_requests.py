@@ -49,7 +49,7 @@ def allowed_requests(cluster: Cluster, family: int) -> list[AllowedRequests]:
 
 
 def request_changes(before: Cluster, after: Cluster, family: int) -> list[RequestChange]:
-    """Return how the policies of `after` would change the allowed HTTP requests."""
+    """Return how the allowed HTTP requests would change if the policies in `after` replaced those in `before`."""
     after = same_ends(before, after)
     found = mentions_of([before, after])
     ends, ports = group_ends(before, found, family), group_ports(before, found)

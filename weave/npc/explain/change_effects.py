@@ -34,11 +34,14 @@ def openings_text(found: Sequence[dict[str, str]], *, is_applied: bool = False) 
 
 def still_allowed(after: Cluster, change: Cluster, ends: Collection[ConnectionEnd], flows: Sequence[FlowReport],
                   owners: Owners, words: Collection[str]) -> PodConnection | None:
-    """Return a connection that `--deny` expects to be denied but the new policies allow; None if there is none.
+    """Return a connection that violates `weave policy apply --deny`; None if there is none.
 
-    `change` has only the applied policies. `words` name the denied endpoint, which has the pods or addresses `ends`.
-    The endpoint must not reach any pod whose ingress the change restricts. It must also lose its recorded flows with
-    the pods that the change selects, or else all its recorded flows. DNS queries are ignored.
+    `words` are the names given for the endpoint to deny, and `ends` are its pods or addresses. `after` has all policies
+    after the change, and `change` has only the policies being applied.
+
+    Two kinds of connection must be denied: those from the endpoint to any pod whose ingress `change` restricts, and the
+    endpoint's recorded flows with pods that `change` selects. If neither kind exists, all recorded flows of the
+    endpoint must be denied. DNS queries are ignored.
     """
     policies, applied = Policies(after), Policies(change)
     recorded = [one.connection for one in locate(policies, [flow for flow in flows if involves(flow, words)],

@@ -41,7 +41,7 @@ PREPOSITIONS = {Direction.EGRESS: "to", Direction.INGRESS: "from"}
 # Text
 
 def traces_text(policies: Policies, connections: Sequence[PodConnection]) -> str:
-    """Explain the verdicts for all connections of one query; identical explanations are printed once."""
+    """Explain the policy verdicts for these connections as text; identical explanations are printed once."""
     alike: dict[object, list[PodConnection]] = {}
     for connection in connections:
         alike.setdefault((evaluate(policies, connection), connection.port), []).append(connection)
@@ -167,7 +167,7 @@ def _describe_rule(rule: PolicyRule | TierRule, direction: Direction) -> str:
 
 
 def describe_peer(peer: Peer) -> str:
-    """Describe a peer of a rule."""
+    """Describe the peer (source or destination) of a policy rule for display."""
     match peer:
         case PodPeer(namespaces, pods):
             which = f"pods {describe(pods)}" if pods.requirements else "all pods"
@@ -219,7 +219,10 @@ def _problems(policies: Policies, decision: Decision) -> Iterator[tuple[str, str
 # JSON
 
 def traces_json(policies: Policies, connections: Sequence[PodConnection]) -> dict[str, object]:
-    """Explain the connections of one query as JSON. A denied connection comes first; the others are in `also`."""
+    """Explain the policy verdicts for these connections as JSON.
+
+    The top-level object describes one connection, a denied one if there is any. The key `also` lists the others.
+    """
     first, *others = sorted(connections, key=lambda connection: evaluate(policies, connection).allowed)
     return {**trace_json(policies, first), "also": [trace_json(policies, other) for other in others]}
 

@@ -20,7 +20,7 @@ FAMILIES = (4, 6)
 
 
 class CurrentAccess:
-    """Evaluates the current policies for one representative pod of each policy equivalence class."""
+    """Checks what the current policies allow, evaluating only one pod of each group that policies treat alike."""
 
     def __init__(self, policies: Policies) -> None:
         self._policies = policies
@@ -29,7 +29,7 @@ class CurrentAccess:
 
     def is_open(self, subject: Workload, direction: Direction, peer: Workload | IPAddress, protocol: Protocol,
                 port: int) -> bool:
-        """Return whether the current policies already allow everything that the proposed rule would allow."""
+        """Return whether the current policies already allow all traffic between `subject` and `peer` on a port."""
         return all(self._is_open(own, direction, other, protocol, port)
                    for family in (FAMILIES if isinstance(peer, Workload) else (peer.version,))
                    for own in self._restricted(subject, direction, family)

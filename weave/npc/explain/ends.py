@@ -38,7 +38,7 @@ def find_connections(policies: Policies, source: str, destination: str, port: Po
                      namespace: str = DEFAULT_NAMESPACE) -> Sequence[PodConnection]:
     """Return the connections from `source` to `destination`, IPv4 first; raise `LocalError` if there are none.
 
-    The default port is the only port of a service, or else tcp/80.
+    Without `port`, a service is reached on its only port, and any other destination on tcp/80.
 
     Each argument is `NAMESPACE/POD`, a pod in the default namespace, an address or a service; the destination may also
     be a domain name. If containers on several hosts share a name, the local container is meant (see `placement`).
@@ -102,7 +102,7 @@ def _outside(policies: Policies, query: str, namespace: str) -> ConnectionEnd:
 
 
 def _over_families(source: ConnectionEnd, destination: ConnectionEnd) -> Iterator[tuple[ConnectionEnd, ConnectionEnd]]:
-    """Yield a source and destination pair for each common IP family. Pods without an IP yield a single pair."""
+    """Yield a (source, destination) pair for each IP family that both have; one pair if neither has an IP yet."""
     families = [_families(end) for end in (source, destination)]
     shared = families[0] & families[1] if all(families) else families[0] | families[1] or {4}
     for family in sorted(shared):

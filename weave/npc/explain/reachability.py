@@ -64,7 +64,7 @@ def _split(matrix: Matrix, row: int) -> list[tuple[tuple[PortGroup, ...], Bits]]
 
 
 def table_text(reaches: Sequence[Reachability]) -> str:
-    """Format the table as text: for each source, the allowed ports and their destinations."""
+    """Format the reachability table as text: for each source, the allowed ports and their destinations."""
     lines = []
     for source, own in groupby(reaches, key=lambda reach: reach.source):
         lines.append(f"from {source}")
@@ -100,7 +100,7 @@ def contains_port(ports: PortGroup, protocol: Protocol | None, port: int) -> boo
 
 
 def table_json(reaches: Sequence[Reachability], family: int) -> dict[str, object]:
-    """Return the table as JSON."""
+    """Return the reachability table as JSON."""
     return {"family": family, "ends": _ends(one for reach in reaches for one in (reach.source, *reach.destinations)),
             "reach": [{"from": str(reach.source), "to": [str(one) for one in reach.destinations],
                        "ports": ["all"] if reach.is_all else _merged(reach.ports)} for reach in reaches]}

@@ -60,10 +60,10 @@ class Replay:
 
 
 def replay(before: Cluster, after: Cluster, flows: Sequence[FlowReport], owners: Owners) -> Replay:
-    """Evaluate recorded flows against the policies of two clusters with the same pods.
+    """Return the effect of a policy change on the recorded flows. `before` and `after` have the same pods.
 
-    A flow counts as cut or opened only if the two verdicts differ, because policies may have changed since the flow was
-    recorded.
+    Each flow is evaluated against both the old and the new policies. Its recorded verdict is not used for the
+    comparison, because the policies may have changed since the flow was recorded.
     """
     old, new = Policies(before), Policies(after)
     recorded = locate(new, flows, owners)
@@ -98,7 +98,7 @@ def replay(before: Cluster, after: Cluster, flows: Sequence[FlowReport], owners:
 
 
 def _changed_pods(old: Policies, new: Policies) -> Set[_Governed]:
-    """Return the pods and directions whose policies differ. No other pod's connections are affected."""
+    """Return each (pod, direction) whose policies differ between `old` and `new`."""
     return {(key, direction) for key, pod in new.cluster.pods.items() for direction in Direction
             if old.governing(pod, direction) != new.governing(pod, direction)
             or any(old.tier(pod, direction, tier) != new.tier(pod, direction, tier) for tier in Tier)}
@@ -114,7 +114,7 @@ def refused_by_change(before: Cluster, record: Iterable[FlowReport], denied: Seq
                       owners: Owners) -> list[FlowReport]:
     """Return the recorded flows that were allowed before the policy change and are denied now.
 
-    For a denied UDP flow the record shows only the denial, although the flow may have been allowed before.
+    A denied UDP flow needs no earlier record as an allowed flow, because the flow records show only its denial.
     """
     used = {_pair(flow) for flow in record if flow["Verdict"] != DENIED or flow["Protocol"] == "udp"}
     policies = Policies(before)
@@ -143,7 +143,7 @@ def _replayed(flow: FlowReport, direction: str = "", policies: tuple[str, ...] =
 
 
 def _deciding(before: Cluster, after: Cluster, stage: Stage, policies: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the names of the policies that deny a connection. If some of them changed, return only those."""
+    """Return the names of the policies that deny a connection, limited to the changed policies if there are any."""
     if stage in CLUSTER_STAGES:
         return tuple(map(cluster_policy_name, policies))
     keys = {name: Key(*name.split("/", 1)) for name in policies}
@@ -204,7 +204,7 @@ _FOR_TERMINALS = {
 
 
 def replay_text(found: Replay, *, for_terminal: bool = False) -> str:
-    """Format a replay as text."""
+    """Format the effect of a policy change on the recorded flows as text."""
     words = _FOR_TERMINALS if for_terminal else _FOR_SCRIPTS
     parts = [_table(words[kind], flows) for kind, flows in (
         ("cuts", found.cuts), ("opens", found.opens), ("limits", found.limits)) if flows]
@@ -225,7 +225,7 @@ def _table(title: str, flows: Sequence[ReplayedFlow]) -> str:
 
 
 def replay_json(found: Replay) -> dict[str, object]:
-    """Return a replay as JSON."""
+    """Return the effect of a policy change on the recorded flows as JSON."""
     return {"cuts": _rows(found.cuts), "opens": _rows(found.opens), "limits": _rows(found.limits),
             "gone": _rows(found.gone), "judged": found.judged}
 

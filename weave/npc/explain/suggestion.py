@@ -3,8 +3,8 @@
 Each workload with recorded flows gets one policy for both directions. A pod is selected by its workload's labels, and
 any other peer by its address. DNS is allowed to all destinations, because a pod may not have sent a query yet.
 
-A suggestion opens nothing that the current policies deny, except the denied flows that the caller passes. So it omits
-a rule that would lift an HTTP rule, and the DNS rule if the current policies restrict DNS.
+A suggestion allows nothing that the current policies deny, except the denied flows that the caller asks to allow. So it
+omits any rule that would override an HTTP rule. It also omits the DNS rule if the current policies restrict DNS.
 """
 
 import re
@@ -75,7 +75,7 @@ class _Seen:
     seconds_ago: float = float("inf")
 
     def add(self, other: "_Seen") -> None:
-        """Add the recorded traffic of another peer."""
+        """Merge the recorded traffic in `other` into this object."""
         self.ports |= other.ports
         self.names |= other.names
         self.connections += other.connections
@@ -146,7 +146,10 @@ def _add(traffic: _Traffic, recorded: RecordedConnection, workloads: Workloads) 
 
 def _by_peer(workload: Workload, direction: Direction, connections: Sequence[tuple[_Peer, RecordedConnection]],
              access: CurrentAccess, restricted: list[FlowReport]) -> Mapping[_Peer, _Seen]:
-    """Aggregate connections by peer. Flows whose allow rule would widen current access go to `restricted` instead."""
+    """Aggregate a workload's recorded connections by peer.
+
+    A flow is appended to `restricted` instead if a rule for it would allow more than the current policies do.
+    """
     peers: dict[_Peer, _Seen] = {}
     for peer, one in connections:
         flow, protocol, port = one.flow, one.connection.protocol, one.connection.port

@@ -51,12 +51,15 @@ class Maps:
     rules: Rows
 
     def rows(self, name: str) -> Rows:
-        """Return the contents of one map."""
+        """Return the rows of one haproxy map."""
         return {"servers": self.servers, "clients": self.clients, "outside": self.outside, "rules": self.rules}[name]
 
 
 def maps_of(plan: RequestPlan, generation: int, former: Sequence[str] = ()) -> Maps:
-    """Compile the HTTP rules into haproxy maps. `former` lists the servers that previously had HTTP rules."""
+    """Compile the HTTP rules into haproxy maps.
+
+    `former` lists the servers whose HTTP rules were removed; the maps allow all requests to these servers.
+    """
     numbers: dict[object, str] = {}
     servers, rules = [], [_escaped(f"^{_ANY_KIND}{_OPEN} ")]
     for name, server in (*((f"{address}:{port}", found) for (address, port), found in plan.servers.items()),
@@ -156,7 +159,7 @@ def _printable(text: str) -> str:
 
 
 def steps(old: Maps, new: Maps) -> Iterator[tuple[str, Rows]]:
-    """Yield the map updates in the order in which they must be loaded."""
+    """Yield the haproxy map updates in the order in which they must be loaded."""
     for name in ("clients", "outside"):
         before, after = dict(old.rows(name)), dict(new.rows(name))
         yield name, tuple((network, _group(before, network) + _group(after, network)) for network in before | after)

@@ -49,9 +49,9 @@ MACS = "macs"
 
 
 def static_routes(endpoints: Sequence[RouterEndpoint]) -> frozenset[str]:
-    """Return the routes and neighbours through which the proxy reaches all endpoints.
+    """Return the static routes and neighbour entries through which the HTTP proxy reaches all endpoints.
 
-    The entries are static, because other hosts have no route to the proxy's MAC and could not answer its ARP requests.
+    The proxy cannot use ARP, because other hosts have no forwarding entry for its MAC and could not reply.
     """
     return frozenset([*(f"route {network}" for one in endpoints for network in one.networks),
                       *(f"neigh {address} lladdr {one.mac} nud permanent" for one in endpoints
@@ -134,7 +134,8 @@ class HttpProxy:
     async def follow(self, plan: RequestPlan, endpoints: Sequence[RouterEndpoint]) -> Steering | None:
         """Load the HTTP rules into haproxy; return the connections to redirect, or None if haproxy is down.
 
-        The first HTTP rule waits for haproxy to start. Otherwise the rule would close its port in the meantime.
+        When the first HTTP rule appears, this method waits for haproxy to start. Otherwise the rule's port would be
+        blocked until haproxy is running.
         """
         self._plan = plan
         if plan:
@@ -262,8 +263,8 @@ class HttpProxy:
     def _write_files(self) -> None:
         """Write haproxy's configuration and initial maps.
 
-        The controller lacks CAP_CHOWN, so haproxy's directory is open to all users until haproxy has started. Only
-        root can enter the parent.
+        The controller lacks CAP_CHOWN, so haproxy's directory is world-writable until haproxy has started. That is
+        safe, because only root can enter the parent directory.
         """
         self._generation += 1
         self._former.clear()

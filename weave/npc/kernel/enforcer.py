@@ -90,9 +90,9 @@ class Enforcer:
             await self._reconcile(ruleset)
 
     async def add_addresses(self, found: Iterable[tuple[str, IPAddress]]) -> None:
-        """Add newly resolved addresses to the nftables sets. The change takes effect before the call returns.
+        """Add newly resolved addresses of domain names to the nftables sets; they are in effect on return.
 
-        The next ruleset contains them too. This waits for a change in progress, which may replace the sets.
+        This method first waits for any ruleset update in progress, because that update may replace the sets.
         """
         async with self._lock:
             if self.loaded is None:

@@ -107,7 +107,8 @@ class NftWatch:
     async def foreign_change(self, own_ports: Collection[int]) -> None:
         """Wait until another process has changed the policy tables, or until notifications were lost.
 
-        `own_ports` are the port ids of the controller's sockets. More may be added during the wait.
+        Changes from the netlink port IDs in `own_ports` are the controller's own, and are ignored. The caller may add
+        IDs during the wait.
         """
         while True:
             await trio.lowlevel.wait_readable(self._socket)
@@ -158,7 +159,7 @@ def _delaying(protocol: int) -> bytes:
 
 
 def _replace(removed: Sequence[bytes], added: Sequence[bytes]) -> list[Message]:
-    """Return the transaction that renews elements of the set `delaying`."""
+    """Return the transaction that deletes and adds elements of `delaying`, the set that enables DNS interception."""
     head = _set_head(POLICY, DELAYING)
     first, last = nftables.transaction([], [])
     middle = [Message(nftables.NFNL_SUBSYS_NFTABLES << 8 | kind, flags,

@@ -54,7 +54,7 @@ def listening(group: int = POLICY_REPORTS, copied_bytes: int = REPORT_BYTES, *,
               at_once: bool = False) -> Iterator[socket.socket]:
     """Provide a socket that receives the packets of an NFLOG group; raise `EnvironmentFailure` if this fails.
 
-    Without `at_once`, the kernel batches packets briefly.
+    With `at_once`, the kernel delivers each packet immediately instead of in batches.
     """
     wait = attribute(CFG_THRESHOLD, _U32.pack(1)) if at_once else attribute(CFG_TIMEOUT, _U32.pack(FLUSH_CENTISECONDS))
     try:
@@ -96,7 +96,7 @@ async def receive(opened: socket.socket) -> list[DeniedPacket]:
 
 
 def read_reports(data: bytes) -> list[DeniedPacket]:
-    """Parse the reports in one datagram; raise `GarbledNetlink` if it is invalid."""
+    """Parse the denied packets in one NFLOG datagram; raise `GarbledNetlink` if it is invalid."""
     reports = (_read_packet(tag.partition(b"\0")[0].decode(errors="replace").strip(), packet)
                for tag, packet in logged_packets(data))
     return [report for report in reports if report is not None]

@@ -81,7 +81,7 @@ class _Policy:
 
     @property
     def home(self) -> Selector:
-        """Return the default namespace selector for the policy's peers."""
+        """Return the namespace selector for peers that specify none: the policy's namespace, or all if it has none."""
         if self.namespace is None:
             return EVERYTHING
         return make_selector([Requirement(NAMESPACE_NAME, Operator.IN, frozenset([self.namespace]))])
@@ -162,7 +162,7 @@ def parse_cilium_policy(namespace: str | None, name: str, spec: object,
 
 
 def _select(policy: _Policy, read: Fields) -> None:
-    """Parse the policy's subject. Raise `ManifestError` if the selector is invalid."""
+    """Parse the `endpointSelector` of a Cilium policy into `policy`; raise `ManifestError` if it is invalid."""
     policy.namespaces = policy.home
     where = f"{policy.where}.endpointSelector"
     if "endpointSelector" not in read:
@@ -192,7 +192,7 @@ def _isolated(policy: _Policy, read: Fields) -> Mapping[str, bool]:
 
 def _combined(policy: _Policy, opened: Mapping[str, Sequence[PolicyRule]], denied: Mapping[str, Sequence[TierRule]],
               isolated: Mapping[str, bool]) -> NetworkPolicy | ClusterPolicy | CombinedPolicy:
-    """Translate a Cilium policy to NetworkPolicies and tier policies. Parse errors are attached to the first policy."""
+    """Translate a Cilium policy to NetworkPolicies and cluster policies; the first of them carries any errors."""
     parts: list[NetworkPolicy | ClusterPolicy] = []
     if policy.namespace is None:
         reason = f"in a {CLUSTERWIDE_KIND}; write them as {CILIUM_KIND}"

@@ -58,15 +58,15 @@ class CiliumEndpointError(ManifestError):
 
 
 def parse_peers(read: Fields, where: str, direction: str, problems: list[str]) -> tuple[Peer, ...] | None:
-    """Return the peers of a rule, including invalid peers; None means that the rule matches all peers.
+    """Return the peers of a Cilium rule; None means that the rule matches all peers.
 
-    A valid peer that can match nothing is omitted, and reported in `problems`.
+    An invalid peer is returned as `Invalid`. A valid peer that can never match is omitted, and reported in `problems`.
     """
     given = [name for name in PEER_FIELDS[direction] if name in read]
     if not given:
         return None
     if len(given) > 1:
-        raise ManifestError(f"{where} has {given[0]} and {given[1]}; write a separate rule for each")
+        raise ManifestError(f"{where} has both {given[0]} and {given[1]}; write a separate rule for each")
     where, kind = f"{where}.{given[0]}", given[0].removeprefix("from").removeprefix("to")
     listed = items(read[given[0]], where)
     if not listed:
@@ -90,8 +90,8 @@ def parse_peers(read: Fields, where: str, direction: str, problems: list[str]) -
 def _as_sources(peers: Sequence[Peer]) -> tuple[Peer, ...]:
     """Translate the peers of a Cilium ingress rule to weave's source peers.
 
-    A host masquerades external clients, so the host's mesh addresses also match `world` and CIDRs. The entity `host`
-    is omitted, because a node always reaches its own pods.
+    Hosts masquerade external clients, so the entity `world` and CIDR peers also match the hosts' own addresses. The
+    entity `host` is omitted, because a node always reaches its own pods.
     """
     return tuple(replace(peer, matches_mesh_addresses=True) if isinstance(peer, OutsidePeer)
                  else _ALL_NODES if isinstance(peer, HostPeer) else peer
@@ -147,7 +147,8 @@ def _endpoints(value: object, where: str) -> PodPeer:
 def parse_endpoints(value: object, where: str, *, is_subject: bool = False) -> tuple[Selector, Selector | None]:
     """Parse an endpoint selector into a pod selector and a namespace selector (None if absent).
 
-    A policy's subject often excludes Cilium's health endpoints. Those are not pods, so the condition is dropped.
+    With `is_subject`, conditions that exclude Cilium's internal endpoints, such as its health endpoints, are dropped,
+    because these endpoints are not pods.
     """
     read = fields(value, where, ("matchLabels", "matchExpressions"))
     pods: dict[str, object] = {}
@@ -199,7 +200,7 @@ def _excludes_others(expression: Fields) -> bool:
 
 def _placed(key: object, where: str, pods: dict[str, object],
             namespaces: dict[str, object]) -> tuple[dict[str, object], str]:
-    """Return whether a label key applies to pods or to namespaces, and the key without Cilium's prefixes."""
+    """Return the selector (`pods` or `namespaces`) that a label key belongs in, and the key without prefixes."""
     name = text(key, f"a key of {where}")
     if name.startswith(_RESERVED):
         raise CiliumEndpointError(f"{where} has the label {quoted(name)}, which is reserved and matches no pod")

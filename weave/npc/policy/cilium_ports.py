@@ -30,7 +30,8 @@ def parse_ports(value: object, where: str, *,
     ports = parse_plain_ports(read, where)
     rules = fields(read.get("rules"), f"{where}.rules", ("http", "dns"))
     if any(entry != {"matchPattern": "*"} for entry in items(rules.get("dns"), f"{where}.rules.dns")):
-        raise ManifestError(f"{where}.rules.dns should be matchPattern \"*\"; this version does not filter queries")
+        raise ManifestError(f"{where}.rules.dns should be matchPattern \"*\", because weave does not filter DNS "
+                            "queries")
     patterns = items(rules.get("http"), f"{where}.rules.http")
     names = items(read.get("serverNames"), f"{where}.serverNames")
     if not patterns and not names:
@@ -49,7 +50,7 @@ def parse_ports(value: object, where: str, *,
 
 
 def parse_plain_ports(read: Fields, where: str) -> tuple[PortRange | NamedPort | AnyPort, ...]:
-    """Parse the field `ports`, which must have an entry."""
+    """Parse the `ports` list of a Cilium rule; raise `ManifestError` if it is empty."""
     listed = items(read.get("ports"), f"{where}.ports")
     if not listed:
         raise ManifestError(f"{where}.ports should have at least one entry")
@@ -130,6 +131,6 @@ def likely_mistakes(requests: Sequence[ContentPattern]) -> Iterator[str]:
 
 
 def _demands(pattern: str, mark: str) -> bool:
-    """Return whether a regular expression contains the character `mark`, with the first one outside all groups."""
+    """Return whether `mark` occurs in a regular expression, and its first occurrence is outside all parentheses."""
     before, found, _ = pattern.partition(mark)
     return bool(found) and before.count("(") == before.count(")")

@@ -121,7 +121,7 @@ def _denied_ports(read: Fields, where: str, problems: list[str]) -> tuple[Port, 
 
 
 def _with_hosts(peer: Peer) -> OutsidePeer | None:
-    """Extend a CIDR peer to also match host IPs; return None for `world` and for other peer types."""
+    """Return a copy of a CIDR peer that also matches host IPs; None for a /0 block or another type of peer."""
     if isinstance(peer, OutsidePeer) and isinstance(peer.addresses, BlockPeer) and peer.addresses.block.prefixlen:
         return replace(peer, matches_mesh_addresses=True)
     return None
@@ -131,7 +131,7 @@ def parse_requirements(read: Fields, direction: str, where: str, home: Selector,
                        problems: list[str]) -> tuple[TierRule, ...]:
     """Return rules that deny all pods without the labels that `fromRequires` or `toRequires` demand.
 
-    These fields allow nothing. They restrict what any other policy allows for the same pods.
+    In Cilium, these two fields never allow traffic. They only restrict what other rules allow for the same pods.
     """
     field = f"{DIRECTIONS[direction]}Requires"
     listed = read.get(direction)
@@ -203,7 +203,7 @@ def _rule(value: object, where: str, direction: str, problems: list[str]) -> lis
 
 
 def _dns_at_hosts(peers: Sequence[Peer] | None, ports: Sequence[Port]) -> list[PolicyRule]:
-    """Return a rule that lets `toCIDR` match hosts on port 53, where weave DNS and node-local DNS caches listen."""
+    """Return an extra rule that extends `toCIDR` to host IPs on port 53, for weave DNS and node-local DNS caches."""
     blocks = tuple(filter(None, map(_with_hosts, peers or ())))
     dns = tuple(PortRange(protocol, DNS_PORT, DNS_PORT) for protocol in (Protocol.TCP, Protocol.UDP)
                 if not ports or AnyPort(protocol) in ports or any(

@@ -54,7 +54,7 @@ class Dialect:
 
     @property
     def known(self) -> Sequence[str]:
-        """Return the fields that a spec may have."""
+        """Return the field names that are valid in the `spec` of this kind of cluster policy."""
         return ("subject", "ingress", "egress", *(() if self.tier else ("tier",)),
                 *(("priority",) if self.has_priority else ()))
 
@@ -206,7 +206,7 @@ def _ports(read: Fields, peers: str, where: str, dialect: Dialect) -> tuple[Port
         raise ManifestError(f"{where} should have at least one entry, or be absent")
     ports = tuple(dialect.read_port(entry, f"{where}[{index}]") for index, entry in enumerate(listed))
     if any(isinstance(port, NamedPort) for port in ports) and not _are_pods(read[peers]):
-        raise ManifestError(f"{where} has a named port, which is invalid with non-pod peers")
+        raise ManifestError(f"{where} has a named port, which is allowed only if all peers of the rule are pods")
     return ports
 
 

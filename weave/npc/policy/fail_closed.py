@@ -30,7 +30,11 @@ Substitute = Callable[[Peer, bool], Sequence[Peer]]
 
 
 def _without_hosts(peer: Peer, allows: bool) -> Sequence[Peer]:
-    """Rewrite a rule to fail closed while host IPs are unknown, because any external IP may belong to a host."""
+    """Return the fail-closed replacement for a rule's peer while the IPs of hosts are unknown.
+
+    Any external IP may then belong to a host. So an allow rule loses its peers that exclude hosts, and a deny rule for
+    hosts also denies all external IPs.
+    """
     if allows:
         return () if isinstance(peer, OutsidePeer) and not peer.matches_mesh_addresses else (peer,)
     return (peer, *ALL_EXTERNAL) if isinstance(peer, NodePeer | HostPeer) else (peer,)

@@ -116,7 +116,7 @@ def boolean(value: object, where: str) -> bool:
 
 
 def plain_name(value: object, where: str) -> str:
-    """Return a non-empty name. Upper case is allowed, because containers and hosts outside Kubernetes may use it."""
+    """Validate and return an object's name. Upper case is allowed, because names outside Kubernetes may use it."""
     name = text(value, where, MAX_NAME_CHARACTERS)
     if not name:
         raise ManifestError(f"{where} is empty")

@@ -273,7 +273,8 @@ def group_ports(cluster: Cluster, found: Mentions, family: int = 4) -> list[Port
 def _of_protocol(protocol: Protocol, found: Mentions, named: set[tuple[Protocol, int]]) -> Iterator[PortGroup]:
     """Yield the port groups of one protocol.
 
-    A named port is a separate group, because another pod may use the same name for a different port.
+    Each port number that a port name resolves to forms a group of its own, because the same name may resolve to a
+    different number in another pod.
     """
     ranges = sorted({(one.first, one.last) for one in found.ranges if one.protocol is protocol})
     single = {number for transport, number in named if transport is protocol}

@@ -91,7 +91,8 @@ def _cilium_policy(manifest: object) -> NetworkPolicy | ClusterPolicy | Combined
 def _policy_fields(manifest: object) -> tuple[Fields, str, Sequence[str]]:
     """Return the metadata and name of a policy, and any error in the name.
 
-    A missing name raises an error. So does an unknown field next to `spec`, which indicates wrong indentation.
+    Raise `ManifestError` if the name is missing, or if there is an unknown top-level field, which indicates wrong
+    indentation.
     """
     read = fields(manifest, "the policy")
     for name in read.keys() - _TOP_FIELDS:

@@ -247,7 +247,7 @@ def has_requests(policy: NetworkPolicy, *directions: Direction) -> bool:
 
 
 def ports_with_requests(policies: Iterable[NetworkPolicy], pod: Pod, direction: Direction) -> set[int]:
-    """Return the ports of a pod, or of external servers, that have HTTP rules."""
+    """Return the TCP ports that have HTTP rules: the pod's own ports for ingress, or server ports for egress."""
     selected = [port for policy in policies for rule in rules_of(policy, direction) or () if rule.requests is not None
               for port in rule.ports or ()]
     return {port.first for port in selected if isinstance(port, PortRange)} | {

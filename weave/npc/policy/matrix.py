@@ -58,10 +58,10 @@ class Matrix:
 
     def requests_over(self, index: int, port: int,
                       direction: Direction) -> tuple[Bits, Sequence[tuple[str, ContentPattern, Bits]]]:
-        """Return the peer groups whose traffic with an endpoint group on a TCP port is subject to HTTP rules.
+        """Return the peer groups whose traffic with the pod group `index` on a TCP port is subject to HTTP rules.
 
-        A NetworkPolicy must isolate the group in this direction. The second result lists each request pattern with its
-        policy and the peers for which it is allowed.
+        The second return value lists each request pattern, with its policy and the peer groups for which it is allowed.
+        Call this only if a NetworkPolicy selects the pod group in this direction.
         """
         pod, ports = self.groups[index].end.pod, PortGroup(Protocol.TCP, ((port, port),))
         assert pod is not None
@@ -149,7 +149,7 @@ class Matrix:
         return opened
 
     def _matched(self, rule: PolicyRule | TierRule, index: int) -> Bits:
-        """Return the groups that match the peers of a rule that selects the pod group `index`."""
+        """Return the bit set of the groups that match a rule's peers. `index` is the pod group that has the rule."""
         pod = self.groups[index].end.pod
         assert pod is not None
         if rule.peers is None:
@@ -192,7 +192,7 @@ class Matrix:
 
     @cached_property
     def _pods(self) -> Bits:
-        """Return the groups of pods that can be peers."""
+        """Return the bit set of all pod groups except host-network pods, which pod selectors never match."""
         return self._where(lambda end: end.pod is not None and not end.pod.host_network)
 
     def _where(self, is_meant: Callable[[ConnectionEnd], bool]) -> Bits:
@@ -200,7 +200,7 @@ class Matrix:
 
     def _over(self, selected: Sequence[Port | Invalid] | None, index: int, ports: PortGroup,
               direction: Direction) -> Bits:
-        """Return the bit set of the peer groups for which a rule allows or denies the given port group."""
+        """Return the bit set of the peer groups for which a rule's ports (`selected`) include the group `ports`."""
         if selected is None:
             return self._all
         found = 0
@@ -236,7 +236,10 @@ def members(bits: Bits) -> Iterable[int]:
 
 
 def reported_destinations(groups: Sequence[EndGroup], index: int) -> Bits:
-    """Return the destination groups to report for a source. Self-traffic and pairs of non-pod groups are omitted."""
+    """Return the destination groups that the reachability table shows for the source group `index`.
+
+    Traffic from a pod to itself, and traffic between two groups that contain no pods, is omitted.
+    """
     source = groups[index]
     if source.kind is GroupKind.PODS:
         all_pods = (1 << len(groups)) - 1
@@ -247,5 +250,5 @@ def reported_destinations(groups: Sequence[EndGroup], index: int) -> Bits:
 
 
 def same_ends(one: Cluster, policies: Cluster) -> Cluster:
-    """Return a copy of the cluster `one`, with its policies replaced by those of the second cluster."""
+    """Return a copy of the cluster `one` that has the policies of the cluster `policies`."""
     return replace(one, policies=policies.policies, cluster_policies=policies.cluster_policies)

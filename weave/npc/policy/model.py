@@ -264,7 +264,7 @@ Peer = PodPeer | BlockPeer | NodePeer | HostPeer | ServicePeer | DomainPeer | Ou
 class RequestPattern:
     """A pattern for HTTP requests. Each regular expression must match the whole field; an empty one matches anything.
 
-    The expressions are of the subset that `weave.npc.policy.requests` checks.
+    The expressions use only the regex syntax that `weave.npc.policy.requests` accepts.
     """
 
     method: str = ""
@@ -373,7 +373,7 @@ class CombinedPolicy:
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """Return the error messages of all parts."""
+        """Return the error messages of all translated policies."""
         return tuple(problem for part in self.parts for problem in part.problems)
 
 

@@ -86,8 +86,8 @@ def identity_fields(read: Fields) -> tuple[str, str, Mapping[str, str]]:
 def namespace_of(metadata: Fields) -> str:
     """Return the namespace of an object, or the default namespace.
 
-    Upper case and underscores are accepted, because containers may be in such namespaces. A name that is not a valid
-    label value is an error.
+    Raise `ManifestError` unless the name is a valid label value. Unlike in Kubernetes, upper case and underscores are
+    accepted, because the namespaces of standalone containers may contain them.
     """
     declared = metadata.get("namespace")
     if declared is None or declared == "":

@@ -127,7 +127,8 @@ def unrolled_length(expression: str) -> int:
 def confined(pattern: str, excluded: str) -> str:
     """Restrict a regex so that it cannot match any character in `excluded`.
 
-    This keeps a match from running past the end of a field. A negated class also excludes `PLACEHOLDER`.
+    The HTTP proxy joins a request's fields into one string, and this keeps a match from running into the next field. A
+    negated class also excludes `PLACEHOLDER`.
     """
     def confine(token: re.Match[str]) -> str:
         if token["any"]:

@@ -74,7 +74,7 @@ NODE_OBJECTS = NodeAddresses(EVERYTHING, has_mesh_addresses=False)
 
 @dataclass(frozen=True, slots=True)
 class Compiled:
-    """A chain, and the sets and chains that it needs."""
+    """A compiled nftables chain, with the sets and the other chains that it refers to."""
 
     name: str
     chain: PolicyChain
@@ -97,7 +97,7 @@ def compile_policy(policy: NetworkPolicy, direction: Direction, family: int) -> 
 
 
 def compile_tier(policies: Sequence[ClusterPolicy], direction: Direction, family: int) -> Compiled:
-    """Return the chain of the policies of one tier, which must be sorted."""
+    """Compile the cluster policies of one tier to a chain. `policies` must be in evaluation order."""
     writer = _Writer(direction, family)
     for policy in policies:
         for rule in policy.egress if direction is Direction.EGRESS else policy.ingress:
@@ -114,7 +114,7 @@ def compile_tier(policies: Sequence[ClusterPolicy], direction: Direction, family
 
 
 def deny_chain_name(tag: str) -> str:
-    """Return the name of the chain that denies packets for the reason with this tag."""
+    """Return the name of the nftables chain that logs packets with this tag and drops them."""
     return f"refuse-{tag}"
 
 
@@ -170,7 +170,7 @@ class _Writer:
         self._rules += [NftRule(end + target + more, verdict, comment) for end in ends for target in targets]
 
     def _peer(self, peer: Peer, namespace: str | None) -> Iterator[tuple[Match, ...]]:
-        """Yield the match for a peer; nothing if no address of this family can match."""
+        """Yield the nftables matches for a rule's peer; nothing if no address of the chain's IP family can match."""
         if isinstance(peer, OutsidePeer):
             nodes = NODE_OBJECTS if peer.matches_mesh_addresses else ALL_NODES
             inside = [NotInSet(peer_of(self._direction), self._require_set(prefix, ADDRESS[self._family], contents))

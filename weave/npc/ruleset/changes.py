@@ -63,7 +63,10 @@ class RulesetChange:
 
 
 def difference(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
-    """Return the change from the old to the new ruleset. The rulesets must agree on DNS interception."""
+    """Return the operations that turn the old ruleset into the new ruleset.
+
+    Either both rulesets or neither must intercept DNS replies (`delays_replies`).
+    """
     removed: list[SetElement] = []
     added: list[SetElement] = []
     for name, nft_set in new.sets.items():

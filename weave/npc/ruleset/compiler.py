@@ -72,7 +72,7 @@ class _Profile:
 
     @property
     def has_domains(self) -> bool:
-        """Return whether the profile has domain name rules, which exist only for egress."""
+        """Return whether any of these policies has an egress rule with domain names."""
         peers = (*(peer for tiered in (*self.admin, *self.baseline) for rule in tiered.egress for peer in rule.peers),
                  *(peer for policy in self.policies for rule in policy.egress or () for peer in rule.peers or ()))
         return any(isinstance(peer.addresses if isinstance(peer, OutsidePeer) else peer, DomainPeer) for peer in peers)
@@ -107,7 +107,7 @@ class _Structure:
 
 
 class Compiler:
-    """Compiles a sequence of clusters to rulesets."""
+    """Compiles cluster state to rulesets, and reuses the results of the previous compilation where possible."""
 
     def __init__(self) -> None:
         self._membership = SetMembership()
@@ -171,7 +171,7 @@ class Compiler:
         return filled
 
     def _index(self, cluster: Cluster) -> None:
-        """Clear the cached profiles if policies or the labels of namespaces have changed."""
+        """Reindex the policies and clear the per-pod cache, if policies or namespaces have changed."""
         state = (cluster.policies, cluster.cluster_policies, cluster.namespaces)
         if self._indexed and all(old is new for old, new in zip(self._indexed, state, strict=True)):
             return
@@ -218,8 +218,8 @@ class Compiler:
                  shared: Container[int]) -> str:
         """Create the nftables chain for the policies that select a pod, and return the chain's name.
 
-        Only a policy that several profiles share gets a separate chain, because the kernel checks all chains of the
-        table for loops whenever a map element with a jump is added.
+        A policy's rules are inlined unless several such chains share the policy. Fewer chains make updates faster,
+        because the kernel checks all chains of the table for loops whenever a map element with a jump is added.
         """
         rules = [NftRule((), Jump(self._tier(made, profile.admin, direction, family)))] if profile.admin else []
         for policy in profile.policies:
@@ -282,7 +282,7 @@ def _deny(made: _Structure, policies: Iterable[NetworkPolicy], direction: Direct
             family: int) -> tuple[NftRule, ...]:
     """Return the default-deny rules at the end of a pod's policy chain.
 
-    Its rules are part of the profile's own chain, because further chains make changes slower (see `_profile`).
+    These rules are inlined in that chain, because each additional chain makes nftables updates slower (see `_profile`).
     """
     policy_names = ", ".join(f"{policy.namespace}/{policy.name}" for policy in policies)
     tag, rules, reason = deny_rules(direction, family, policy_names)

@@ -193,7 +193,7 @@ class SetMembership:
         return group
 
     def _candidates(self, spec: PodAddresses) -> Iterator[Key]:
-        """Yield each pod that the set could contain, once."""
+        """Yield each pod that may match the selectors in `spec`, once."""
         hints = _hints(spec.pods)
         for name in self._pods if spec.namespace is None else (spec.namespace,):
             if spec.namespaces is None or selects(spec.namespaces, _labels(self._cluster, name)):
@@ -256,7 +256,7 @@ def _remove(index: dict[Name, dict[Entry, Value]], place: Name, entry: Entry) ->
 
 
 def _hints(selector: Selector) -> tuple[Pair | None, ...]:
-    """Return the index labels for looking up the pods that match a selector; `(None,)` means all pods."""
+    """Return the label pairs under which the pod index lists a selector's candidates; `(None,)` means all pods."""
     for requirement in selector.requirements:
         if requirement.operator is Operator.IN and requirement.key != SERVICE_ACCOUNT_LABEL:  # that label may be absent
             return tuple((requirement.key, value) for value in sorted(requirement.values))

@@ -62,7 +62,7 @@ class InSet:
 
 @dataclass(frozen=True, slots=True)
 class ToPorts:
-    """The connection has this protocol, and a destination port in this range (None: any port)."""
+    """Matches a protocol, and a destination port in this range (None: any port)."""
 
     protocol: Protocol
     ports: tuple[int, int] | None
@@ -70,9 +70,9 @@ class ToPorts:
 
 @dataclass(frozen=True, slots=True)
 class ToPortSet:
-    """The connection has this protocol, and a destination port in a set.
+    """Matches a protocol, and a destination port that is in a named set.
 
-    All sets are named, because the kernel's time for loading anonymous ones grows with the square of their number.
+    Anonymous sets are not used, because the kernel's time to load them grows quadratically with their number.
     """
 
     protocol: Protocol
@@ -89,14 +89,14 @@ class ToNamed:
 
 @dataclass(frozen=True, slots=True)
 class IcmpRequest:
-    """The connection started with an ICMP or ICMPv6 request of this type."""
+    """Matches a connection that started with an ICMP or ICMPv6 request of this type."""
 
     number: int
 
 
 @dataclass(frozen=True, slots=True)
 class ToItself:
-    """The packet is from a pod of this host to itself."""
+    """Matches a packet from a pod of this host to itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,12 +109,12 @@ class NotInSet:
 
 @dataclass(frozen=True, slots=True)
 class Proxied:
-    """The connection is marked as going to or coming from the HTTP proxy."""
+    """Matches a connection that is marked as going to or coming from the HTTP proxy."""
 
 
 @dataclass(frozen=True, slots=True)
 class Steerable:
-    """The connection will be redirected to the HTTP proxy when it leaves the bridge, because it is not masqueraded."""
+    """Matches a connection that is not masqueraded, and so can be redirected to the HTTP proxy at a bridge port."""
 
     pods: str
     """The name of the set of all pod IPs."""
@@ -168,7 +168,7 @@ RuleAction = Accept | Return | Jump | Goto | Log | DropAll
 
 @dataclass(frozen=True, slots=True)
 class NftRule:
-    """A verdict for packets that meet all conditions."""
+    """An nftables rule: the verdict for packets that meet all of its conditions."""
 
     matches: tuple[Match, ...]
     verdict: RuleAction

@@ -111,20 +111,20 @@ def report_text() -> str:
 
 
 def without_reports(ruleset: PolicyRuleset) -> PolicyRuleset:
-    """Return the rules without logging, for kernels that do not support it."""
+    """Return the ruleset without its log rules, for kernels that do not support NFLOG."""
     chains = {name: replace(chain, rules=tuple(rule for rule in chain.rules if not isinstance(rule.verdict, Log)))
               for name, chain in ruleset.chains.items()}
     return replace(ruleset, chains=chains)
 
 
 def empty_text() -> str:
-    """Return the transaction that removes both tables."""
+    """Return the nft transaction that deletes the policy table and the admission table."""
     return "\n".join(f"{verb} table {table}" for table in (POLICY, ADMISSION)
                      for verb in ("add", "delete")) + "\n"
 
 
 def change_text(change: RulesetChange) -> str:
-    """Return a change as one transaction."""
+    """Format a ruleset change as one nft transaction."""
     lines = [*_sets(change.sets), *_chains(change.chains)]
     lines += [line for verb, elements in (("delete", change.removed), ("add", change.added))
               for line in _grouped(verb, elements)]
@@ -169,8 +169,9 @@ def _policy_base(ruleset: PolicyRuleset, bridge: str, *, multicast: bool) -> Ite
 def _name_replies(ruleset: PolicyRuleset, *, is_learning: bool) -> Iterator[str]:
     """Yield the rules that divert DNS replies to the running controller, for pods with domain name rules.
 
-    The controller reinjects a reply once the kernel has its addresses. Reinjected packets are untracked, so they pass.
-    Without the controller, the element in `delaying` expires and replies are no longer diverted.
+    The controller adds the resolved addresses to the nftables sets, and then reinjects the reply. A reinjected reply
+    bypasses conntrack, so it is not diverted again. If the controller stops, the elements of the set `delaying` expire,
+    which ends the diversion.
     """
     at = POLICY
     yield f"add set {at} {DELAYING} {{ type inet_proto; flags timeout; }}"
@@ -205,7 +206,10 @@ def _multicast(chain: str, bridge: str, *, multicast: bool) -> Iterator[str]:
 
 
 def _admission(ruleset: PolicyRuleset, ports: str, *, multicast: bool) -> Iterator[str]:
-    """Allow ARP, and IP traffic from and to admitted addresses. Policies cannot filter other protocols."""
+    """Yield the rules that limit container ports to ARP and to IP traffic of admitted addresses.
+
+    All other protocols are dropped, because policies cannot filter them.
+    """
     at = ADMISSION
     port = f"{_quoted(ports)[:-1]}*\""
     yield f"add counter {at} strays"

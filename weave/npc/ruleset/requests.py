@@ -75,7 +75,7 @@ class RequestPlan:
 
 
 def without_requests(cluster: Cluster) -> Cluster:
-    """Return the cluster with its HTTP rules removed. On a host without a proxy, that traffic is then denied."""
+    """Return the cluster without its HTTP rules, so that a host without the HTTP proxy denies their traffic."""
     changed = {key: replace(policy, ingress=_without_requests(policy.ingress), egress=_without_requests(policy.egress))
                for key, policy in cluster.policies.items() if has_requests(policy)}
     return replace(cluster, policies={**cluster.policies, **changed}) if changed else cluster
@@ -100,7 +100,7 @@ _Peers = Mapping[IPNetwork, int]
 
 
 def _plan(everything: Policies, local: LocalPods, direction: Direction) -> tuple[_Ports, _Peers, frozenset[str]]:
-    """Return the rules by port, the peer groups and the domain names for one direction."""
+    """Return, for one direction, the HTTP rules of each port, the peer groups, and the domain names in use."""
     cluster = everything.cluster
     found: list[tuple[IPAddress, int, Pod]] = []
     relevant: dict[Key, NetworkPolicy] = {}
@@ -155,7 +155,7 @@ class _Family:
         self._matrix = Matrix(filtering, self._groups, ())
 
     def plan(self, found: Sequence[tuple[IPAddress, int, Pod]]) -> tuple[_Ports, _Peers]:
-        """Return the rules for these pod ports, and the peer groups."""
+        """Return the HTTP rules for each (address, port, pod) in `found`, and the peer groups that they refer to."""
         places = {member: index for index, group in enumerate(self._groups) for member in group.members}
         alike: dict[tuple[int, int], PortRequests | None] = {}
         ports = {}

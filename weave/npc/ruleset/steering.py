@@ -70,10 +70,10 @@ _TCP_HEADER_WORDS = (10, 8, 11, 5, 6, 7, 9, 12, 13, 14, 15)
 
 def steering_lines(old: Steering | None, new: Steering | None,
                    outline: Mapping[str, object] | None = None) -> Iterator[str]:
-    """Yield the commands that change the rules, to be run as one transaction.
+    """Yield the nft commands that update the HTTP proxy's redirect rules, to be run as one transaction.
 
-    `old` is None if the loaded rules are unknown. In that case `outline` is nft's listing of the table (None if there
-    is no table), which is used to keep the connections of a running proxy.
+    `old` is None if the loaded rules are unknown. In that case `outline` is nft's listing of the table, or None if
+    there is no table. The listing allows the update to preserve the connections of a running proxy.
     """
     if old == new:
         return
@@ -121,7 +121,7 @@ def _names(found: Mapping[str, tuple[str, ...]]) -> dict[tuple[str, ...], str]:
 
 
 def _port_chains(new: Steering) -> Iterator[tuple[str, str, list[str]]]:
-    """Yield the kind, the name and the devices of each base chain on the ports of containers and tunnels."""
+    """Yield (kind, name, devices) for each base chain that is attached to container ports or tunnel ports."""
     for kind, ports in (("entering", sorted(new.ports)), ("leaving", new.container_ports)):
         for number, start in enumerate(range(0, len(ports), MAX_PORTS_PER_CHAIN)):
             yield kind, f"{kind}{number}", ports[start:start + MAX_PORTS_PER_CHAIN]
@@ -172,7 +172,7 @@ def _chains(new: Steering) -> dict[str, list[str]]:
 
 
 def _entering() -> list[str]:
-    """Return the rules for frames to a container or a tunnel."""
+    """Return the rules for frames that leave the bridge towards a container or a tunnel."""
     return [
         "meta l4proto != tcp accept",
         *_per_family(f"{has_mark(FROM_PROXY)} {{request}} @back{{v}} goto to_proxy"),
@@ -184,7 +184,7 @@ def _entering() -> list[str]:
 
 
 def _leaving(new: Steering) -> list[str]:
-    """Return the rules for frames from a container."""
+    """Return the rules for frames that enter the bridge from a container."""
     return [
         f"ether saddr {new.mac} counter drop",  # a container that spoofs the proxy's MAC
         *_per_family(f"{{request}} @back{{v}} {set_mark(PROXY_TO_LOCAL)} ether daddr set {new.mac} accept",

@@ -1,10 +1,11 @@
 """Generate the `inet` and `bridge` tables that the redirection to the HTTP proxy relies on. Pure.
 
-The rules of `steering` see single frames. The `inet` table passes them conntrack's knowledge as packet marks.
+The redirect rules (module `steering`) have no access to conntrack, so the `inet` table passes them the connection state
+as packet marks.
 
 The proxy must evaluate a masqueraded client by its original address, as the policy rules do. So the `inet` table
-restores that address after SNAT. The steering rules and the proxy put the host's address back, towards the server and
-in the replies.
+restores that address after SNAT. The redirect rules and the proxy then translate back to the host's address, both
+towards the server and in the replies.
 """
 
 from collections.abc import Iterable, Iterator
@@ -78,7 +79,7 @@ def host_lines(new: Steering) -> Iterator[str]:
 
 
 def _masquerading(new: Steering, family: int) -> Iterator[str]:
-    """Yield `host address . server address . port` for each local server."""
+    """Yield the set element `host IP . server IP . port` for each local server that has HTTP rules."""
     for server in sorted(new.servers):
         host = new.host_ips.get(server.partition(" ")[0])
         if host is not None and family_of(server) == family:
@@ -86,7 +87,7 @@ def _masquerading(new: Steering, family: int) -> Iterator[str]:
 
 
 def guard_lines(new: Steering) -> Iterator[str]:
-    """Yield the nftables table that drops HTTP-filtered traffic on bridge ports with no redirect to the proxy."""
+    """Yield a table that drops traffic with HTTP rules on bridge ports that do not redirect to the proxy yet."""
     yield from _recreate(UNSTEERED, "sending")
     yield from collection_lines(UNSTEERED, "ports", "iface_index", (f'"{port}"' for port in (*new.ports, HTTP_PROXY)))
     yield f"add rule {UNSTEERED} sending oif @ports accept"

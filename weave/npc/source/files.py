@@ -39,12 +39,12 @@ _CHANGES_OTHERS = ("namespace", "namePrefix", "nameSuffix", "commonLabels", "lab
 def place_for(files: Mapping[str, Set[ObjectKey]], name: str, objects: Set[ObjectKey]) -> str:
     """Return the name of the policy file that already defines these objects, or `name` if there is no such file.
 
-    Raise `LocalError` if other objects would be lost, or if an object would be in two files.
+    Raise `LocalError` if overwriting that file would delete other objects, or if several files define the objects.
     """
     matches = sorted(place for place, contained in files.items() if contained & objects)
     if len(matches) > 1:
-        raise LocalError(f"{name} replaces objects of several files ({', '.join(matches)}); split it to match those "
-                         "files")
+        raise LocalError(f"{name} redefines objects that are now in several files ({', '.join(matches)}); split "
+                         "it into one file for each of them")
     place = matches[0] if matches else name
     lost = sorted(map(str, files.get(place, frozenset()) - objects))
     if lost:

@@ -20,7 +20,7 @@ Object: TypeAlias = Mapping[str, object]
 
 @dataclass(frozen=True, slots=True)
 class ObjectKey:
-    """The identity of an object in a cluster."""
+    """The kind, namespace and name that identify an object in a cluster."""
 
     kind: str
     namespace: str
@@ -72,7 +72,7 @@ Deliver: TypeAlias = Callable[[Sequence[SourceChange]], None]
 
 
 class Source(Protocol):
-    """Reports policies and the objects that they refer to."""
+    """The interface of a policy source, which reports policies and the objects that they refer to."""
 
     async def run(self, deliver: Deliver) -> None:
         """Report all objects, then every change. Never return, and retry transient errors instead of raising."""
@@ -84,7 +84,7 @@ NAMESPACED = frozenset(kind for version, kind in READERS
 
 
 def changed(identity: ObjectKey, original: Object) -> ObjectChanged:
-    """Parse an object, and return it as a change."""
+    """Parse a manifest into an `ObjectChanged`; if the manifest is invalid, the result carries the error."""
     try:
         return ObjectChanged(identity, original, parse(original))
     except ManifestError as exc:
@@ -143,7 +143,7 @@ class PolicyStore:
 
     @property
     def cluster(self) -> Cluster:
-        """Return all objects as one `Cluster`; unchanged parts keep their identity."""
+        """Return all objects as one `Cluster`, reusing the Python objects of the parts that have not changed."""
         if self._pending:
             self._cluster = self._merge()
             self._pending.clear()
