@@ -74,7 +74,7 @@ class KubeClient:
     """Sends requests to one API server through an open HTTP client."""
 
     def __init__(self, http: httpx2.AsyncClient, credentials: Credentials, server_name: str | None) -> None:
-        """Use `open_client` instead."""
+        """Wrap an open HTTP client. Callers should use `open_client` rather than this constructor."""
         self._http = http
         self._credentials = credentials
         self._server_name = server_name
@@ -201,8 +201,8 @@ async def _lines(pieces: AsyncIterator[bytes], what: str) -> AsyncGenerator[byte
 async def _chunks(response: httpx2.Response) -> AsyncIterator[AsyncIterator[bytes]]:
     """Yield the chunks of a response body as they arrive.
 
-    If the caller leaves early, close the connection first and then read to the end, so that the nested generators of
-    the library finish by themselves instead of being garbage-collected.
+    If the caller stops reading early, close the response and exhaust the iterator. The HTTP library's async generators
+    then finish normally instead of being garbage-collected.
     """
     pieces = response.aiter_raw()
     try:

@@ -29,7 +29,7 @@ class ConfigMapKey:
         self._key = key
 
     async def read(self) -> VersionedValue:
-        """Return the current value."""
+        """Return the current value of the ConfigMap key, with its resource version."""
         value = await self._client.find(self._path)
         if value is None:
             return VersionedValue("", "")

@@ -74,7 +74,7 @@ class EventPoster:
     """Creates events one at a time, with a rate limit."""
 
     def __init__(self, client: KubeClient, component: str, host: str) -> None:
-        """Use this component and node as the source of the events."""
+        """Create the poster. `component` and `host` appear as the source of each Kubernetes event."""
         self.dropped = 0
         self._client = client
         self._component = component

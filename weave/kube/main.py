@@ -64,7 +64,7 @@ def _block_new_pods(options: NodeOptions) -> None:
 
 
 async def _register(options: NodeOptions) -> tuple[str, ...]:
-    """Register this node, and return the peers that seed the IPAM ring; no peers if a signal interrupts the call."""
+    """Register this node in the cluster, and return the peers that seed the IPAM ring; empty after a stop signal."""
     from weave.kube.client import open_client
     from weave.kube.config import discover
     from weave.kube.node.registration import register

@@ -140,7 +140,7 @@ class Reflector:
 
     @property
     def action(self) -> Action:
-        """Return the next step."""
+        """Return the reflector's next step: list, watch, compare resource versions, or wait."""
         return self._next
 
     @property
@@ -350,8 +350,9 @@ class Reflector:
     def _is_deleted(self, now: float) -> bool:
         """Return whether an HTTP 404 means that the CRD was uninstalled, rather than that the API server is starting.
 
-        Normally a kind's objects are deleted first. A starting server can wrongly report a kind with objects as
-        missing, so that response must persist for a while. Otherwise policies could be dropped by mistake.
+        Uninstalling a CRD normally deletes its objects first. So while objects of the kind are still cached, the 404 is
+        accepted only after it has persisted for `DENIED_RETRY_S`. Otherwise a starting API server could make policies
+        disappear.
         """
         if self._missed_since is None:
             self._missed_since = now
@@ -417,7 +418,7 @@ class Reflector:
 
 
 def _is_older(version: str, than: str) -> bool:
-    """Return whether one resource version is older than another. Unequal non-numeric versions return True."""
+    """Return whether a resource version is older than `than`. A non-numeric version is older if it differs."""
     if version.isdecimal() and than.isdecimal():
         return int(version) < int(than)
     return version != than

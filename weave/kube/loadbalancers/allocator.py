@@ -56,7 +56,8 @@ def if_load_balancer(service: Object) -> Object | None:
 def allocator_delay(node: str, nodes: Mapping[str, NodeView]) -> float | None:
     """Return a node's delay before each allocation pass; None if the node does not run an allocator.
 
-    The first ready node allocates immediately. The next nodes follow later, in case its agent is down.
+    The first ready node, in order of name, allocates immediately. The next few nodes are backups with increasing
+    delays, in case the first node's agent is down.
     """
     eligible = sorted(name for name, view in nodes.items() if view.is_ready) or sorted(nodes)
     return eligible.index(node) * limits.ALLOCATOR_DELAY_S if node in eligible[: limits.MAX_ALLOCATORS] else None
@@ -129,7 +130,7 @@ class Allocator:
             confirmed |= unconfirmed
 
     async def _set_status(self, services: _Services, change: StatusChange) -> bool:
-        """Set the IPs of a service. If the service has changed or was deleted, refresh it and return False."""
+        """Write a service's external IPs to its status. On a conflict or HTTP 404, reread it and return False."""
         namespace, _, name = change.key.partition("/")
         patch = status_patch(services[change.key], change.addresses)
         try:

@@ -31,7 +31,7 @@ Record = Mapping[str, Assignment]
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The allocations of all services, and the allocation errors."""
+    """The result of an allocation pass: the external IPs of all services, and the allocation errors."""
 
     record: Record
     problems: Mapping[str, str] = field(default_factory=dict)

@@ -61,7 +61,7 @@ class LoadBalancers:
         nodes.subscribe(self._nodes_changed)
 
     async def run(self) -> None:
-        """Run until cancelled. Without an address pool, only remove the services that the router still has."""
+        """Run until cancelled. If no address pool is configured, only clear the router's LoadBalancer services."""
         options = self._options
         if not options.external.all_ranges:
             await retry_until_done("load-balancers", self._clear, impact=IMPACT)

@@ -28,7 +28,11 @@ class StatusChange:
 
 def withdrawals(services: Mapping[str, Object], requests: Mapping[str, Request], before: Record,
                 decision: Decision) -> list[StatusChange]:
-    """Return the status updates that remove IPs. Apply removals before additions, so that no IP is duplicated."""
+    """Return the status updates that remove external IPs from services.
+
+    The caller applies these updates before those of `grants`, so that an IP never moves to a service while another
+    service still lists it.
+    """
     found = []
     for key, service in sorted(services.items()):
         present = addresses_of(service)

@@ -56,7 +56,7 @@ class StubZoneController:
                                    impact="cannot prepare the service account that removes the stub zone")
 
     async def run(self) -> None:
-        """Run until cancelled. On uninstall, remove the stub zone before returning, unless a Helm hook does that."""
+        """Reconcile the stub zone until cancelled. Remove it on uninstall, unless a Helm hook is responsible."""
         if self._has_uninstall_hook:
             await self._zone.run()
         if not self._is_enabled:
@@ -82,7 +82,8 @@ class StubZoneController:
         except ApiFailure as failure:
             if self._is_enabled or failure.status != FORBIDDEN:
                 raise
-            log.info("the stub zone is disabled, and weave may not edit CoreDNS; an existing stub zone is not removed")
+            log.info("the stub zone is disabled, but weave may not edit CoreDNS (HTTP 403); if the Corefile "
+                     "still has weave's stub zone, remove the stub zone manually")
             interval = inf
         finally:
             self._zone.trigger_at(trio.current_time() + interval * self._rng.uniform(0.5, 1.0))

@@ -51,7 +51,7 @@ class StubZone:
 def with_stub_zone(corefile: str, stub: StubZone, others: Iterable[str] = ()) -> str:
     """Return the Corefile with the stub zone added; raise `BadCorefile` if it cannot be parsed.
 
-    `others` are further texts that CoreDNS may load with it.
+    `others` are the contents of the files that the Corefile may import.
     """
     rest = without_stub_zone(corefile, stub)
     return _section(rest, stub, _served(rest, others)) + rest
@@ -73,7 +73,7 @@ def custom_file(corefile: str, stub: StubZone, others: Iterable[str] = ()) -> st
 
 
 def imports_custom_servers(corefile: str) -> bool:
-    """Return whether extra server blocks belong in the ConfigMap `coredns-custom`."""
+    """Return whether the Corefile imports server blocks from the ConfigMap `coredns-custom`, as on k3s and AKS."""
     return any(map(_CUSTOM_SERVERS.search, imports(corefile)))
 
 

@@ -202,7 +202,8 @@ class PodNetworks:
                    has_definitions: bool) -> dict[str, Document]:
         """Return each pod's desired interfaces. This method reads files, so it can block.
 
-        A pod is omitted, and so does not start, until its namespace and the definitions that it needs are cached.
+        A pod is omitted until the agent has cached its Namespace and, if the pod selects networks, the
+        NetworkAttachmentDefinitions. An omitted pod does not start.
         """
         has_networks = self._options.has_networks and not has_multus(self._options.cni_conf)
         return {key: document_of(pod, definitions, has_networks=has_networks) for key, pod in pods.items()

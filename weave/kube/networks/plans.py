@@ -70,9 +70,9 @@ def selects_networks(pod: object) -> bool:
 
 
 def document_of(pod: object, definitions: Definitions, *, has_networks: bool = True) -> Document:
-    """Return the document for the router that lists a pod's desired interfaces.
+    """Return a pod's desired interfaces, as the JSON document that the agent sends to the router.
 
-    Without `has_networks`, only the annotations for the weave interface apply.
+    If `has_networks` is false, secondary networks are ignored, and only the annotations for the weave interface apply.
     """
     meta = metadata(pod)
     annotations, name = mapping(meta.get("annotations")), f"{text(meta.get('namespace'))}/{text(meta.get('name'))}"
@@ -99,7 +99,8 @@ def _main_interface(annotation: str, namespace: str, definitions: Definitions) -
     """Return the interface that replaces the weave interface, if the pod selects another default network."""
     found = read_selections(annotation, SYSTEM_NAMESPACE)
     if len(found) > 1:
-        raise LocalError(f"{len(found)} networks are listed, but a pod can have only one default network")
+        raise LocalError(f"the default-network annotation lists {len(found)} networks, but a pod can have only "
+                         "one default network")
     offered = replace(definitions, shared={*definitions.shared, SYSTEM_NAMESPACE})
     return [_interface(selection, MAIN_INTERFACE, namespace, offered) for selection in found]
 

@@ -171,8 +171,8 @@ class Agent:
             return
         saved = await trio.to_thread.run_sync(load_membership, self._options.state_dir)
         if saved is None or saved.peer != incarnation[0]:
-            raise EnvironmentFailure(f"the running router does not use the state in {self._options.state_dir}; start "
-                                     "the router with `weave-kube router`")
+            raise EnvironmentFailure(f"the running router is not the peer registered in {self._options.state_dir}; "
+                                     "start the router with `weave-kube router`")
         if self._reclaimer is None or self._reclaimer.saved.peer != saved.peer:
             self._reclaimer = self._reclaim_service(saved)
         await self._reclaimer.work()

@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class ExternalIpState:
-    """The router's state of the external IPs."""
+    """The state of the services' external IPs, as the local router reports it."""
 
     is_complete: bool
     """The router has the complete list of services."""

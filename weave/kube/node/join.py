@@ -73,14 +73,14 @@ class StartOver:
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """Wait briefly, then decide again."""
+    """A join step: wait briefly, then call `decide` again."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Refuse:
-    """Exit with an error that an operator must resolve."""
+    """A join step: exit with an error that an operator must resolve."""
 
     reason: str
 

@@ -73,7 +73,7 @@ def admit(record: Record, peer: str, node: str) -> Record:
 
 
 def seal(record: Record, nodes: Set[str]) -> Record:
-    """Finalize the IPAM seed as the members whose nodes still exist; return the updated record."""
+    """Return the cluster record with its IPAM seed fixed: the members whose nodes still exist."""
     assert not record.seed, "the initial allocation is already sealed"
     present = sorted(peer for peer, member in record.members.items() if member.node in nodes)
     return replace(record, seed=tuple(present[: limits.MAX_SEED]))
@@ -96,7 +96,7 @@ def finish(record: Record, peer: str) -> Record:
 # --- as text ---------------------------------------------------------------------------------------------------------
 
 def encode(record: Record) -> str:
-    """Return the record as canonical JSON."""
+    """Return the cluster record as canonical JSON."""
     return json.dumps({
         "format": FORMAT,
         "birth": record.birth,
@@ -110,7 +110,7 @@ def encode(record: Record) -> str:
 
 
 def decode(content: str) -> Record:
-    """Return the record from its text; raise `RemoteError` if it is invalid."""
+    """Parse the cluster record from JSON; raise `RemoteError` if it is invalid."""
     if len(content) > MAX_RECORD_CHARS:
         raise RemoteError(f"the cluster record is longer than {MAX_RECORD_CHARS} characters")
     try:

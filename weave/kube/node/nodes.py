@@ -29,7 +29,7 @@ class NodeView:
 
 
 def read_node(value: object) -> NodeView | None:
-    """Return a node, None if the object is invalid."""
+    """Parse a Node object; return None if it is invalid."""
     name = text(metadata(value).get("name"))
     if not name:
         return None
@@ -46,7 +46,8 @@ def read_node(value: object) -> NodeView | None:
 def is_excluded(nodes: Mapping[str, NodeView], name: str) -> bool:
     """Return whether a node must not announce the IPs of LoadBalancer services.
 
-    The label is ignored if all nodes have it. kubeadm labels control plane nodes, even in a single-node cluster.
+    The label `exclude-from-external-load-balancers` decides. It is ignored if all nodes have it, because kubeadm sets
+    it on control plane nodes even in a single-node cluster.
     """
     labelled = {node.name for node in nodes.values() if node.has_exclude_label}
     return name in labelled and len(labelled) < len(nodes)

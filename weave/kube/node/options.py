@@ -53,7 +53,7 @@ class NameOptions:
 
     @property
     def router_arguments(self) -> list[str]:
-        """Return these options as router arguments."""
+        """Return the DNS options as arguments for `weave router`."""
         if not self.is_enabled:
             return []
         return [*(["--dns-address", ",".join(self.addresses)] if self.addresses else []),

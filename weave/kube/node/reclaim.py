@@ -73,7 +73,10 @@ class Reclaimer:
                 if member.node not in nodes and peer != self.me}
 
     def step(self, record: Record, nodes: Set[str], reachable: Set[str], now: float) -> Step:
-        """Return the next step in reclaiming IP ranges; `reachable` lists deleted peers that are still reachable."""
+        """Return the next step in reclaiming the IP ranges of deleted nodes.
+
+        `reachable` has the peers that the router can still reach although their Node is deleted.
+        """
         if self.me not in record.members:
             is_removed = record.birth == self.birth or self.me in record.leaving
             return Removed() if is_removed else Rejoin()
@@ -93,7 +96,7 @@ class Reclaimer:
                                                        if since + limits.LEASE_S > now)]))
 
     def claimed(self, peer: str, requested_at: float) -> None:
-        """Record that this agent claimed a takeover. The claim's lease starts at the time of the request."""
+        """Record this agent's claim on a deleted peer's IP ranges. The lease runs from `requested_at`."""
         self._claimed_at[peer] = requested_at
 
     def refused(self, peer: str, now: float) -> None:

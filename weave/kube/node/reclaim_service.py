@@ -29,7 +29,11 @@ class ReclaimService:
         self, node: str, saved: SavedMembership, registry: Registry, client: KubeClient, router: RouterClient,
         nodes: Callable[[], Set[str]], remember: Callable[[str], None],
     ) -> None:
-        """`nodes` returns the cluster's node names; `remember` stores the ID of the joined cluster record."""
+        """Create the service that reclaims IP ranges for this node's agent.
+
+        `nodes` returns the cluster's node names. `remember` saves the ID of the cluster record that this node has
+        joined.
+        """
         self.made_progress = False
         """Another step may be due immediately."""
         self._node = node
@@ -69,7 +73,7 @@ class ReclaimService:
                 assert_never(step)
 
     async def _still_reachable(self, deleted: Mapping[str, str]) -> frozenset[str]:
-        """Return the deleted peers that the router can still reach, and log each of them once."""
+        """Return the peers of deleted nodes that the router can still reach, and log each of them once."""
         found = frozenset(deleted) & await self._router.reachable() if deleted else frozenset()
         for peer in sorted(found - self._reported_reachable):
             log.info("a deleted node is still reachable; not reclaiming its IP ranges until it is down", extra=fields(
@@ -79,8 +83,9 @@ class ReclaimService:
 
     def _check(self, record: Record) -> None:
         if record.seed != self.saved.seed:
-            raise EnvironmentFailure("the cluster record is for a different IPAM ring than this node's; restart the "
-                                     "weave pod of this node to join that ring, or restore the record")
+            raise EnvironmentFailure("the cluster record (ConfigMap weave-net) and this node use different IPAM rings; "
+                                     "restart this node's weave pod to join the cluster's ring, or restore the "
+                                     "ConfigMap")
 
     async def _claim(self, stored: VersionedRecord, peer: str, deleted_node: str) -> None:
         assert stored.record is not None

@@ -140,8 +140,9 @@ class Registration:
         if not self._saved.seed or trio.current_time() - self._started_at < limits.OFFLINE_START_S:
             return ()
         if self._saved.range != self._options.range:
-            raise LocalError(f"this node has IPALLOC_RANGE={self._options.range}, but used {self._saved.range} before; "
-                             "wait until the API server is reachable, or restore the old range")
+            raise LocalError(f"IPALLOC_RANGE changed from {self._saved.range} to {self._options.range}, and the API "
+                             "server is unreachable, so the new range cannot be verified; wait for the API server, or "
+                             "restore the old range")
         log.warning("API server unavailable; starting with the saved cluster membership", extra=fields(peer=self._peer))
         return self._saved.seed
 

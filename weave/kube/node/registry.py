@@ -28,7 +28,7 @@ class Registry:
         self._text = ConfigMapKey(client, namespace, NAME, KEY)
 
     async def read(self) -> VersionedRecord:
-        """Return the current record."""
+        """Return the current cluster record, with its resource version."""
         stored = await self._text.read()
         try:
             return VersionedRecord(decode(stored.content) if stored.content else None, stored.version)

@@ -42,7 +42,10 @@ async def uninstall_node(options: NodeOptions, client: KubeClient) -> None:
 
 
 async def uninstall_cluster(options: NodeOptions, client: KubeClient) -> None:
-    """Wait for all nodes, then clean up the cluster. If a node is late, clean up the cluster anyway, and then fail."""
+    """Wait until `uninstall-node` has finished on all nodes, then clean up the cluster-wide objects.
+
+    If a node does not finish in time, still clean up the cluster, and then raise `EnvironmentFailure`.
+    """
     nodes_error = await _retry(partial(_check_nodes, options.namespace, client), limits.UNINSTALL_NODES_S)
     cluster_error = await _retry(partial(_clean_cluster, options, client), limits.UNINSTALL_CLUSTER_S)
     if cluster_error or nodes_error:
@@ -51,7 +54,7 @@ async def uninstall_cluster(options: NodeOptions, client: KubeClient) -> None:
 
 
 async def _retry(action: Callable[[], Awaitable[None]], deadline_s: float) -> str:
-    """Retry an action until it succeeds or the deadline passes; return the last error, or nothing after a success."""
+    """Retry an action until it succeeds or the deadline passes; return the last error, or "" after a success."""
     errors = [f"the API server did not respond within {deadline_s:g} s"]
 
     async def attempt() -> None:
@@ -70,8 +73,8 @@ async def _retry(action: Callable[[], Awaitable[None]], deadline_s: float) -> st
 async def _require_deleted(namespace: str, client: KubeClient) -> None:
     with trio.fail_after(limits.REQUEST_DEADLINE_S):
         if await client.find(DAEMON_SETS.path(namespace, DAEMON_SET_NAME)) is not None:
-            raise LocalError(f"weave is still installed; to uninstall it, run: kubectl -n {namespace} delete daemonset "
-                             f"{DAEMON_SET_NAME}")
+            raise LocalError("cannot clean up while weave is still installed; first run: "
+                             f"kubectl -n {namespace} delete daemonset {DAEMON_SET_NAME}")
 
 
 async def _clean_node(options: NodeOptions, client: KubeClient) -> None:
@@ -109,7 +112,7 @@ async def _clean_cluster(options: NodeOptions, client: KubeClient) -> None:
 
 
 async def _clear_external_ips(namespace: str, client: KubeClient) -> None:
-    """Remove the IPs of the allocation record from the status of services. The IPs of other load balancers stay."""
+    """Remove the external IPs that weave allocated from the status of services. Keep other load balancers' IPs."""
     stored = await ConfigMapKey(client, namespace, record.NAME, record.KEY).read()
     for key, assignment in record.decode(stored.content).items():
         service_namespace, _, name = key.partition("/")
