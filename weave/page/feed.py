@@ -80,7 +80,10 @@ def parts_of(control: Control) -> Mapping[str, PagePart]:
 
 
 def compact(found: FlowsReport, overview: Overview) -> Mapping[str, object]:
-    """Return flows as arrays, a sixth of the size. `Ends` describes only the IPs that the overview does not list."""
+    """Return the flows in the web UI's compact format: one array per flow, about a sixth of the usual size.
+
+    The key `Ends` has details only for the IPs that the overview does not already list.
+    """
     ends = {end["Address"]: end for row in found["Flows"] for end in (row["From"], row["To"])
             if end["Address"] not in overview.listed}
     return {

@@ -35,9 +35,9 @@ class Overview:
         self._text = ""
 
     def render(self, report: Report, networks: Sequence[NetworkReport] = ()) -> tuple[str, str]:
-        """Return two JSON texts: the whole overview, and only the hosts.
+        """Return two JSON texts for the web UI: the whole overview, and only its list of hosts.
 
-        The overview is the same object as before if only measurements and numbers of hosts have changed.
+        If only the measurements and counters of hosts have changed, the previous overview string is returned again.
         """
         endpoints, names = report["Endpoints"], None if report["DNS"] is None else report["DNS"]["Entries"]
         if endpoints is not self._endpoints or names is not self._names or networks != self._networks:

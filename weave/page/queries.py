@@ -73,7 +73,7 @@ class _Query:
         self.rate = RateLimit(burst=self.per_minute, interval_s=60.0)
 
     async def respond(self, request: Request) -> Response:
-        """Answer or refuse one request."""
+        """Handle one request of the web UI's details panel, or reject it."""
         response = self._refusal(request) or await self._run(request.query_params)
         response.headers["Cache-Control"] = "no-store"
         return response
