@@ -86,7 +86,7 @@ def _without(words: Iterable[str], names: Container[str]) -> Iterator[str]:
 
 
 def options_for_reset(text: str) -> dict[str, str]:
-    """Return the options that `weave reset --force` needs; empty if they cannot be read."""
+    """Return the router options in the options file that `weave reset --force` needs; empty on a parse error."""
     try:
         words = iter(words_of(text, OPTIONS))
     except LocalError:
@@ -100,7 +100,7 @@ def options_for_reset(text: str) -> dict[str, str]:
 
 
 def is_unedited(text: str, template: str) -> bool:
-    """Return whether the file is unedited, ignoring the peers and shared options that `weave install` sets."""
+    """Return whether the options file equals its template, except for the values that `weave install` sets."""
     return _user_settings(text) == _user_settings(template)
 
 

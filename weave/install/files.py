@@ -55,9 +55,9 @@ def install(package: Package, root: Path, peers: Sequence[str], network: "JoinSe
             keep_peers: bool = True) -> Iterator[str]:
     """Install the service's files under the directory `root`; yield a status line for each file.
 
-    `network` are the settings of the network that the host joins. Without them, a host with peers gets no new password,
-    because a new password would differ from the peers' password. Without `keep_peers`, `peers` replace the
-    configured peers, which may belong to a network that the host has left.
+    `network` has the settings of the network that the host joins. If `peers` are given without `network`, no password
+    is generated, because it would not match the peers' password. If `keep_peers` is false, `peers` replace the
+    configured peers instead of being added to them.
     """
     with _explained("write"):
         options = _changed_options(root, peers, network, keep_peers=keep_peers)  # first, because it may raise an error
@@ -82,7 +82,7 @@ def router_words(root: Path) -> list[str]:
 
 
 def lacks_password(root: Path) -> bool:
-    """Return whether the options name a password file that does not exist."""
+    """Return whether the router's options refer to the password file, but that file does not exist."""
     return environment.PASSWORD_OPTION in router_words(root) and not _below(root, PASSWORD).exists()
 
 

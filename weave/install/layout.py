@@ -62,7 +62,7 @@ def password_text(password: str) -> str:
 
 
 def package_items(package: Package, units: dict[str, str]) -> Iterator[Item]:
-    """Yield the files of the package. `units` has the templates of the units."""
+    """Yield the files and symlinks that `weave install` creates. `units` has the systemd unit templates."""
     if package.is_debian_package:
         return
     for name, text in units.items():
@@ -82,9 +82,9 @@ def next_steps(peers: Sequence[str], *, start: str, program: str) -> list[str]:
 
 
 def start_command(words: Sequence[str], root: Path, *, has_systemd: bool, program: str) -> str:
-    """Return the command that starts or enables the router, depending on `root` and on whether systemd runs.
+    """Return the command that starts the router: `systemctl` with systemd, otherwise `weave launch`.
 
-    `words` are the options and peers of the router.
+    If `root` is not `/`, the command only enables the service. `words` are the options and peers of the router.
     """
     if root != Path("/"):
         return f"systemctl --root={root} enable weave"

@@ -23,16 +23,17 @@ class Membership:
     """The peer names of the network's known hosts."""
 
     def require_peer(self, peer: str, host: str) -> None:
-        """Raise `LocalError` unless the peer at the address `host` is in this network."""
+        """Raise `LocalError` unless `peer`, the router at the address `host`, belongs to this host's network."""
         if peer not in self.peers:
             raise LocalError(f"this host belongs to another network than {host}, so nothing was changed; to leave "
-                             f"that network, {_FIX}")
+                             f"the current network, {_FIX}")
 
 
 def find_membership(router: Client | None, database: Path) -> Membership | None:
     """Return this host's network, from the running router or else from the state file; None if there is no network.
 
-    Raise `LocalError` if the router runs alone and has allocated addresses, because it cannot join any network.
+    Raise `LocalError` if the router has no peers but has already initialised IPAM, because its addresses could conflict
+    with those of any network that it joins.
     """
     try:
         report = None if router is None else router.report()
@@ -45,7 +46,8 @@ def find_membership(router: Client | None, database: Path) -> Membership | None:
     if len(peers) > 1:
         return Membership(frozenset(peers | owners))
     if owners:
-        raise LocalError(f"this host has already allocated addresses that other hosts may also use: {_FIX}")
+        raise LocalError("cannot join: this host has already allocated addresses on its own, which may conflict with "
+                         f"those of other hosts; {_FIX}")
     return None
 
 
