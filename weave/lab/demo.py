@@ -48,7 +48,7 @@ class Step:
 
 @dataclass(slots=True)
 class Scenario:
-    """The state that the steps share."""
+    """The state that the steps of the demo share."""
 
     lab: Lab
     addresses: dict[str, str] = field(default_factory=dict)
@@ -270,7 +270,7 @@ def _wrong_password(scenario: Scenario) -> Iterator[str]:
 
 
 def _failure_reasons(scenario: Scenario, host: str, other: str) -> list[str]:
-    """Return the failure reasons that a host reports for its connections with an underlay address."""
+    """Return why the mesh connections from `host` to the underlay address `other` have failed."""
     connections = probes.rows(probes.section(scenario.report(host), "Router"), "Connections")
     return [str(row["Info"]) for row in connections
             if str(row["Address"]).startswith(other) and row.get("State") in ("failed", "retrying", "refused")]

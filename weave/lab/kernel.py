@@ -87,9 +87,10 @@ def unplug(switch: str, port: str) -> None:
 
 
 def raise_neighbour_limit(hosts: int) -> None:
-    """Raise the limits of the kernel's neighbour table, which all namespaces share, for all pairs of hosts.
+    """Raise the limits of the kernel's neighbour table, so that it can hold an entry for each pair of hosts.
 
-    If the table is full, packets of the lab and of this machine are dropped (arp(7), `gc_thresh3`).
+    All network namespaces share the table. If it is full, packets of the lab and of this machine are dropped (arp(7),
+    `gc_thresh3`).
     """
     needed = 2 * hosts * hosts
     for family in ("ipv4", "ipv6"):

@@ -108,7 +108,7 @@ class Lab:
         with locked(self.name) as state:
             added = [host_name(number) for number in range(1, count + 1) if host_name(number) not in state.hosts]
             if options and not added and any(host.options != list(options) for host in state.hosts.values()):
-                raise LocalError(f"{count} hosts are up already, and options apply only to new hosts; "
+                raise LocalError(f"{count} hosts are up already, and router options apply only to new hosts; "
                                  f"run `{self.cli_prefix} down` first")
             switch = namespace(self.name, SWITCH)
             if switch not in kernel.namespaces(switch):
@@ -179,7 +179,7 @@ class Lab:
         with locked(self.name) as state:
             entry = self._host(state, host)
             if any(name in other.containers for other in state.hosts.values()):
-                raise LocalError(f"a container {name} is in this lab already")
+                raise LocalError(f"a container named {name} is in this lab already; choose another name")
             netns = namespace(self.name, host, name)
             kernel.add_namespace(netns)
             try:
@@ -195,7 +195,10 @@ class Lab:
             return done.split()
 
     def remove(self, name: str) -> None:
-        """Detach a container, and remove its processes and namespace. A stopped router cleans up when it restarts."""
+        """Detach a container, and remove its processes and namespace.
+
+        If the host's router is stopped, the detach is skipped, and the router cleans up at its next start.
+        """
         with locked(self.name) as state:
             host, netns = self._find_container(state, name)
             router = state.hosts[host].router
@@ -243,7 +246,7 @@ class Lab:
         """Return the report of a host's router."""
         seen = self.client(host).value("GET", "report")
         if not isinstance(seen, dict):
-            raise EnvironmentFailure(f"the router of {host} sent no report")
+            raise EnvironmentFailure(f"the router of {host} sent an invalid status report")
         return seen
 
     def socket(self, host: str) -> Path:
@@ -419,7 +422,7 @@ def all_labs() -> list[str]:
 
 
 def encryption_warning(options: Sequence[str]) -> str:
-    """Return a warning if encryption is required but the sleeve's TAP device is unavailable; otherwise empty."""
+    """Return a warning if the router options require encryption but TAP devices are unavailable; otherwise ""."""
     names = {option.partition("=")[0] for option in options}
     if not names & {"--password", "--password-file"} or "--trusted-subnets" in names or has_tap():
         return ""

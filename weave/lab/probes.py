@@ -101,7 +101,7 @@ def wait_for(poll: Callable[[], Result], accept: Callable[[Result], bool], other
 
 
 def section(seen: Mapping[str, object], name: str) -> Mapping[str, object]:
-    """Return one section of a report."""
+    """Return the section `name` of a router's status report."""
     part = seen.get(name)
     if not isinstance(part, dict):
         raise EnvironmentFailure(f"the router's status report has no section {name}")
@@ -109,7 +109,7 @@ def section(seen: Mapping[str, object], name: str) -> Mapping[str, object]:
 
 
 def rows(part: Mapping[str, object], name: str) -> list[Mapping[str, object]]:
-    """Return one list from a section of a report."""
+    """Return the list `name` from a section of a router's status report."""
     found = part.get(name)
     return [row for row in found if isinstance(row, dict)] if isinstance(found, list) else []
 

@@ -157,7 +157,7 @@ def load(lab: str) -> LabState:
         }
         return LabState(body["name"], hosts, [(a, b) for a, b in body["cuts"]])
     except (ValueError, KeyError, TypeError) as exc:
-        raise LocalError(f"{path} is damaged ({exc}); `weave lab down` still removes the lab") from exc
+        raise LocalError(f"{path} is damaged ({exc}); remove the lab with `weave lab down`") from exc
 
 
 def _save(state: LabState) -> None:

@@ -52,7 +52,8 @@ def enter_temporary() -> None:
 def enter(lab: str, *, keep: Callable[[], bool] | None = None) -> None:
     """If this process is unprivileged, continue in the namespaces of a rootless lab.
 
-    With `keep`, missing namespaces are created, and `keep` decides at exit whether they stay.
+    If the callback `keep` is given, the namespaces are created if they do not exist. At exit, they are removed unless
+    `keep` returns true.
     """
     if is_privileged():
         return
@@ -131,9 +132,9 @@ def _join(pid: int, kinds: Sequence[str]) -> None:
 
 
 def _fork_into(pid: int, keep: Callable[[], bool]) -> None:
-    """Fork into all namespaces of a lab, as a PID namespace requires. Only the child process returns.
+    """Join all namespaces of a lab and fork, because only a child process can enter a PID namespace.
 
-    The parent waits for the child, and exits with the child's status.
+    Only the child returns. The parent waits for the child, and exits with the child's status.
     """
     _join(pid, ("user", "net", "pid_for_children", "mnt"))
     sys.stdout.flush()
