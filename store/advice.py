@@ -1,6 +1,6 @@
 """Build the errors for a database file, each with advice for the operator.
 
-All these errors are built here, so that each names the file, the problem, the fix, and the data that the fix loses.
+Each error names the file, the problem and the fix, and says which data the fix would lose.
 """
 
 from dataclasses import dataclass

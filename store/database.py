@@ -56,7 +56,8 @@ class Database:
     def preallocate_log(self) -> None:
         """Preallocate the write-ahead log to its steady-state size.
 
-        After that, a commit changes no file system metadata, which is as slow to sync as the data.
+        Commits then do not grow the file. That avoids syncing file system metadata, which is as slow as syncing the
+        data.
         """
         with _translated(self._file):
             files.preallocate(self._file.wal, schema.LOG_BYTES)

@@ -1,14 +1,14 @@
 """Reads and writes rows, and verifies their integrity with checksums.
 
 All SQL statements on rows are here. They are synchronous and need a connection that behaves like Python's sqlite3 in
-autocommit mode. The thread of `store.sqlite` runs them on the real disk, the power-cut tests on a simulated one.
+autocommit mode. `store.sqlite` runs the statements on the real disk. The power-cut tests run them on a simulated disk.
 
-SQLite checks the structure of its pages, not their contents. So each row carries a checksum, and a single row, the
-seal, holds the number of rows and the sum of their checksums. Opening the file therefore finds flipped bits, pages of
-an older state and lost rows.
+SQLite checks the structure of its pages, not their contents. So each row carries a checksum, and the table `seal`
+stores the row count and the sum of all checksums. Verifying these values at startup detects flipped bits, stale pages
+and lost rows.
 
-Invariant: when `commit` returns, its changes are durable. After one commit has failed, all later ones fail too, except
-if the disk was full: SQLite detects this before the commit takes effect, and works again after the rollback.
+Invariant: when `commit` returns, its changes are durable. After one commit has failed, all later commits fail too. A
+full disk is the exception: SQLite rolls that commit back safely, so later commits may succeed.
 """
 
 import zlib

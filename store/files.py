@@ -1,9 +1,11 @@
 """The files of a database: creation, permissions and the lock.
 
-A new database is written completely under a temporary name, synced to the disk, then renamed. An empty database file
-is therefore damaged, never new. The owner locks a separate file beside the database before it opens the database
-itself. (Closing any other descriptor of the database would drop SQLite's own locks.) The kernel releases the lock
-however the process ends.
+A new database is written under a temporary name, synced to disk, and then renamed. So an empty database file always
+indicates damage.
+
+A process locks a separate lock file before it opens the database. The database file cannot serve as the lock file,
+because closing a second descriptor for it would drop SQLite's own locks. The kernel releases the lock when the process
+exits or crashes.
 """
 
 import fcntl
@@ -54,8 +56,8 @@ def acquire_lock(file: DatabaseFile) -> int:
 def ensure_database(file: DatabaseFile, fill: Callable[[str], None]) -> None:
     """Create the database if it is missing. The callback `fill` initialises the new, empty file.
 
-    An existing file is synced, because an operator may have just copied it into place. SQLite syncs only what it writes
-    itself, so a power cut could leave an empty file although later commits were acknowledged.
+    An existing file is synced to disk, because an operator may have just copied it into place, and SQLite syncs only
+    its own writes. Without this sync, a power cut could leave an empty file and lose acknowledged commits.
     """
     if os.path.lexists(file.path):
         _sync(file.path, os.O_RDONLY)

@@ -1,7 +1,8 @@
 """An in-memory store for tests, with the guarantees of the SQLite store and with simulated crashes.
 
 `MemoryDisk` is synchronous, for the simulator. `MemoryStore` offers the `Store` interface on top of it. As on a real
-disk, change sets become durable in the order in which they were written, so a crash keeps the first ones.
+disk, change sets become durable in the order in which they were written, so a crash loses only the most recent change
+sets.
 """
 
 from collections.abc import Sequence

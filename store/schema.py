@@ -1,12 +1,13 @@
 """The schema of the database: configures connections, and creates, checks and upgrades databases.
 
 `application_id` marks the file as weave's, and `user_version` is its schema version. A migration is one transaction, so
-a crash leaves either the old schema or the new one. The module does not depend on the driver, so the tests run the same
+a crash leaves either the old schema or the new one. The module works with any SQLite binding, so the tests run the same
 statements on a simulated disk.
 
-Reasons for the settings: in simulated power cuts, WAL with synchronous=FULL lost no acknowledged commit, NORMAL did.
-With one exclusive connection SQLite keeps the index of the log in memory; its WAL-reset bug (fixed in 3.51.3) needs
-two connections. Memory mapping is off, because a stray write to mapped memory would damage the file.
+The write-ahead log (WAL) uses synchronous=FULL, because NORMAL lost acknowledged commits in simulated power cuts. A
+single exclusive connection lets SQLite keep the WAL index in memory. It also avoids SQLite's WAL-reset bug (fixed in
+3.51.3), which occurs only with two connections. Memory mapping is off, because a stray write to mapped memory would
+damage the file.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -37,7 +38,7 @@ class Connection(Protocol):
         """Run one statement and return its rows."""
 
     def close(self) -> None:
-        """Close the file."""
+        """Close the database connection."""
 
 
 @dataclass(frozen=True, slots=True)

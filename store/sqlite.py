@@ -1,10 +1,10 @@
 """The SQLite store for trio: a worker thread owns the connection, and tasks wait for the thread's replies.
 
-While the thread writes, further requests queue up. It then takes all of them and commits their change sets in one
-transaction, with one fsync. So each commit costs less the more there are, and a single commit is never delayed.
+While the thread writes, further requests queue up. The thread then commits all queued change sets in one transaction,
+with one fsync (group commit). The thread never delays a commit to wait for more requests.
 
 A task gets its reply only when its changes are on the disk. If a task is cancelled after its request was queued, the
-request stays in the queue and may still be executed, completely. The length of the queue is limited.
+request stays in the queue and may still be executed, but never partly. The length of the queue is limited.
 """
 
 import logging
@@ -113,7 +113,8 @@ class _Thread:
             except Exception as exc:  # noqa: BLE001 - raised again in the waiting task
                 self._call_in_trio([partial(self.opened.set, exc), partial(self.closed.set, True)])
                 return
-            log.info("open path=%s rows=%d sqlite=%s", self._file.path, database.rows, sqlite3.sqlite_version)
+            log.info("opened database path=%s rows=%d sqlite=%s", self._file.path, database.rows,
+                     sqlite3.sqlite_version)
             try:
                 self._call_in_trio([partial(self.opened.set, True)])
                 self._serve(database)
@@ -173,8 +174,9 @@ class _SqliteStore:
 async def open_store(path: Path, *, contents: str = UNNAMED_CONTENTS) -> AsyncIterator[Store]:
     """Open the database at `path` and lock it until the context exits; create the file and directory if missing.
 
-    Raises a `StoreError` with advice if the file is damaged, belongs to another program, has a newer format, is in
-    use, or cannot be written. `contents` describes the data, for the advice on what starting empty loses.
+    Raises a `StoreError` with advice if the file is damaged, belongs to another program, has a newer format, is in use,
+    or cannot be written. `contents` describes the stored data, so that error messages can say what deleting the file
+    would lose.
     """
     file = DatabaseFile(str(path), contents)
     thread = _Thread(file)
