@@ -43,7 +43,7 @@ class FindingReport(TypedDict):
 
 
 class HopReport(TypedDict):
-    """The counts of probe packets (`There`) and replies (`Back`) captured on one interface of the path."""
+    """The number of probe packets (`There`) and replies (`Back`) captured at one interface on the path."""
 
     Host: str
     Place: str
@@ -52,7 +52,7 @@ class HopReport(TypedDict):
 
 
 class PacketsReport(TypedDict):
-    """The result of the probes of one protocol and port."""
+    """The result of probing one protocol and port: packets sent and answered, RTT, and counts at each hop."""
 
     Flow: str
     """The probed protocol and port, such as `tcp/80` or `icmp`."""
@@ -64,7 +64,7 @@ class PacketsReport(TypedDict):
 
 
 class PathReport(TypedDict):
-    """All results for the path from a source to one address of the destination."""
+    """The trace, probe and DNS results for the path from a source to one address of the destination."""
 
     Trace: TraceReport
     Packets: list[PacketsReport]
@@ -81,7 +81,7 @@ class VerdictReport(TypedDict):
 
 
 class CheckReport(TypedDict):
-    """The result of a check."""
+    """The result of `weave check`."""
 
     Verdict: VerdictReport
     Findings: list[FindingReport]

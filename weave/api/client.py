@@ -1,8 +1,8 @@
 """The client of the control API. It opens a connection to the router's unix socket for each request.
 
-It uses only the standard library and imports quickly, for the command line and the CNI executables. The message of each
-error is one sentence that says what to do. `Unreachable` means that no router answers, `Refused` that the router
-refuses the request; both are a `LocalError`.
+The client uses only the standard library, so that the CLI and the CNI executables start quickly. Each error message is
+one sentence that says what to do. The client raises `Unreachable` if no router responds, and `Refused` if the router
+refuses the request. Both are subclasses of `LocalError`.
 """
 
 import contextlib
@@ -183,4 +183,4 @@ def refusal_in(answer: HttpResponse) -> Refused | None:
 
 def _refused(answer: HttpResponse) -> Refused:
     sentence = answer.text.strip().partition("\n")[0][:200] or "no reason given"
-    return refusal_in(answer) or Refused(answer.status, "http", f"the router answered {answer.status}: {sentence}")
+    return refusal_in(answer) or Refused(answer.status, "http", f"the router returned HTTP {answer.status}: {sentence}")

@@ -1,10 +1,11 @@
 """The interface between the control API and the router, and the values that they exchange.
 
-`weave.router` implements `Control`; the API uses nothing else of it. Its methods combine several controllers. The API
-calls single controllers through `Control.parts`. A method that only reads memory is synchronous; a method that waits
-for the disk, the kernel or other peers is async. The API sets the deadlines: a method waits as long as necessary, and a
-cancelled call leaves no partial change. To refuse a request, a method raises an error of `weave.api.errors`, a plain
-`LocalError` (the request is invalid, 400) or an `EnvironmentFailure` (kernel, disk or peers failed, 503).
+The API accesses the router only through `Control`, which `weave.router` implements. The methods of `Control` involve
+several controllers. For all other requests, the API calls one controller through `Control.parts`. A method that only
+reads memory is synchronous; a method that waits for the disk, the kernel or other peers is async. The API sets the
+deadlines: a method waits as long as necessary, and a cancelled call leaves no partial change. To refuse a request, a
+method raises an error of `weave.api.errors`, a plain `LocalError` (the request is invalid, 400) or an
+`EnvironmentFailure` (kernel, disk or peers failed, 503).
 """
 
 from collections.abc import Mapping, Sequence
@@ -152,7 +153,7 @@ class Allocator(Protocol):
 
 
 class Addressing(Protocol):
-    """Validates address requests before they reach the allocator."""
+    """Validates requests for IP addresses before they reach the IPAM allocator."""
 
     @property
     def ipam(self) -> Allocator:
@@ -166,7 +167,7 @@ class Containers(Protocol):
     """Tracks the containers of this host."""
 
     def attachments(self) -> Sequence[ContainerAttachment]:
-        """Return the containers on this host's bridge."""
+        """Return the attachments of the containers on this host's bridge."""
 
 
 class ExtraInterfaces(Protocol):
@@ -208,10 +209,10 @@ class CniServer(Protocol):
 
 
 class Naming(Protocol):
-    """Registers and resolves DNS names."""
+    """Registers and resolves the DNS names of containers."""
 
     async def add(self, container: str, fqdn: str, address: IPAddress) -> None:
-        """Register a name with one address, on behalf of a container."""
+        """Register a DNS name for one IP address of a container."""
 
     def resolve(self, name: str) -> Sequence[IPAddress]:
         """Return the addresses of a name in the weave domain. The domain suffix is optional."""
@@ -225,7 +226,7 @@ class ServiceNames(Protocol):
 
 
 class Bundles(Protocol):
-    """Collects files for bug reports."""
+    """Collects support bundles: the files to attach to a bug report."""
 
     async def everywhere(self) -> Mapping[str, Mapping[str, str]]:
         """Return the reports, logs and kernel state of all hosts, as text by host and file name."""
@@ -253,10 +254,10 @@ class Diagnosis(Protocol):
 
 
 class Networks(Protocol):
-    """Knows the Docker and Podman networks of all hosts."""
+    """Lists the Docker and Podman networks of all hosts."""
 
     def reports(self) -> Sequence[NetworkReport]:
-        """Return the networks with their subnets."""
+        """Return the Docker and Podman networks of all hosts, with their subnets."""
 
 
 class Flows(Protocol):
@@ -283,7 +284,7 @@ class ApiParts(Protocol):
 
     @property
     def pods(self) -> PodInterfaces:
-        """Return the secondary network selections of pods."""
+        """Return the controller that tracks which secondary networks each Kubernetes pod requests."""
 
     @property
     def exposure(self) -> HostExposure:
@@ -363,13 +364,16 @@ class Control(Protocol):
         """
 
     async def endpoints(self, after: int | None) -> tuple[int, Sequence[EndpointReport]]:
-        """Return all endpoints, and a generation number that increases with each endpoint change.
+        """Return the container interfaces of all hosts, and a generation number that increases with each change.
 
-        If `after` is the current generation, wait for a change, without a deadline.
+        If `after` is the current generation, wait without a deadline until an interface changes (long poll).
         """
 
     def hosts(self) -> tuple[Sequence[HostAddresses], bool]:
-        """Return all hosts' addresses, and whether the list is complete. Changes increment the endpoint generation."""
+        """Return the IPs of all hosts, and whether that list is complete.
+
+        A change of these IPs also increments the generation number of `endpoints`.
+        """
 
     async def release(self, ident: str, address: IPAddress | None) -> None:
         """Release one address of a container, or all; raise `NotFound` if the address is not allocated."""

@@ -1,4 +1,4 @@
-"""Egress rules, their syntax in commands and labels, and their report as JSON and as a table."""
+"""Parse egress rules from commands and container labels, and report the rules as JSON or as a table."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -27,7 +27,7 @@ class Selector:
     subnet: IPNetwork | None = None
 
     def selects(self, labels: Labels, addresses: Sequence[IPAddress]) -> bool:
-        """Return whether a container with these labels and addresses matches."""
+        """Return whether this selector matches a container with these labels and IPs."""
         if self.subnet is not None:
             return any(address in self.subnet for address in addresses)
         return self.labels.items() <= labels.items()
@@ -42,7 +42,7 @@ class EgressRule:
     owners: OwnerPolicy = ANY_OWNER
 
     def selects(self, labels: Labels, addresses: Sequence[IPAddress]) -> bool:
-        """Return whether a container with these labels and addresses matches."""
+        """Return whether this egress rule applies to a container with these labels and IPs."""
         return any(member.selects(labels, addresses) for member in self.members)
 
 

@@ -105,7 +105,7 @@ class FlowQuery:
             raise LocalError(f"{self.port!r} is not a valid port; write 5432 or tcp/5432")
 
     def matches(self, flow: FlowReport) -> bool:
-        """Return whether a flow matches all fields."""
+        """Return whether a flow matches all fields of this filter."""
         return ((not self.denied or flow["Verdict"] == "denied")
                 and set(filter(None, self.port.lower().split("/"))) <= {str(flow["Port"]), flow["Protocol"]}
                 and _matches_any(self.clients, self.source, flow["From"])
@@ -113,7 +113,7 @@ class FlowQuery:
 
 
 def involves(flow: FlowReport, words: Collection[str]) -> bool:
-    """Return whether one of these selectors matches the client or the server of a flow."""
+    """Return whether any of the filter values in `words` matches the client or the server of a flow."""
     return any(_matches_end(word, end) for word in words if word for end in (flow["From"], flow["To"]))
 
 
@@ -199,8 +199,8 @@ def merged(flows: Sequence[FlowReport], missing: Mapping[str, str], left_out: in
            requests: Sequence[RequestCountReport] = ()) -> FlowsReport:
     """Merge the flows of several hosts into one report.
 
-    If the server's host denies a UDP flow, the client's host has still counted it as allowed. Only the denied flow is
-    kept.
+    The client's host counts a UDP flow as allowed even if the server's host denies it. If both records exist, only the
+    denied record is kept.
     """
     denied = {_pair(flow) for flow in flows if flow["Verdict"] == "denied" and flow["Protocol"] == "udp"}
     latest = sorted((flow for flow in flows if flow["Verdict"] == "denied" or _pair(flow) not in denied),

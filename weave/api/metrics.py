@@ -1,6 +1,6 @@
 """Metrics in Prometheus' text format: Weave Net's metrics under their old names, and additional metrics.
 
-They are computed for each request from the report and the counters of the router's parts. This module keeps no state.
+Each scrape computes the metrics from the status report and the controllers' counters. This module keeps no state.
 """
 
 import re

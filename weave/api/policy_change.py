@@ -1,6 +1,6 @@
 """The API encoding of a policy change that the router monitors and may roll back. Pure.
 
-A change is the new content of some files, or of some objects in the API server of Kubernetes.
+A policy change consists of the new contents of policy files, or of Kubernetes policy objects.
 """
 
 import json

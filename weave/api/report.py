@@ -1,7 +1,7 @@
 """The report: the full state of a router, as the JSON of `GET /report`.
 
-Status pages, metrics and the command line all use this data model. It keeps the names of Weave Net's report and adds
-new keys. Lists are sorted. `None` means that a service is off.
+Status pages, metrics and the command line all use this data model. The report keeps the JSON keys of Weave Net's report
+and adds new keys. Lists are sorted. A section is `None` if its feature is disabled.
 """
 
 from collections.abc import Mapping
@@ -144,7 +144,7 @@ class OwnerReport(TypedDict):
 
 
 class ClaimReport(TypedDict):
-    """A pending claim of a static IP that another peer must grant."""
+    """A pending request for a static IP that lies in another peer's IPAM range."""
 
     Ident: str
     CIDR: str
@@ -179,7 +179,7 @@ class NameReport(TypedDict):
 
 
 class DnsReport(TypedDict):
-    """The DNS server."""
+    """The status of this host's DNS server."""
 
     Domain: str
     Upstream: list[str]
@@ -209,7 +209,7 @@ class EndpointReport(TypedDict):
 
 
 class LinkReport(TypedDict):
-    """The link to one peer."""
+    """The status of the link that carries container traffic to one peer."""
 
     Peer: str
     NickName: str
@@ -233,7 +233,7 @@ class QualityReport(TypedDict):
 
 
 class BridgeReport(TypedDict):
-    """The bridge of this host."""
+    """The status of weave's bridge on this host."""
 
     Name: str
     MAC: str
@@ -244,7 +244,7 @@ class BridgeReport(TypedDict):
 
 
 class FlowCacheReport(TypedDict):
-    """The flow cache of this host."""
+    """The status and counters of this host's flow cache."""
 
     Enabled: bool
     Reason: str

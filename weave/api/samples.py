@@ -1,7 +1,7 @@
 """Metric samples of the router's controllers, for `GET /metrics`.
 
-A part keeps plain numbers and turns them into these values on request. Names follow the rules of Prometheus: they begin
-with `weave_`, have base units, and counter names end in `_total`.
+A controller keeps plain counters, and converts them to samples at each scrape. Metric names follow the Prometheus
+conventions: they begin with `weave_` and use base units, and counter names end in `_total`.
 """
 
 from bisect import bisect_left

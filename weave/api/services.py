@@ -79,7 +79,7 @@ class ServicePort:
         return first if self.protocol == other.protocol and first <= min(self.last, other.last) else None
 
     def select(self, port: int) -> "ServicePort | None":
-        """Narrow this entry to the single port `port`; return None if the entry does not cover that port."""
+        """Reduce this port range to the single port `port`; return None if the range does not include that port."""
         if not self.port <= port <= self.last:
             return None
         return ServicePort(port, self.target + port - self.port, self.protocol)
@@ -165,7 +165,7 @@ class ServiceSpec:
 
 
 class BackendReport(TypedDict):
-    """One backend of a service."""
+    """The status of one backend of a service."""
 
     Address: str
     ContainerID: str
@@ -180,7 +180,7 @@ class BackendReport(TypedDict):
 
 
 class ServiceReport(TypedDict):
-    """One service."""
+    """The status of one load-balanced service: its IPs, ports, health check and backends."""
 
     Name: str
     Addresses: list[str]
@@ -289,7 +289,7 @@ def find_service(services: Sequence[ServiceReport], word: str, domain: str) -> S
 
 
 def containers_of(service: ServiceReport) -> frozenset[str]:
-    """Return the identifiers of a service's backends: their IPs, and the container name in `--of`, if any."""
+    """Return the IPs of a service's backends, plus the container name if the service selects backends by name."""
     names = [service["Of"]] if member_labels(service["Of"]) is None else []
     return frozenset([*names, *(row["Address"] for row in service["Backends"])])
 

@@ -41,7 +41,7 @@ class StepReport(TypedDict):
 
 
 class DirectionReport(TypedDict):
-    """One direction of a trace, as the sending host reports it."""
+    """The checked steps for one direction of a trace, as reported by the host that sends in that direction."""
 
     Peer: str
     NickName: str
@@ -72,7 +72,7 @@ class TraceReport(TypedDict):
 
 def step(name: str, state: State, cause: str, remedy: str = "", command: str = "", *, seen: str = "",
          safe: bool = False) -> StepReport:
-    """Build the report of one trace step. If there is a fix, add cause, remedy and command as separate fields."""
+    """Build the report of one trace step. A step with a fix also gets separate fields for cause, remedy and command."""
     found: StepReport = {"Step": name, "State": state, "Text": sentence(cause, remedy, command)}
     if remedy or command:
         found |= {"Cause": cause, "Remedy": remedy, "Command": command, "Seen": seen, "Safe": safe}

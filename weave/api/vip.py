@@ -37,7 +37,7 @@ class CandidateReport(TypedDict):
 
 
 class VipReport(TypedDict):
-    """The owner of one VIP, and the state of all hosts."""
+    """The status of one VIP: its owner, and the election state of each host."""
 
     Address: str
     For: list[str]

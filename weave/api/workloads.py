@@ -115,6 +115,6 @@ def _merged(flows: Sequence[FlowReport], workloads: Mapping[str, str]) -> FlowRe
 
 
 def _merged_end(ends: Sequence[FlowEndReport], workloads: Mapping[str, str]) -> FlowEndReport:
-    """Name several containers by their workload and their number. A single container keeps its name."""
+    """Merge flow endpoints into one, named by workload and count, such as `web (3)`. One container keeps its name."""
     count = len({(end["ContainerID"], end["NickName"]) for end in ends})
     return ends[0] if count == 1 else {**ends[0], "Name": f"{workload_at(ends[0], workloads)} ({count})"}

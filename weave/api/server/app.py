@@ -1,7 +1,7 @@
 """The control API as an ASGI application: routes, deadlines and error responses for all operations.
 
-`weave.api.server.body_limit` limits the size and number of requests; `weave.api.server.serve` has the sockets. A
-handler gets only requests that passed the checks of its operation. An error that it raises becomes a JSON response.
+`weave.api.server.body_limit` limits the size and number of requests, and `weave.api.server.serve` owns the sockets.
+Requests are validated before they reach a handler. An exception in a handler becomes a JSON error response.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -41,7 +41,7 @@ class Statistics:
         self.latencies.setdefault((method, path), Latencies()).observe(seconds)
 
     def metrics(self) -> Sequence[Metric]:
-        """Return the counts as metrics."""
+        """Return the API server's request counts, connection counts and latencies as metrics."""
         return [
             Sample("weave_api_refused_connections_total", "Connections to the API beyond the limit.",
                    SampleKind.COUNTER, self.refused_connections),
@@ -119,10 +119,11 @@ async def _until_disconnected(call: ApiCall, receive: Receive) -> ApiReply | Non
 def build_app(control: Control, statistics: Statistics, pages: Sequence[Route] = (), *,
               features: Sequence[Operation] = (), only_public: bool = False, only: str = "",
               is_loopback: bool = False) -> ASGIApp:
-    """Return the application with its operations and web pages.
+    """Build the ASGI application that serves the API operations and the web UI pages.
 
-    `only_public` selects the operations of the metrics port, `only` those at one path. On a loopback port, operations
-    refuse requests from web sites. Pages check that themselves, because they also accept a token.
+    With `only_public`, serve only the operations that are allowed on the metrics port. With `only`, serve only the
+    operations at that path. With `is_loopback`, the operations check the `Host` header to prevent DNS rebinding. The
+    pages do their own check, because they also accept a token.
     """
     operations = [operation for operation in all_operations(features)
                   if (operation.is_public or not only_public) and only in ("", operation.path)]

@@ -24,7 +24,7 @@ _FLAGS = {"true": True, "1": True, "yes": True, "false": False, "0": False, "no"
 
 
 def read_path(parameters: Mapping[str, str]) -> dict[str, str]:
-    """Decode the parameters of the path. An encoded slash is part of its parameter."""
+    """Decode the parameters in a request's URL path. A percent-encoded slash stays within its parameter."""
     return {name: _text(name, _decoded(name, value)) for name, value in parameters.items()}
 
 

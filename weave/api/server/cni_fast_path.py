@@ -1,7 +1,8 @@
 """Serve requests of the CNI executables directly, to avoid the overhead of the HTTP server.
 
-They arrive on the same socket as plain HTTP/1.0: `POST /cni/PLUGIN`, a length, a body. Connections that begin like this
-are served here. All others, including `POST /cni/{plugin}` in another form, go to the HTTP server.
+The CNI executables send a fixed form of HTTP/1.0 request to the API socket: `POST /cni/PLUGIN`, a content length, and a
+body. This module serves the connections that begin in exactly that form. All other connections go to the HTTP server,
+which also serves `POST /cni/{plugin}`.
 """
 
 import re
@@ -38,9 +39,10 @@ def takes_fast_path(begun: bytes) -> bool:
 
 async def serve_fast_path(stream: trio.SocketStream, begun: bytes, answer: Answerer, *, is_busy: bool,
                           is_ending: Callable[[], bool]) -> int | None:
-    """Read the rest of a request, answer it, and return the HTTP status; None if the client disconnected first.
+    """Read and answer a CNI request; return the HTTP status, or None if no response was sent.
 
-    A request that fails while the router stops gets no answer: the executable then waits for the next router.
+    If the request fails while the router is stopping, no response is sent. The CNI executable then waits for the router
+    to restart.
     """
     request = None
     with trio.move_on_after(REQUEST_DEADLINE_S):

@@ -32,7 +32,7 @@ class BoundedStream:
         self._stream = stream
 
     async def send_all(self, data: bytes) -> None:
-        """Send all data; close the connection if the client does not read it in time."""
+        """Send all data; close the connection if the API client does not read the data in time."""
         with trio.move_on_after(SEND_DEADLINE_S):
             await self._stream.send_all(data)
             return
@@ -140,7 +140,7 @@ class _Exchange:
         except Exception:
             self._shared.log.exception("cannot answer a request")
         if self._wire.our_state is h11.SEND_RESPONSE:
-            fault = self._fault or h11.RemoteProtocolError("there is no answer", error_status_hint=500)
+            fault = self._fault or h11.RemoteProtocolError("the router produced no response", error_status_hint=500)
             await _refuse(self._stream, self._wire, fault)
         self._skip_body()
 

@@ -1,8 +1,8 @@
 """The description of one API operation: path, handler, arguments and documentation.
 
 `weave.api.server.app` makes the routes from these descriptions, `weave.api.server.arguments` checks requests against
-their fields, and `weave.api.server.openapi` writes the OpenAPI document. There is no second list of operations that
-could differ.
+their fields, and `weave.api.server.openapi` writes the OpenAPI document. So the routes, the validation and the
+documentation always agree.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -127,15 +127,15 @@ class ApiCall:
         return value
 
     def path_address(self) -> IPAddress:
-        """Return the address in the path."""
+        """Parse the IP address in the request's URL path."""
         return parse_address(self.path["address"])
 
     def path_interface(self) -> IPInterface:
-        """Return the address with prefix length in the path."""
+        """Parse the IP address and prefix length in the request's URL path."""
         return parse_interface(f"{self.path['address']}/{self.path['length']}")
 
     def path_network(self) -> IPNetwork:
-        """Return the subnet in the path."""
+        """Parse the subnet in the request's URL path."""
         return parse_network(f"{self.path['address']}/{self.path['length']}")
 
 

@@ -1,8 +1,8 @@
 """Protect the loopback HTTP port against DNS rebinding.
 
-A site can resolve a name of its own to 127.0.0.1 (DNS rebinding). Its page, in a browser on this host, could then read
-the responses. The page cannot choose the name that the browser sends as `Host`, so the server answers only requests for
-names that no site can own.
+In DNS rebinding, a malicious web site resolves its own domain name to 127.0.0.1. Its scripts, running in a browser on
+this host, could then read the API's responses. The browser still sends the site's name in the `Host` header. So the
+server accepts a request only if `Host` is an IP address or a name outside the public DNS.
 """
 
 from dataclasses import dataclass

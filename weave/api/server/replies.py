@@ -52,7 +52,7 @@ _REFUSALS: tuple[tuple[type[BaseException], int, str], ...] = (
 
 
 def json_response(value: object, status: int = 200) -> Response:
-    """Return a JSON response on one line. Indenting a large report would block the router; clients can do it."""
+    """Return a JSON response without indentation, because indenting a large report would block the router."""
     return Response(json.dumps(value) + "\n", status, media_type="application/json")
 
 

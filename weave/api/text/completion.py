@@ -28,7 +28,7 @@ def hosts(report: Report) -> list[str]:
 
 
 def names(report: Report) -> list[str]:
-    """Return the registered names, without the weave domain."""
+    """Return the registered DNS names, without the weave domain."""
     dns = report["DNS"]
     if dns is None:
         return []
@@ -36,7 +36,7 @@ def names(report: Report) -> list[str]:
 
 
 def attached(report: Report) -> list[str]:
-    """Return the containers that are attached on this host, as `weave ps` lists them."""
+    """Return the identifiers of this host's attached containers, as `weave ps` lists them."""
     return sorted({short_id(endpoint["ContainerID"]) for endpoint in report["Endpoints"]
                    if endpoint["Local"] and endpoint["ContainerID"] != EXPOSE})
 

@@ -12,7 +12,7 @@ HostState = Literal["this host", "connected", "no path", "unreachable"]
 
 
 class HostRow(TypedDict):
-    """One host."""
+    """One host's row in the table of hosts."""
 
     Name: str
     """Its nickname."""
@@ -30,10 +30,11 @@ class HostRow(TypedDict):
 
 
 def is_encrypted(mode: str, *, has_password: bool) -> bool | None:
-    """Return whether container traffic in this mode is encrypted; None if there is no such traffic.
+    """Return whether container traffic over a link in this mode is encrypted; None if the link carries no traffic.
 
-    As in Weave Net, this is about container traffic: the control connection is always encrypted. Without a password the
-    answer is no, even for the sleeve: everyone who can connect may join the network and read its traffic.
+    As in Weave Net, the result covers only container traffic; the control connection is always encrypted. Without a
+    password, even a sleeve (user-space tunnel) counts as unencrypted, because any machine can join and read the
+    traffic.
     """
     return None if mode == MODE_NONE else has_password and mode not in PLAIN
 

@@ -1,7 +1,7 @@
 """Explain why a DNS name does or does not resolve, based on the router's report. Pure.
 
-`weave status dns NAME` and `weave trace` use it. It explains what the router answers. A container may query
-another server; `weave check FROM TO` checks that.
+`weave status dns NAME` and `weave trace` use this module. The explanation covers only the router's DNS server. A
+container may be configured with another DNS server, which `weave check FROM TO` detects.
 """
 
 from collections.abc import Iterator, Sequence
@@ -32,7 +32,8 @@ class NameDiagnosis:
 def diagnose_name(report: "Report", word: str, addresses: Sequence[str] = ()) -> NameDiagnosis:
     """Explain the router's DNS answer for a name, or for the reverse lookup of an address.
 
-    `addresses` is what the router finds for the name; the report does not list the services of Kubernetes.
+    `addresses` is the router's lookup result for the name. It is needed because the status report does not list
+    Kubernetes services.
     """
     dns = report["DNS"]
     if dns is None:

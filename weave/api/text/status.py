@@ -74,7 +74,7 @@ def _router_block(report: Report) -> list[tuple[str, str]]:
 
 
 def _counts(counts: Counter[str], frame: str) -> str:
-    """Return ` (2 established, 1 failed)`, or an empty string if there is nothing to count."""
+    """Format counts by state, such as ` (2 established, 1 failed)`; empty if there is nothing to count."""
     known = [f"{counts[state]} {state}" for state in _STATES if counts[state]]
     others = [f"{count} {state}" for state, count in sorted(counts.items()) if state not in _STATES]
     return " " + frame.format(", ".join(known + others)) if counts else ""
