@@ -22,7 +22,7 @@ REPORT_S = 5.0
 
 @contextmanager
 def explained(router: Client, awaited: str = "an address") -> Iterator[None]:
-    """Run a request. After `EXPLAIN_AFTER_S`, print on standard error what the request is waiting for."""
+    """Wrap a request that may block. After `EXPLAIN_AFTER_S`, print on standard error why IPAM is not ready."""
     is_done = threading.Event()
 
     def explain() -> None:

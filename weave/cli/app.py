@@ -82,14 +82,14 @@ class LazyGroup(CommandGroup):
         return command
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse the options before the command. For removed options of Weave Net, name the replacement."""
+        """Parse the global options. For a Weave Net option that no longer exists, exit and name its replacement."""
         if args and not ctx.resilient_parsing and (advice := advice_for_option(args[:1], ())) is not None:
             raise _OneLine(advice)
         return super().parse_args(ctx, strip_arguments(args))
 
     def resolve_command(self, ctx: click.Context,
                         args: list[str]) -> tuple[str | None, click.Command | None, list[str]]:
-        """Return the command. For a removed command of Weave Net, exit and name the replacement."""
+        """Look up the subcommand. For a Weave Net command that no longer exists, exit and name its replacement."""
         advice = None if args[0] in COMMANDS else advice_for_command(args[0])
         if advice is None or ctx.resilient_parsing:
             return super().resolve_command(ctx, args)
@@ -98,7 +98,7 @@ class LazyGroup(CommandGroup):
         raise _OneLine(advice)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the commands from the table."""
+        """Write the list of subcommands for `weave --help`, without importing them."""
         with formatter.section("Commands"):
             formatter.write_dl([(name, COMMANDS[name][2]) for name in self.list_commands(ctx)])
 

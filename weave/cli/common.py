@@ -79,7 +79,7 @@ def suggestion(word: str, known: Iterable[str]) -> str:
 
 
 def strip_arguments(words: Sequence[str]) -> list[str]:
-    """Strip surrounding whitespace from arguments. Passwords and pass-through arguments are left unchanged."""
+    """Strip surrounding whitespace from command-line arguments, except passwords and arguments for other programs."""
     stripped: list[str] = []
     for word in words:
         if stripped[-1:] == ["--"] or (stripped[-2:-1] == ["exec"] and "lab" in stripped):

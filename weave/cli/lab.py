@@ -37,7 +37,7 @@ def lab(context: click.Context, name: str) -> None:
 
 
 def _enter(*, create: bool = False) -> "Lab":
-    """Return the selected lab. Without root, the command continues in the user namespace of that lab."""
+    """Return the lab that the user selected. If the user is not root, first enter the lab's user namespace."""
     from weave.lab import programs, state, userns
     from weave.lab.lab import Lab
 
@@ -210,7 +210,7 @@ def logs(host: str) -> None:
 @click.argument("host", default="h1", shell_complete=_completion(hosts=True))
 @click.pass_obj
 def ui(name: str, host: str) -> None:
-    """Serve the web page of HOST (h1) on a loopback port of this machine, until ctrl-c."""
+    """Serve the web UI of HOST (default: h1) on a loopback port of this machine, until ctrl-c."""
     from weave.lab import userns
 
     userns.share_files(name)

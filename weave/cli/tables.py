@@ -31,7 +31,7 @@ class Screen:
     is_coloured: bool = False
 
     def paint(self, text: str, colour: str) -> str:
-        """Return a text in a colour, if the terminal has colours."""
+        """Return the text in the given colour, or unchanged if the terminal does not support colours."""
         return f"\x1b[{COLOURS[colour]}m{text}\x1b[0m" if self.is_coloured and colour and text else text
 
     def table(self, headings: Sequence[str], rows: Sequence[Sequence[Value]]) -> list[str]:

@@ -1,4 +1,4 @@
-"""Refresh a page until the user presses ctrl-c."""
+"""Implement `--watch`: refresh a command's output until the user presses ctrl-c."""
 
 from collections.abc import Callable
 from time import sleep

@@ -64,7 +64,7 @@ def dns_lookup(name: str, as_json: bool) -> None:
 
 
 def _parse_arguments(words: Sequence[str], fqdn: str | None) -> tuple[str, list[str], str | None]:
-    """Parse the arguments into the owner, the addresses and the DNS name."""
+    """Parse the arguments of `dns-add` or `dns-remove` into a container ID, IP addresses and a DNS name."""
     addresses = [address_of(word) for word in words if is_address(word)]
     others = [word for word in words if not is_address(word)]
     if len(others) > 1 or (others and words[-1] != others[0]):

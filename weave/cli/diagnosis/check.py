@@ -147,4 +147,4 @@ def _save(path: Path, report: CheckReport) -> None:
 
         hosts = {host: collect(()) for host in report["Silent"]}
     count = write_archive(path, report, hosts)
-    click.echo(f"{path}: {count} files of {', '.join(hosts)}; review the archive before you publish it")
+    click.echo(f"{path}: {count} files from the hosts {', '.join(hosts)}; review the archive before you publish it")

@@ -50,7 +50,7 @@ def diagnose_router(router: Client, timeout_s: float = RESPONSE_TIMEOUT_S,
 
 
 def log_files(router: Client) -> list[Path]:
-    """Return the possible log files: in the state directory, or beside the socket."""
+    """Return the possible paths of the router's log file, in the state directory and beside the API socket."""
     beside = Path(router.socket_path).parent
     return [state_directory() / "router.log", beside / "router.log", beside / LOG_LINK_NAME]
 

@@ -37,7 +37,7 @@ def logs(follow: bool, lines: int | None) -> None:
 
 
 def find_log(router: Client) -> list[str]:
-    """Return the command that prints the router's log; its last argument names the log."""
+    """Return the command line that prints the router's log. Its last argument identifies the log."""
     try:
         try:
             return _log_of_process(router.server_pid())

@@ -59,7 +59,7 @@ def _install(peers: Sequence[str], root: Path) -> None:
     if files.lacks_password(root):
         raise LocalError(f"this host has no password yet, and needs the same password as {peers[0]}: run "
                          f"`weave invite` there and `weave install --join {peers[0]}` here, or copy "
-                         "/etc/weave/password from there")
+                         f"/etc/weave/password from {peers[0]}")
     if peers and root == Path("/"):
         _connect_running_router(peers)
     program = _command_name(package, root)
@@ -143,7 +143,7 @@ def _undo(root: Path) -> None:
     for line in files.undo(package, root):
         click.echo(line)
     if reset is not None:
-        click.echo(f"The network and its state are still on this host; `{reset}` removes them.")
+        click.echo(f"The network devices and state of weave are still on this host; `{reset}` removes them.")
 
 
 def _print_next_steps(steps: Sequence[str]) -> None:

@@ -253,7 +253,8 @@ def reset(force: bool, **options: str | None) -> None:
     """
     words = [f"--{name.replace('_', '-')}={value}" for name, value in options.items() if value is not None]
     if words and not force:
-        raise click.UsageError(f"{words[0].partition('=')[0]} requires --force; a running router uses its own options")
+        raise click.UsageError(f"{words[0].partition('=')[0]} requires --force; router options are needed only to "
+                               "reset a router that is not running")
     try:
         _remove_docker_networks(force=force)
         client().call("DELETE", "peer")
@@ -333,6 +334,6 @@ def _wipe_stopped(words: Sequence[str]) -> None:
     _remove_directories(settings)
     _warn_of_docker_networks(settings)
     click.echo(f"removed the bridge {settings.bridge}, the devices of VXLAN port {settings.vxlan_port} and the state "
-               f"in {settings.state_dir}; run `weave rmpeer` on another host")
+               f"in {settings.state_dir}; to reclaim this host's IP ranges, run `weave rmpeer` on another host")
 
 

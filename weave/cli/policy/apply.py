@@ -72,7 +72,7 @@ def apply(files: Sequence[Path], watch: str, deny: Sequence[str], policy_dir: Pa
     for gap in record.gaps:
         warn(gap)
     if not record.flows:
-        warn("no connections were recorded in the last hour, so no denial can trigger a rollback")
+        warn("no connections were recorded in the last hour, so weave cannot detect broken traffic and roll back")
     current, after = before_and_after(before, desired)
     require_denied(deny, after, desired, record, namespace)
     opened = openings(current, after)
@@ -167,6 +167,6 @@ def _print_outcome(report: "PolicyChangeReport", denied_flows: "Sequence[FlowRep
             {"from": flow["From"]["Name"], "to": flow["To"]["Name"], "protocol": flow["Protocol"], "port": flow["Port"],
              "policy": flow["Policy"]} for flow in denied_flows]})
     elif report["State"] == "kept":
-        click.echo(f"kept: no connection of the last hour was denied within {watch}")
+        click.echo(f"kept: during {watch} of watching, the policies denied no connection used in the last hour")
     if report["State"] != "kept":
         raise LocalError(f"{report['State']} after {age_s:.1f} s: {'; '.join(lines) or report['Reason']}")

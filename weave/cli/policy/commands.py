@@ -101,8 +101,8 @@ def _request(words: tuple[str, ...]) -> "tuple[str | None, HttpRequest | TlsConn
     if len(http_request) == 2 and http_request[0].upper() == "TLS":
         return port, TlsConnection(http_request[1].lower())
     if len(http_request) != 2 or not http_request[1].startswith("/"):
-        raise click.UsageError("write a request as METHOD and PATH, such as GET /orders, or as TLS and the name of the "
-                               "server")
+        raise click.UsageError("invalid request: write METHOD and PATH, such as GET /orders, or TLS and a server name, "
+                               "such as TLS api.example.org")
     return port, HttpRequest(http_request[0].upper(), http_request[1])
 
 
@@ -151,7 +151,7 @@ def _pod_or_address(policies: "Policies", address: str) -> str:
 @printing
 @with_cluster
 def table(port: str | None, cluster: "Cluster", as_json: bool, **_: object) -> None:
-    """Show which pods may connect to which. With a port, show a grid."""
+    """Show which pods may connect to each other. With a port, show the result as a matrix."""
     from weave.npc.explain import allowed_requests, reachability
     from weave.npc.explain.ends import parse_port
 

@@ -25,7 +25,7 @@ def require_running(path: str, otherwise: str) -> None:
 
 
 def query_controller(path: str, *words: str, **query: str) -> dict[str, object]:
-    """Send a GET request to the controller, and return the response."""
+    """Send a GET request to the policy controller (weave-npc), and return the response."""
     require_running(path, "give its socket with --npc-socket before the subcommand")
     response = Client(path).value("GET", "policy", *words, query=query)
     if not isinstance(response, dict):

@@ -36,8 +36,8 @@ def in_directory(directory: Path, data: Mapping[Path, bytes],
                           contents.objects.keys())
         where = (directory / place).resolve()
         if parsed(where, data[path], DEFAULT_NAMESPACE).objects != contents.objects:
-            raise LocalError(f"{path} would change meaning if saved as {where}; add explicit namespaces, and use the "
-                             "same format, YAML or JSON")
+            raise LocalError(f"{path} would be parsed differently if saved as {where}; add explicit namespaces, "
+                             "and use the same format (YAML or JSON) as the destination file")
         if where.exists() and where.read_bytes() == data[path]:
             raise LocalError(f"{where} has these policies already; keep new policies outside the policy directory")
         if str(where) in found:
@@ -47,7 +47,7 @@ def in_directory(directory: Path, data: Mapping[Path, bytes],
 
 
 def in_kubernetes(changes: "Mapping[Path, FileContents]") -> dict[str, bytes]:
-    """Return the policies as objects for the API server, by their paths in the API."""
+    """Serialise the policies as Kubernetes objects, keyed by their Kubernetes API paths."""
     from weave.kube.resource import CILIUM_POLICIES, CLUSTER_NETWORK_POLICIES, NETWORK_POLICIES
 
     kinds = {(f"{kind.group}/{kind.version}", kind.kind): kind
@@ -72,7 +72,7 @@ def _placed(manifest: Mapping[str, object], namespace: str) -> Mapping[str, obje
 
 
 def access_to_kubernetes(kubeconfig: Path | None, data: Mapping[Path, bytes]) -> dict[str, str]:
-    """Return the API server's address and the user's credentials, for the router."""
+    """Return the Kubernetes API address and the user's credentials, which the router needs to apply policies."""
     from weave.kube.config import discover, from_kubeconfig
 
     given = next(_kubeconfigs(data.get(STANDARD_INPUT, b"")), None)
@@ -97,7 +97,7 @@ def _kubeconfigs(data: bytes) -> Iterator[object]:
 
 
 def _fields(config: "ApiConfig") -> dict[str, str]:
-    """Serialise the API credentials. Inline the token file, which the router may be unable to read."""
+    """Serialise the Kubernetes credentials with the token inline, as the router may lack access to the token file."""
     try:
         token = config.token if config.token_file is None else config.token_file.read_text(encoding="ascii").strip()
     except (OSError, ValueError) as exc:

@@ -20,7 +20,7 @@ recursively. Each query takes a busy host a tenth of a second."""
 
 @dataclass(frozen=True, slots=True)
 class FlowHistory:
-    """The recorded connections of all hosts that responded."""
+    """The recorded connections (flows), collected from all hosts that responded."""
 
     flows: "Sequence[FlowReport]"
     owners: "Mapping[IPAddress, str]"

@@ -20,7 +20,7 @@ STANDARD_INPUT = Path("-")
 def read_directory(directory: Path, namespace: str) -> "Cluster":
     """Load the cluster state from a directory of manifests; if no pod has an IP, add the router's containers."""
     if not directory.is_dir():
-        raise LocalError(f"{directory} is not a directory; specify one with manifests named *.yaml, *.yml, *.json")
+        raise LocalError(f"{directory} is not a directory; specify a directory of *.yaml, *.yml or *.json manifests")
     cluster = read_files([directory], namespace)
     if not any(pod.addresses for pod in cluster.pods.values()):
         cluster = _with_containers(cluster)
@@ -29,7 +29,7 @@ def read_directory(directory: Path, namespace: str) -> "Cluster":
 
 
 def warn_of_ineffective_peers(cluster: "Cluster") -> None:
-    """Print a warning on standard error for each node, service or CIDR peer that matches nothing."""
+    """Warn on standard error about each node, service or CIDR selector in a policy rule that matches nothing."""
     from weave.npc.explain.unmatched import ineffective_peers
 
     for name, sentence in ineffective_peers(cluster):
@@ -83,7 +83,7 @@ def _compared(cluster: "Cluster", change: "Cluster", *, replace: bool) -> "tuple
 
 
 def before_and_after(cluster: "Cluster", change: "Cluster", *, replace: bool = False) -> "tuple[Cluster, Cluster]":
-    """Return the cluster states before and after a policy change; warn of new policy peers that match nothing."""
+    """Return the cluster states before and after a policy change. Warn about new selectors that match nothing."""
     from weave.npc.explain.replay import with_policies
 
     before, desired = _compared(cluster, change, replace=replace)
@@ -102,7 +102,8 @@ def changed(cluster: "Cluster", files: Sequence[Path], remove: Sequence[str], na
     before, after = before_and_after(cluster, change, replace=replace)
     after = without(after, remove, namespace)
     for name in unresolved(before, after):
-        warn(f"the addresses of {name} are not known until a policy names it; its connections may be listed as cut")
+        warn(f"the IPs of the domain {name} are not known until an applied policy names it; connections to it may "
+             "wrongly be listed as denied")
     return before, after
 
 
@@ -134,7 +135,7 @@ def read_data(paths: Sequence[Path]) -> dict[Path, bytes]:
 
 
 def parsed(path: Path, data: bytes, namespace: str) -> "FileContents":
-    """Return the objects in a file; raise `LocalError` if the file may contain an unreadable policy."""
+    """Parse the Kubernetes objects in a manifest file; raise `LocalError` if an unreadable part may be a policy."""
     from weave.npc.policy.fields import ManifestError
     from weave.npc.source.files import read_objects
 
@@ -145,14 +146,17 @@ def parsed(path: Path, data: bytes, namespace: str) -> "FileContents":
 
 
 def _with_containers(cluster: "Cluster") -> "Cluster":
-    """Add the running containers as pods, unless the manifests define a pod that is not one of these containers."""
+    """Add the running containers to the cluster state as pods.
+
+    Nothing is added if the manifests define a pod that is not a running container.
+    """
     from weave.npc.placement import Mode, Placement
 
     endpoints, hosts = _endpoints(is_needed=not cluster.pods)
     running = {endpoint.key for endpoint in endpoints if not endpoint.is_host}
     if not running or not cluster.pods.keys() <= running:
         return cluster
-    warn(f"the pods are the {len(running)} containers of the running router; the files have no pods with addresses")
+    warn(f"the manifests define no pods with IPs, so the {len(running)} running containers are used as the pods")
     return Placement(Mode.CONTAINERS).place(cluster, endpoints, hosts).cluster
 
 

@@ -33,6 +33,6 @@ def with_cluster(function: Callable[..., None]) -> Callable[..., None]:
 
 
 def controller_socket() -> str:
-    """Return the controller's socket, from the option `--npc-socket` of `weave policy`."""
+    """Return the path of the policy controller's socket, from the option `--npc-socket` of `weave policy`."""
     path: str = click.get_current_context().meta["npc_socket"]
     return path

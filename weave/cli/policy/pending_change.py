@@ -19,7 +19,10 @@ RETRY_S = 0.5
 
 
 class WatchedChange:
-    """A pending policy change. An open long poll lets the router detect that this process has died."""
+    """A policy change that is applied but not yet confirmed.
+
+    This object keeps a long-poll request open, so that the router notices if the CLI process dies.
+    """
 
     def __init__(self, router: Client, name: str) -> None:
         self._router = router

@@ -70,8 +70,8 @@ def suggest(word: str, allow: Sequence[str], deny: Sequence[str], since: str, cl
     """Write policies that allow exactly the connections that were recorded.
 
     Each workload with connections gets one NetworkPolicy. Without --for, kube-system is skipped. Review the policies
-    before you apply them: they allow every recorded connection, wanted or not. Except for --allow, they allow nothing
-    that the current policies deny.
+    before you apply them: they allow every recorded connection, wanted or not. Traffic that the current policies deny
+    stays denied, unless you name it with --allow.
     """
     from weave.api.flows import involves, port_words
     from weave.cli.policy.flow_history import read_flow_history
@@ -91,8 +91,8 @@ def suggest(word: str, allow: Sequence[str], deny: Sequence[str], since: str, cl
     for source, destination, port in dict.fromkeys(
             (flow["From"]["Name"], flow["To"]["Name"], port_words(flow["Protocol"], flow["Port"]))
             for flow in found.restricted):
-        warn(f"no rule for {source} → {destination} {port}: the current policies deny or filter this traffic, and a "
-             "rule would lift that restriction")
+        warn(f"no rule is suggested for {source} → {destination} {port}: the current policies deny or filter this "
+             "traffic, and an allow rule would lift that restriction")
     if not found.policies:
         whose = f" of {word}" if word else ""
         raise LocalError(f"no connections{whose} were recorded in the last {since}, so nothing can be suggested")

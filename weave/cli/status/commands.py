@@ -69,7 +69,7 @@ def status(part: str | None, name: str | None, is_watching: bool, as_json: bool)
 
 
 def _terminal_page(router: Client, part: str | None, screen: Screen) -> str:
-    """Return a page for a terminal; raise the router's error if the page does not exist."""
+    """Render a `weave status` page for a terminal; raise the router's error if the page does not exist."""
     from weave.cli.status.pages import render_page
 
     if part is not None:
@@ -92,7 +92,7 @@ def _explain(name: str, *, as_json: bool) -> None:
 
 
 def _page(response: "HttpResponse") -> str:
-    """Return the text of a page; raise the router's error if the page does not exist."""
+    """Return the text of a `weave status` page from an API response; raise the error if the response contains one."""
     error = refusal_in(response)
     if error is not None:
         raise error
@@ -156,8 +156,8 @@ def version(as_json: bool) -> None:
 def ps(containers: Sequence[str], as_json: bool) -> None:
     """List the ID, MAC and addresses of this host and of its attached containers, or only of the given containers.
 
-    On a terminal, the table also shows DNS names and networks.
-    In other output, an interface in a secondary network has NETWORK@INTERFACE after its addresses.
+    On a terminal, the table also shows DNS names and networks. If the output is not a terminal, the line for an
+    interface in a secondary network ends in NETWORK@INTERFACE.
     """
     attached = client().value("GET", "attachments")
     assert isinstance(attached, list)

@@ -25,7 +25,7 @@ _MISSING_MODULE = re.compile(r"of this host has no .*the module (\w+) cannot be 
 
 
 def render_page(report: Report, part: str | None, screen: Screen) -> str:
-    """Return one page, or the overview."""
+    """Render one page of `weave status` for a terminal; render the overview if `part` is None."""
     lines = _overview(report, screen) if part is None else PAGES[part](report, screen)
     return "".join(f"{line}\n" for line in lines)
 
@@ -102,7 +102,7 @@ def _reasons(report: Report, screen: Screen, omit: re.Pattern[str] | None = None
 
 
 def _clauses(link: LinkReport) -> Iterable[str]:
-    """Split the reason for a link's mode into clauses, omitting the peer's IP so that equal reasons can be grouped."""
+    """Split the explanation of a link's mode into clauses. Omit the peer's IP, so that equal clauses can be grouped."""
     address = host_of(link["Address"])
     reason = link["Reason"] if address is None else link["Reason"].replace(str(address), "its address")
     return reason.split("; ")
