@@ -1,8 +1,8 @@
 """Parse a CNI network configuration (one plugin or a plugin chain), and build the input of each plugin. No I/O.
 
-The router acts as the container runtime for the extra interfaces of a container. A plugin gets its own keys with the
-name and version of the network, the runtime's values for the capabilities that it declares, and the result of the
-plugin before it.
+For a container's secondary interfaces, the router calls CNI plugins as a container runtime would. The input of each
+plugin consists of its own configuration, the network's name and CNI version, the values for the capabilities that the
+plugin declares, and the result of the previous plugin.
 """
 
 import json
@@ -66,10 +66,11 @@ def read_chain(top: Fields, default_name: str = "") -> Chain:
 
 
 def input_for(chain: Chain, plugin: Values, capabilities: Values, args: Values, previous: Values | None) -> bytes:
-    """Return the standard input of one plugin.
+    """Build the JSON configuration that one CNI plugin reads from standard input.
 
-    `capabilities` are the requested values. Capabilities in `BY_ARGUMENT` are passed as arguments if no plugin
-    declares them. `args` are further arguments.
+    `capabilities` holds the requested values, such as IPs or a MAC. A value goes into `runtimeConfig` if the plugin
+    declares that capability. If no plugin declares it, and it is listed in `BY_ARGUMENT`, it goes into `args.cni`,
+    together with `args`.
     """
     conf: dict[str, object] = {**plugin, "name": chain.name}
     if chain.version:

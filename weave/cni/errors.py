@@ -33,7 +33,7 @@ class CniError(LocalError):
     """A request that failed; the runtime receives code and message."""
 
     def __init__(self, code: int, message: str, details: str = "") -> None:
-        """Keep code and message; `details` adds context for the user."""
+        """Store the CNI error code and the message. `details` adds context for the user."""
         super().__init__(message)
         self.code = code
         self.details = details

@@ -1,7 +1,7 @@
 """A container's secondary interface, which other CNI plugins create in addition to the weave interface. No I/O.
 
-`weave attach --plugin` and `weave-kube agent` describe it to the router in JSON, and the router stores it in this form,
-so that it can remove the interface after the original description was deleted.
+`weave attach --plugin` and `weave-kube agent` send the router a JSON description of the interface. The router stores
+that description, so that it can remove the interface even after the network's configuration has been deleted.
 """
 
 import re
@@ -20,7 +20,7 @@ _MAC = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 
 @dataclass(frozen=True, slots=True)
 class ExtraInterface:
-    """One requested interface."""
+    """A request for a secondary interface in a container, with the CNI plugin chain that creates it."""
 
     interface: str
     """The interface name inside the container."""

@@ -1,8 +1,8 @@
 """Read and check the network configuration that a runtime passes to a plugin on standard input.
 
-A weave key with an invalid value is an error, so that no request is silently ignored. The keys below `ipam` belong to
-the IPAM plugin that is named there, and are read only if that is `weave-ipam`. DEL reads only the keys that it needs,
-each by itself: an invalid key must not prevent a deletion.
+An invalid value for one of weave's keys is an error, so that no setting is silently ignored. The `ipam` section is
+parsed only if it names the plugin `weave-ipam`. CNI DEL parses only the keys that it needs and ignores invalid values,
+so that a bad configuration cannot prevent a deletion.
 """
 
 import re
@@ -83,7 +83,7 @@ class Bandwidth:
 
 @dataclass(frozen=True, slots=True)
 class NetConf:
-    """One network configuration."""
+    """A parsed CNI network configuration."""
 
     version: str
     name: str

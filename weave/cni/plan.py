@@ -1,8 +1,8 @@
 """Derive a container's addresses, routes and DNS names from a CNI request and this host's settings. No I/O.
 
-A runtime can choose addresses by three methods, in this order of precedence: the capability `ips`, the argument
-`args.cni.ips`, and `IP=` in `CNI_ARGS`; likewise for the MAC. Otherwise the container gets one address of each subnet:
-those that the configuration names, or the router's default.
+A runtime can request static IPs in three places, in this order of precedence: the capability `ips`, the argument
+`args.cni.ips`, and `IP=` in `CNI_ARGS`. A MAC is requested in the same places. Without a static IP, the container gets
+one address from each configured subnet, or from the router's default subnet.
 """
 
 from collections.abc import Mapping, Sequence
@@ -73,9 +73,9 @@ def mac_of(call: CniCall) -> str | None:
 
 
 def labels_of(call: CniCall) -> dict[str, str]:
-    """Return the labels of the configuration and of the pod.
+    """Return a container's labels: those in the CNI configuration, plus the pod's name and namespace.
 
-    Podman passes the name of any container as that of a pod; only a pod of Kubernetes has a namespace.
+    Pod labels are added only if `K8S_POD_NAMESPACE` is set, because Podman sets `K8S_POD_NAME` for every container.
     """
     is_pod = bool(call.args.get("K8S_POD_NAMESPACE"))
     pod = {label: call.args[key] for key, label in POD_LABELS.items() if is_pod and call.args.get(key)}
@@ -92,7 +92,8 @@ def aliases_of(call: CniCall, host: CniSettings) -> tuple[str, ...]:
 def pod_name_of(call: CniCall, host: CniSettings) -> str | None:
     """Return the DNS name derived from a pod's name. The caller must validate it as a host name.
 
-    Podman passes the name of a container as that of a pod, nerdctl its host name (with compose: that of the service).
+    Podman passes the container name as the pod name. With nerdctl, the container's host name is used, which is the
+    service name under Compose.
     """
     pod, namespace = call.args.get("K8S_POD_NAME"), call.args.get("K8S_POD_NAMESPACE")
     pod = pod or call.args.get("NERDCTL_CNI_DHCP_HOSTNAME")

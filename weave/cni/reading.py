@@ -1,7 +1,7 @@
 """Read and type-check JSON values. Error messages include the JSON key.
 
-`null` counts as absent, as in the reference library. Unknown keys are ignored: a configuration also holds the keys of
-other plugins in the chain.
+`null` counts as absent, as in the CNI reference library. Unknown keys are ignored: a configuration also holds the keys
+of other plugins in the chain.
 """
 
 import json
@@ -46,7 +46,7 @@ class Fields:
         self._where = where
 
     def name(self, key: str) -> str:
-        """Return the full name of a key for error messages."""
+        """Return the full path of a JSON key, such as `ipam.type`, for error messages."""
         return f"{self._where}.{key}" if self._where else key
 
     def has(self, key: str) -> bool:
@@ -54,7 +54,7 @@ class Fields:
         return self.values.get(key) is not None
 
     def text(self, key: str) -> str:
-        """Return a string, empty if the key is absent."""
+        """Return the string value of a JSON key; empty if the key is absent."""
         value = self.values.get(key)
         if value is None:
             return ""
@@ -63,7 +63,7 @@ class Fields:
         return value
 
     def flag(self, key: str) -> bool | None:
-        """Return a boolean, None if the key is absent."""
+        """Return the boolean value of a JSON key; None if the key is absent."""
         value = self.values.get(key)
         if value is not None and not isinstance(value, bool):
             raise invalid(f"{self.name(key)} should be true or false")
@@ -79,7 +79,7 @@ class Fields:
         return value
 
     def fields(self, key: str) -> "Fields":
-        """Return an object, empty if the key is absent."""
+        """Return the JSON object under a key; empty if the key is absent."""
         value = self.values.get(key)
         if value is None:
             return Fields({}, self.name(key))
@@ -104,15 +104,15 @@ class Fields:
         return found
 
     def address(self, key: str) -> IPAddress | None:
-        """Return an address, None if the key is absent."""
+        """Parse the value of a JSON key as an IP address; None if the key is absent."""
         return self._parsed(key, parse_address)
 
     def interface(self, key: str) -> IPInterface | None:
-        """Return an address with prefix length, None if the key is absent."""
+        """Parse the value of a JSON key as an IP address with prefix length; None if the key is absent."""
         return self._parsed(key, parse_interface)
 
     def network(self, key: str) -> IPNetwork | None:
-        """Return a subnet, None if the key is absent."""
+        """Parse the value of a JSON key as a subnet; None if the key is absent."""
         return self._parsed(key, parse_network)
 
     def _parsed(self, key: str, parse: Callable[[str], T]) -> T | None:

@@ -3,8 +3,8 @@
     plugin executable -> router:  NAME=value \0 NAME=value \0 ... \0 \0 standard input
     router -> plugin executable:  exit status, a line feed, standard output
 
-Nothing is escaped: a variable cannot contain a zero byte, and everything after the empty one is standard input. Only
-the variables of CNI are passed on.
+Nothing is escaped: a variable cannot contain a zero byte, and an empty variable separates the variables from standard
+input. Only the CNI environment variables are forwarded.
 """
 
 import re

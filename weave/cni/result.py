@@ -31,7 +31,7 @@ class Interface:
 
 @dataclass(frozen=True, slots=True)
 class ResultAddress:
-    """An address, and the index of its interface."""
+    """An IP address in a CNI result, with its gateway and the index of the interface that has the address."""
 
     interface: IPInterface
     gateway: IPAddress | None = None
@@ -67,7 +67,7 @@ NO_DNS = Dns()
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The result of a plugin."""
+    """The result of a CNI plugin: interfaces, addresses, routes and DNS settings."""
 
     interfaces: tuple[Interface, ...] = ()
     addresses: tuple[ResultAddress, ...] = ()

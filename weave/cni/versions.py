@@ -10,7 +10,7 @@ _FIRST_WITHOUT_FAMILY, _FIRST_WITH_DETAILS = "1.0.0", "1.1.0"
 
 
 def is_known(version: str) -> bool:
-    """Return whether this version exists."""
+    """Return whether this is a known version of the CNI specification."""
     return version in VERSIONS
 
 
