@@ -210,7 +210,8 @@ def _dns_addresses(given: argparse.Namespace, ranges: Sequence[IPNetwork]) -> tu
     words = [word.strip() for word in given.dns_address.split(",") if word.strip()]
     addresses = tuple(_unicast(word, "--dns-address") for word in words)
     if len(addresses) != len(set(addresses)) or len(addresses) > 2 or len({ip.version for ip in addresses}) > 1:
-        raise LocalError(f"--dns-address {given.dns_address} should be one address, or two of one family")
+        raise LocalError(f"--dns-address {given.dns_address} should be one address, or two different addresses of "
+                         "one family (both IPv4 or both IPv6)")
     for address in addresses:
         if any(address in range_ for range_ in ranges):
             raise LocalError(f"--dns-address {address} is in the container range; choose an address outside it, "
@@ -341,7 +342,7 @@ def _ranges(text: str) -> tuple[IPNetwork, ...]:
         for network, purpose in NOT_FOR_CONTAINERS:
             if network.overlaps(range_):  # networks of two families do not
                 raise LocalError(f"--ipalloc-range {range_} has addresses that no container can have: {network} is for "
-                                 f"{purpose}; choose one like {DEFAULT_RANGE} or fd00:32::/64")
+                                 f"{purpose}; choose a range like {DEFAULT_RANGE} or fd00:32::/64")
     if len({range_.version for range_ in ranges}) != len(ranges):
         raise LocalError(f"--ipalloc-range {text} has two ranges of one family; specify at most one IPv4 range and one "
                          "IPv6 range")
@@ -355,7 +356,7 @@ def _default_subnets(text: str, ranges: Sequence[IPNetwork]) -> tuple[IPNetwork,
         range_ = chosen.get(subnet.version)
         if range_ is None or not subnet.subnet_of(range_):  # type: ignore[arg-type]
             raise LocalError(f"--ipalloc-default-subnet {subnet} does not lie in --ipalloc-range "
-                             f"{range_ or 'of its family: there is none'}")
+                             f"{range_ or 'because no range of that IP version is configured'}")
         chosen[subnet.version] = subnet
     return tuple(chosen.values())
 
@@ -436,8 +437,8 @@ def _metrics_address(text: str, option: str) -> tuple[str, int] | None:
 def hide_password(argv: Sequence[str]) -> tuple[list[str], str | None]:
     """Remove `--password` from the arguments, so that the password does not appear in the process list.
 
-    Raise `LocalError` if the password is empty or `--password-file` is also given, because the parser cannot detect
-    that afterwards. A `--password` without a value stays in the arguments, so that the parser reports it.
+    Raise `LocalError` if the password is empty or `--password-file` is also given, because the option parser never sees
+    the removed option. A `--password` without a value is not removed, so that the parser reports the missing value.
     """
     kept: list[str] = []
     secret: str | None = None
