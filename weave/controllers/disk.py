@@ -20,9 +20,10 @@ MAX_BACKOFF_S = 2.0
 
 
 class Persister:
-    """Queues background writes. Only the latest change of a row is kept, so the limits of gossip bound the queue.
+    """Writes gossip entries to the state file in the background.
 
-    Rows that are still queued at shutdown are lost; gossip delivers them again.
+    The queue keeps only the latest change of each row, so its size is bounded by the number of gossip entries. Rows
+    that are still queued at shutdown are lost, and are received from other peers again after the restart.
     """
 
     def __init__(self, store: Store) -> None:

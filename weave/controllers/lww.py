@@ -91,7 +91,7 @@ class LwwMap(PeerTable[K, Versioned[V]]):
         self._is_conflict = is_conflict
 
     def winner(self, key: K) -> Write[V] | None:
-        """Return the winning entry for a key, and the peer that wrote it."""
+        """Return the entry for a key that wins under last-writer-wins, and the peer that wrote it."""
         entries = self.entries(key)
         return reduce(merge, entries.items()) if entries else None
 
@@ -131,7 +131,8 @@ class LwwMap(PeerTable[K, Versioned[V]]):
     def ties_with_tombstone(self, key: K, peer: PeerName) -> bool:
         """Return whether a peer's value was written concurrently with a deletion, and won the tie-break.
 
-        Older routers let the tombstone win in the channel `egress`, so the peer must write its value again.
+        The peer must then write its value again, because older routers let the deletion win in the gossip channel
+        `egress`.
         """
         winner = self.winner(key)
         return (winner is not None and winner[0] == peer and winner[1].value is not None

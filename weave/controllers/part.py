@@ -104,7 +104,7 @@ class Parts:
 
 
 def _reconciler_metrics() -> Iterator[Sample]:
-    """Yield one series for each reconciler name. Reconcilers with the same name are summed."""
+    """Yield the metrics of the reconcile loops, labelled by name. The counts of loops with the same name are summed."""
     for name, group in groupby(sorted(running_reconcilers(), key=attrgetter("name")), key=attrgetter("name")):
         reconcilers, labels = list(group), (("reconciler", name),)
         yield Sample("weave_reconcile_passes_total", "Reconcile passes.", SampleKind.COUNTER,

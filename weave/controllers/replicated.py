@@ -100,7 +100,7 @@ class ReplicatedMap(GossipTable[K, Versioned[V]]):
             await self._write(key, value)
 
     async def compact(self) -> None:
-        """Withdraw this peer's obsolete entries. Republish local values that raced with a deletion."""
+        """Withdraw this peer's obsolete entries. Republish local values that another peer deleted concurrently."""
         async with self._lock:
             for key in self._values.published_by(self._me):
                 if self._values.is_obsolete(key, self._me):

@@ -32,11 +32,11 @@ class Synced:
         return Part(name="initial sync", tasks=(self.run,), peers_changed=self.peers_changed)
 
     def is_set(self) -> bool:
-        """Return whether the initial sync is over."""
+        """Return whether this router has finished waiting for its peers' state after start-up."""
         return self._event.is_set()
 
     async def wait(self) -> None:
-        """Wait until the initial sync is over."""
+        """Wait until this router has had time to receive its peers' state after start-up."""
         await self._event.wait()
 
     def peers_changed(self, reachable: frozenset[PeerName]) -> None:
@@ -45,7 +45,7 @@ class Synced:
             self._has_peer.set()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Set the event when the initial sync is over, and return."""
+        """Set the event once this router has had time to receive its peers' state after start-up, then return."""
         task_status.started()
         with trio.move_on_after(SYNC_TIMEOUT_S):
             await self._has_peer.wait()

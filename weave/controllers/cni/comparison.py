@@ -1,7 +1,7 @@
-"""Compare a container's interface with the result of ADD, for CHECK. No I/O.
+"""Implement CNI CHECK: compare a container's interface with the result of CNI ADD. No I/O.
 
-Only what weave created must still exist: other plugins, users and processes in the container may add addresses and
-routes.
+The addresses and routes that weave created must still exist. Additional addresses and routes are allowed, because other
+plugins, users and the container itself may add them.
 """
 
 from collections.abc import Collection
@@ -22,9 +22,9 @@ def container_interface(call: CniCall, result: Result) -> Interface | None:
 
 
 def differences(call: CniCall, result: Result, actual: InsideState | None, *, segment_mtu: int) -> list[str]:
-    """Return a message for each difference from the result of ADD.
+    """Return a message for each difference between the container's interface and the result of CNI ADD.
 
-    An interface may have the current MTU of the segment instead of its MTU at ADD.
+    A changed MTU is not reported if it equals the current overlay MTU.
     """
     expected_interface = container_interface(call, result)
     if expected_interface is None:
@@ -50,10 +50,10 @@ def differences(call: CniCall, result: Result, actual: InsideState | None, *, se
 
 
 def _weave_routes(result: Result, addresses: Collection[IPInterface]) -> list[ResultRoute]:
-    """Return the routes that must use weave's interface.
+    """Return the routes in a CNI result that CHECK expects on weave's interface.
 
-    If the container has one interface, all routes must. Otherwise only routes with a gateway in weave's subnets must.
-    Only the main table is compared.
+    Only routes in the main table that have a gateway are checked. If the container has several interfaces, the gateway
+    must also be in a subnet of weave's interface.
     """
     routes = [route for route in result.routes if route.options.get("table", RT_TABLE_MAIN) == RT_TABLE_MAIN]
     if sum(bool(item.sandbox) for item in result.interfaces) <= 1:

@@ -16,7 +16,11 @@ class Readiness:
 
     def __init__(self, addressing: Addressing, problem: Callable[[], str | None],
                  is_guarded: Callable[[], bool]) -> None:
-        """`problem` returns any datapath error. `is_guarded` returns False until required policy is loaded."""
+        """Create the readiness check from two callbacks.
+
+        `problem` returns the current datapath error, if any. `is_guarded` returns False while network policy is
+        required but not yet loaded.
+        """
         self._addressing = addressing
         self._problem = problem
         self._is_guarded = is_guarded
@@ -24,8 +28,8 @@ class Readiness:
     def check_policy(self, code: Code) -> None:
         """Raise `CniError` with `code` if network policy is expected but not yet loaded in the kernel.
 
-        Installing the CNI configuration late is not enough: a configuration of the operator, or of a plugin that
-        delegates to weave, may have survived the reboot.
+        Installing weave's CNI configuration only after the policy is loaded would not be enough. Another CNI
+        configuration that calls weave may still be on disk from before a reboot.
         """
         if not self._is_guarded():
             raise CniError(code, "the router runs with --expect-npc, but the policy controller has no rules in the "
@@ -41,5 +45,5 @@ class Readiness:
         with trio.move_on_after(PRIME_DEADLINE_S):
             await self._addressing.ipam.prime()
             return
-        raise CniError(Code.UNAVAILABLE, "the address range is not divided yet: too few of the initial peers are "
-                       "connected; see `weave status ipam`")
+        raise CniError(Code.UNAVAILABLE, "cannot allocate IPs yet: too few of the initial peers are connected to "
+                       "agree how to divide the IPAM range; see `weave status ipam`")

@@ -37,10 +37,10 @@ class Plugin(Protocol):
     """The interface of a CNI plugin: one method for each CNI operation."""
 
     async def add(self, call: CniCall) -> Result:
-        """Perform ADD."""
+        """Handle CNI ADD, and return the result."""
 
     async def delete(self, call: CniCall) -> None:
-        """Perform DEL; succeed if nothing is left to delete."""
+        """Handle CNI DEL; succeed if nothing is left to delete."""
 
     async def check(self, call: CniCall) -> None:
         """Perform CHECK: raise `CniError` if the attachment differs from the result of ADD."""

@@ -1,11 +1,12 @@
 """The spool directory, where the CNI executables queue DEL requests while the router is down.
 
 `cni-spool/` holds DEL requests that no router answered: one file for each plugin, container and interface, named by a
-hash, so that retries of the runtime do not fill the directory. They are processed before the API opens, and every half
-minute, because an executable also spools a request when the router does not answer in time.
+hash, so that retries of the runtime do not fill the directory. The router processes the files before it opens its API.
+It processes them again every 30 seconds, because an executable also spools a request when the router does not answer in
+time.
 
-`router-alive` is touched while the router runs. From its age, the executables distinguish a restarting router, which
-ADD and STATUS wait for, from a stopped router.
+The running router regularly touches the heartbeat file `router-alive`. If that file is recent, the executables assume
+that the router is restarting, and ADD and STATUS wait for it.
 """
 
 import logging
@@ -47,7 +48,7 @@ def remove(directory: Path) -> None:
 
 
 class Spool:
-    """Process the DEL requests in one directory."""
+    """Replays the CNI DEL requests that were queued in a directory while the router was down."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -59,7 +60,7 @@ class Spool:
         (self._directory / file_name(plugin, container, interface)).unlink(missing_ok=True)
 
     async def process(self, server: CniServer) -> None:
-        """Process every request; a failed request stays in the spool for a retry."""
+        """Replay every queued CNI DEL request. A failed request stays queued for a retry."""
         for path, plugin in list(self._waiting()):
             body = _read(path)
             status, output = await server.answer(plugin, body) if body is not None else (0, "")
@@ -70,7 +71,7 @@ class Spool:
                 log.warning("a queued CNI DEL failed; will try again", extra=fields(file=path.name, output=output))
 
     async def run(self, server: CniServer, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Process requests and touch the heartbeat file, until cancelled."""
+        """Periodically replay the queued CNI DEL requests and touch the heartbeat file, until cancelled."""
         await self.process(server)
         self._touch_heartbeat()
         task_status.started()

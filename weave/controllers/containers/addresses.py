@@ -116,10 +116,10 @@ class Addressing:
             raise Conflict(str(exc)) from exc
 
     def _refuse_new(self, ident: str, interface: IPInterface) -> None:
-        """Reject network and broadcast addresses, and IPs in use on another host, unless already allocated to `ident`.
+        """Reject an IP that is a network or broadcast address, or that is in use on another host.
 
-        The allocator tracks most addresses of other hosts, but not addresses outside the range, and not addresses that
-        a clone of their owner allocated.
+        An IP that is already allocated to `ident` is accepted. IPAM alone cannot detect every conflict: it does not
+        track IPs outside its range, or IPs that a cloned host has allocated.
         """
         if interface not in self.lookup(ident, None):
             _refuse_broadcast(interface)
@@ -173,7 +173,10 @@ class Addressing:
             return self.bridge
 
     def further_default_routes(self, request: AttachRequest) -> list[Route]:
-        """Return a dual-stack container's default route for its second IP version, if the bridge can be the gateway."""
+        """Return the second default route of a dual-stack container, for the IP version that `request.gateway` lacks.
+
+        The route is returned only if the bridge has an address in the container's subnet.
+        """
         subnets = {address.network for address in request.addresses}
         return [Route(EVERYWHERE[held.version], held.ip)
                 for held in self.lookup(EXPOSE_IDENT, None)

@@ -23,7 +23,7 @@ DEBOUNCE_S = 0.002
 
 
 class Announcer:
-    """Publishes the entries of this peer in the channel `endpoints`."""
+    """Announces this host's container interfaces to other peers, in the gossip channel `endpoints`."""
 
     def __init__(self, mesh: MeshService, me: PeerName) -> None:
         self._mesh = mesh
@@ -86,6 +86,6 @@ class Announcer:
             try:
                 self._mesh.publish(CHANNEL, key, value)
             except LocalError as exc:  # other entries have filled the channel since the check
-                log.warning("cannot announce an endpoint", extra=fields(mac=key.hex(":"), reason=exc))
+                log.warning("cannot announce a container to other hosts", extra=fields(mac=key.hex(":"), reason=exc))
         if pending:
             self.on_changed()

@@ -1,8 +1,8 @@
 """The table of endpoints announced by other hosts, indexed so that an update does not scan the whole table.
 
 Several peers may announce the same MAC or address. Reachable peers take precedence, then the peer with the lowest name.
-If a reachable peer has an address, the claim of an unreachable peer is ignored: its address space may have been taken
-over, and the address assigned again. Pure.
+If a reachable and an unreachable peer announce the same IP, the unreachable peer's announcement is ignored, because
+IPAM may have reassigned that IP. Pure.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -57,19 +57,19 @@ class EndpointTable:
             self._choose(macs, self._addresses(macs))
 
     def endpoints(self) -> Sequence[Endpoint]:
-        """Return the selected endpoints, sorted by MAC. The result is cached until the table changes."""
+        """Return the remote endpoints, one per MAC, sorted by MAC. The result is cached until the table changes."""
         if self._sorted is None:
             self._sorted = tuple(self._chosen[mac] for mac in sorted(self._chosen))
         return self._sorted
 
     def at(self, address: IPAddress) -> list[Endpoint]:
-        """Return the selected endpoints that have the given IP address."""
+        """Return the remote endpoints that have this IP address, at most one for each MAC."""
         packed = address.packed
         found = (self._chosen[mac] for mac in self._macs_by_address.get(packed, ()))
         return [endpoint for endpoint in found if any(packed == item.packed for item in endpoint.addresses)]
 
     def behind(self, mac: str) -> Endpoint | None:
-        """Return the selected endpoint of a MAC, None if there is none."""
+        """Return the remote endpoint with this MAC; None if no peer announces the MAC."""
         return self._chosen.get(mac)
 
     def _index(self, peer: PeerName, mac: str, previous: Endpoint | None, endpoint: Endpoint | None) -> None:

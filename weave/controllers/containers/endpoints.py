@@ -32,12 +32,12 @@ def encode_endpoint(endpoint: Endpoint) -> tuple[bytes, bytes]:
 
 
 def key_of(mac: str) -> bytes:
-    """Return the key of the entry of an endpoint."""
+    """Return the gossip key under which the endpoint with this MAC is announced."""
     return mac_bytes(mac)
 
 
 def mac_of(key: bytes) -> str:
-    """Return the MAC in the key of an entry."""
+    """Return the MAC address that an endpoint's gossip key encodes."""
     return key.hex(":")
 
 

@@ -1,8 +1,8 @@
 """Manage the host's IP addresses in the overlay network: `weave expose`, `weave hide`, and the bridge's gateway IP.
 
-The bridge gets an address of the range with the first container, because that address is their DNS server and
-gateway. Exposing adds addresses, a name, and masquerading for traffic that leaves the network. Exposed addresses are
-stored and restored at the next start.
+When the first container is attached, the bridge gets an IP from the container range. Containers use that IP as their
+DNS server and gateway. `weave expose` adds IPs, a DNS name, and masquerading for traffic that leaves the overlay
+network. Exposed IPs are stored, and restored when the router restarts.
 """
 
 import logging
@@ -108,8 +108,8 @@ class HostExposure:
     async def claim_unrecorded(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Claim in IPAM the bridge IPs that are missing from the state file. Remove IPs that another host uses.
 
-        Such addresses exist only after the state file was lost. If the state file lists bridge addresses, then a user
-        added the unlisted addresses, and they stay untouched.
+        This applies only after the state file was lost. If the state file lists any bridge IPs, the router assumes that
+        a user added the unlisted IPs, and leaves them unchanged.
         """
         task_status.started()
         for address in self._unrecorded:
@@ -206,7 +206,8 @@ class HostExposure:
     async def gateway(self, subnet: IPNetwork, *, masquerade: bool) -> IPInterface:
         """Return the host's gateway address in a container subnet. The first call allocates the address.
 
-        An address that a user has exposed is used unchanged. `masquerade` applies only to a newly assigned one.
+        If `weave expose` has already given the host an address in the subnet, that address is returned, and
+        `masquerade` is ignored.
         """
         known = self._exposed_in(subnet)
         if known is not None:

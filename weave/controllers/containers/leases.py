@@ -1,7 +1,8 @@
 """Leases of the addresses that `weave-ipam` has assigned for other CNI plugins.
 
-Interfaces of `weave-net` can be found in the kernel, but a bare allocation cannot. So each lease records the network
-namespace of its container. The lease expires after that namespace is deleted, because runtimes sometimes omit DEL.
+The router can find `weave-net` interfaces in the kernel, but it does not know the interfaces of other plugins. So each
+lease records its container's network namespace. The lease expires after that namespace is deleted, because runtimes
+sometimes fail to call CNI DEL.
 """
 
 import logging
@@ -47,7 +48,7 @@ class Lease:
 
     @property
     def key(self) -> Key:
-        """Return container and interface, which identify the lease on this host."""
+        """Return the container ID and the interface name, which together identify the lease on this host."""
         return self.container, self.interface
 
     @property

@@ -318,8 +318,8 @@ class Containers:
     async def _drop(self, attachment: ContainerAttachment) -> None:
         """Remove one attachment completely, even if the request is cancelled.
 
-        It stays in the records until all steps are done, so that after an error it can be detached again. With the last
-        interface of a container, all its names are removed, even those that a user added.
+        The attachment record is deleted last, so that a failed detach can be retried. Removing a container's last
+        interface also removes all of the container's DNS names, including names that a user added.
         """
         container, interface = attachment_key(attachment)
         with shielded(f"the removal of {interface} of container {short_id(container)}"):

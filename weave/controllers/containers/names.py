@@ -78,9 +78,10 @@ class Naming:
         return fqdn is None or registered_name(registered, domain) == registered_name(fqdn, domain)
 
     def registration(self, container: str, fqdns: Sequence[str], addresses: Sequence[IPAddress]) -> list[Change]:
-        """Return the state file rows that register each name with each address. Store the rows, then call `publish`.
+        """Return the state file rows that register each DNS name with each address.
 
-        Names that are registered already are left out, so that a rollback does not remove them.
+        The caller stores the rows, then calls `publish`. Existing registrations are omitted, so that a rollback does
+        not remove them.
         """
         rows = [self.catalogue.add(container, fqdn, address) for fqdn in fqdns for address in addresses]
         return [Put(TABLE, key, value) for key, value in rows if key not in self._registered]

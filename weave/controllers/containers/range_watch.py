@@ -47,7 +47,8 @@ def is_inside(route: ForeignRoute, range_: IPNetwork) -> bool:
 def is_harmful(route: ForeignRoute, range_: IPNetwork, held: Collection[IPAddress]) -> bool:
     """Return whether a host route diverts container traffic away from the bridge.
 
-    A device with a locally allocated address is exempt: it serves containers that use `weave-ipam`.
+    A route is harmless if its device has an IP from this host's IPAM. Such a device connects containers that use
+    `weave-ipam` with another CNI plugin.
     """
     return is_inside(route, range_) and not any(address in held for address in route.addresses)
 

@@ -46,7 +46,7 @@ def ident_of(container: str, interface: str) -> str:
 
 
 def attachment_key(attachment: ContainerAttachment) -> tuple[str, str]:
-    """Return container and interface, which identify an attachment on this host."""
+    """Return the container ID and the interface name, which together identify an attachment on this host."""
     return attachment.container, attachment.interface
 
 
@@ -81,7 +81,7 @@ async def read_attachments(store: Store) -> list[ContainerAttachment]:
 
 
 def endpoint_of(attachment: ContainerAttachment) -> Endpoint:
-    """Return the endpoint that announces an attachment to other hosts."""
+    """Convert a local attachment to the endpoint record that is gossiped to other hosts."""
     return Endpoint(mac=attachment.mac, addresses=attachment.addresses, container=attachment.container,
                     interface=attachment.interface, peer=None, labels=attachment.labels)
 

@@ -32,7 +32,7 @@ class Recovery:
     def __init__(self, *, records: Records, datapath: Datapath, addressing: Addressing, announcer: Announcer,
                  remote_endpoints: RemoteEndpoints, container_locks: ContainerLocks,
                  drop: Callable[[ContainerAttachment], Awaitable[None]]) -> None:
-        """`drop` removes an attachment completely."""
+        """`drop` is the callback that detaches a container interface and releases its addresses and names."""
         self._records = records
         self._datapath = datapath
         self._addressing = addressing
@@ -71,7 +71,7 @@ class Recovery:
         if stolen:
             await self._remove_addresses(found, stolen, "the address is in use by this host or a local container")
             found = replace(found, addresses=tuple(item for item in found.addresses if item not in stolen))
-        log.warning("found a container missing from the state file; claiming its addresses", extra=fields(
+        log.warning("found an attached container that the state file lacks; claiming its IPs in IPAM", extra=fields(
             container=found.container, interface=found.interface, addresses=",".join(map(str, found.addresses))))
         await self._records.save(found)
         self._orphans.append(found)
@@ -86,7 +86,7 @@ class Recovery:
     async def _remove_addresses(self, found: ContainerAttachment, addresses: Sequence[IPInterface],
                                 reason: object) -> None:
         """Remove conflicting IP addresses from a container that has no record in the state file."""
-        log.warning("address conflict: removing the address from a container missing from the state file",
+        log.warning("address conflict: removing the IP from a container that is not recorded in the state file",
                     extra=fields(container=found.container, interface=found.interface,
                                  addresses=",".join(map(str, addresses)), reason=reason))
         try:
@@ -98,8 +98,8 @@ class Recovery:
     async def claim_orphans(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Claim in IPAM the addresses of containers found without a record. This may wait for IPAM to initialise.
 
-        If another container has an address, it is removed from the adopted one. Without a record, the adopted container
-        may have chosen the address itself.
+        If another container already has one of the addresses, the unrecorded container loses that address, because
+        there is no proof that weave ever assigned it.
         """
         task_status.started()
         claims: list[tuple[ContainerAttachment, IPInterface, Reservation]] = []

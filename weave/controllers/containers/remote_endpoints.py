@@ -77,12 +77,12 @@ class AnnouncedAddresses:
 
 
 def addresses_in(changes: Iterable[ChannelChange]) -> list[IPAddress]:
-    """Return all addresses in these announcements."""
+    """Return all IP addresses in these gossiped endpoint announcements."""
     return sorted({address for change in changes for address in _addresses(change)}, key=int)
 
 
 def _addresses(change: ChannelChange) -> frozenset[IPAddress]:
-    """Return the addresses of an endpoint; none if it is withdrawn or invalid."""
+    """Return the IPs in an endpoint announcement; empty if the announcement is withdrawn or invalid."""
     if change.value is None:
         return frozenset()
     try:

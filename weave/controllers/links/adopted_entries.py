@@ -1,9 +1,9 @@
 """Keep the forwarding entries of the previous router process until gossip replaces them. Pure.
 
-A restarted router finds the entries for endpoints on other hosts, by the underlay address of the host or by the peer
-name in the sleeve. Containers still use them. So an entry stays until its host's peer has had time to announce its
-endpoints, or any peer announces the same MAC or address. The router of that host may be down for a long time. If no
-peer announces an entry, it is dropped when the mesh would forget an unreachable peer.
+After a restart, the kernel and the sleeve process still have forwarding entries for remote containers, and traffic
+still uses them. An inherited entry is kept until the remote host has had time to announce its endpoints, or until any
+peer announces the same MAC or IP. If the remote router stays down, the entry expires after the same timeout as an
+unreachable peer.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -55,7 +55,7 @@ class AdoptedEntries:
                 self._entries.pop(destination, None)
 
     def deadline(self) -> float:
-        """Return the time at which the next entries expire."""
+        """Return the time at which the next inherited forwarding entries expire."""
         return min((self._until[destination] for destination in self._entries), default=float("inf"))
 
     def remotes(self, named: Iterable[Remote]) -> list[Remote]:

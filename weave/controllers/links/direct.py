@@ -1,6 +1,7 @@
 """Choose the hosts to which container packets are sent without VXLAN encapsulation (`--direct-subnets`). Pure.
 
-Both hosts must allow it, and their link must be plain VXLAN. `weave.net.direct` then probes the path and uses it.
+Both hosts must have the option, and their link must be unencrypted VXLAN. `weave.net.direct` then probes the direct
+path, and uses it if the probes succeed.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,7 +23,7 @@ _SUBNETS, _RANGES = "subnets", "ranges"
 
 
 def offer(subnets: Sequence[IPNetwork], ranges: Sequence[IPNetwork]) -> Plain:
-    """Return the value with which this host advertises direct links to its peers."""
+    """Encode this host's `--direct-subnets` and container ranges, for advertising to peers."""
     return {_SUBNETS: [str(subnet) for subnet in subnets], _RANGES: [str(range_) for range_ in ranges]}
 
 
@@ -41,7 +42,10 @@ def candidate(peer: PeerView, link: LinkDecision, subnets: Sequence[IPNetwork],
 
 
 def shown(link: LinkDecision, state: str | None) -> LinkDecision:
-    """Add the direct-path status to a link's report. `state` says why the link is not direct; empty if it is."""
+    """Add the direct path's status to a link's report.
+
+    `state` is the reason why the direct path is not in use, or an empty string if it is in use.
+    """
     if state is None or link.mode == MODE_NONE:
         return link
     if not state:

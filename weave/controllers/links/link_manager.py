@@ -1,8 +1,9 @@
 """Program the kernel with the remote endpoints from gossip, and choose the link to each peer.
 
-Gossip changes only trigger the reconciler. It passes the complete desired state to the datapath, which applies the
-difference. Changes that arrive during a pass are applied together in the next pass. Entries of the previous router
-process stay until the peers have announced their endpoints, so that a restart does not interrupt connections.
+A gossip change triggers the reconciler. The reconciler passes the complete desired state to the datapath, which applies
+the difference. Changes that arrive during a pass are applied together in the next pass. Forwarding entries of the
+previous router process stay until the peers have announced their endpoints, so that a restart does not interrupt
+connections.
 """
 
 import logging
@@ -157,7 +158,7 @@ class LinkManager:
         return [endpoint for endpoint in self.endpoints() if endpoint.peer in reachable]
 
     def endpoints_changed(self, changes: Sequence[ChannelChange]) -> None:
-        """Process announced endpoints; ignore and count invalid ones."""
+        """Apply the container endpoints that other peers have announced. Count and ignore invalid announcements."""
         for change in changes:
             endpoint = None
             if change.value is not None:
@@ -253,7 +254,7 @@ class LinkManager:
                 if peer.reachable and not peer.is_self}
         mtu = self.mtu.update({peer: claim for peer, claim in claims.items() if claim is not None}, trio.current_time())
         if mtu != self._datapath.mtu:
-            log.info("MTU of the network changed",
+            log.info("MTU of the overlay network changed",
                      extra=fields(mtu=mtu, before=self._datapath.mtu, weakest=self.mtu.weakest))
             await self._datapath.set_mtu(mtu)
             if self._secure is not None:
@@ -294,7 +295,7 @@ class LinkManager:
         return self._standby.peers(now)
 
     def stand_by(self, client: PeerName) -> None:
-        """Become a standby relay for a peer."""
+        """Accept a peer's request to keep a sleeve session open, so that this host can relay the peer's traffic."""
         self._standby.asked(client, trio.current_time())
         self._reconciler.trigger()
 

@@ -113,7 +113,7 @@ class Multicast:
                     features={PUBLISHES_GROUPS: True})
 
     def entries_changed(self, changes: Sequence[ChannelChange]) -> None:
-        """Process changed entries of other peers."""
+        """Apply gossiped changes to the multicast group memberships of other peers."""
         for change in changes:
             self.refused += not self.groups.claim(change.owner, change.key, holds=change.value is not None)
         self.on_changed()

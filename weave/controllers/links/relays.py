@@ -1,9 +1,9 @@
 """Choose the relay hosts for sleeve traffic to peers that cannot be reached directly. Pure.
 
-A relay is a third host that has a sleeve session with both ends. Hosts that are linked by plain VXLAN or kernel
-tunnels have no session. So a host that needs a relay requests *standby* sessions, which carry no container traffic
-yet. Both ends choose by the same rule, and prefer hosts that are connected to both. A request expires after a
-while, and is repeated as long as it is needed.
+A relay is a third host that has a sleeve session with both peers. Hosts that are linked by plain VXLAN or by kernel
+tunnels normally have no sleeve session. So a host that needs a relay asks candidate relays for *standby* sessions,
+which carry no container traffic yet. Both peers select candidates by the same rule, and prefer hosts that are connected
+to both. A standby request expires unless it is repeated.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -31,7 +31,7 @@ class Standby:
         self._repeat_at = inf
 
     def asked(self, client: PeerName, now: float) -> None:
-        """Record a peer's request for a standby session."""
+        """Record a peer's request to keep a sleeve session open, so that this host can act as the peer's relay."""
         self._clients[client] = now + REQUEST_TTL_S
 
     def choose(self, cut_off: Mapping[PeerName, frozenset[PeerName]], able: Collection[PeerName],
@@ -57,7 +57,7 @@ class Standby:
         return self._relays | self._clients.keys()
 
     def deadline(self) -> float:
-        """Return the time at which the next request expires or must be repeated."""
+        """Return the time at which the next request for a standby relay session expires or must be repeated."""
         return min(self._repeat_at, *self._clients.values(), inf)
 
 

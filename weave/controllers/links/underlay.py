@@ -1,8 +1,9 @@
 """Choose the link mode and the underlay address for each peer. Pure.
 
-If either end has a password, plain VXLAN is used only if both ends trust the other's address. Otherwise, and if VXLAN
-cannot be used, the sleeve encrypts the traffic (mode `sleeve`), or the kernel does, if both kernels can and a probe has
-succeeded (`improve`). If an end has no sleeve, the mode is `none`. The reason explains why no better mode is used.
+If either host has a password, unencrypted VXLAN is used only if each host trusts the other's address. If the link needs
+encryption, or if VXLAN is unavailable, the link uses the sleeve, an encrypted user-space tunnel. `improve` upgrades the
+link to an encrypted kernel tunnel if both kernels support one and a probe has succeeded. If the link needs the sleeve
+and a host lacks it, the mode is `none`. Each decision includes the reason why no faster mode is used.
 """
 
 from collections.abc import Sequence

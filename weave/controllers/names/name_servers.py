@@ -3,10 +3,10 @@
 The DNS server listens at the bridge's addresses, which differ on each host, and at the shared addresses, which are the
 same on all hosts (`--dns-address`). Clients of the shared addresses are not affected by the restart of a router:
 
-* On this host, the kernel forwards queries for the second shared address to the router of another host, and those for
-  the first one while no router listens there. The restarted router listens at it again when it has connected to other
-  peers. Before, it knows only the names of this host.
-* Other hosts still answer with the names of a recently reachable peer.
+* The kernel forwards queries for the second shared address to the router of another host. While the local router is
+  down, the kernel also forwards queries for the first shared address. A restarted router serves the first address
+  only after it has connected to other peers, because until then it knows only the local names.
+* Other hosts keep resolving the names of this host's containers during the restart.
 """
 
 import logging
@@ -68,7 +68,7 @@ class RecentPeers:
         return frozenset(self._returned)
 
     def deadline(self, now: float) -> float:
-        """Return the time at which the next recently unreachable peer expires."""
+        """Return the time at which the next unreachable peer stops counting as recently reachable."""
         return min((since + RESTART_S for since in self._lost.values()), default=now + RESTART_S)
 
 
@@ -136,7 +136,7 @@ class NameServers:
                 await self._kernel.reconcile(self._other_servers())
                 self._listen()
             except EnvironmentFailure as exc:
-                log.warning("cannot serve DNS at the shared addresses; trying again", extra=fields(reason=exc))
+                log.warning("cannot serve DNS at the --dns-address IPs; trying again", extra=fields(reason=exc))
             with trio.move_on_after(RETURNED_S if self._recent.returning(trio.current_time()) else RESYNC_S):
                 await self._stale.wait()
             await trio.sleep(DEBOUNCE_S)
