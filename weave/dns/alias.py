@@ -1,9 +1,8 @@
 """Resolve a CNAME whose target is outside the local zones: a Kubernetes service of type ExternalName.
 
-Stub resolvers do not follow an alias, so the reply must contain the target's addresses too. A separate query asks for
-the target, and this module combines its reply with the alias. If an alias resolves to another local alias, the reply
-contains all of them. Aliases outside the local zones are left out; their final addresses are given to the target
-itself.
+Stub resolvers do not follow CNAMEs, so the reply must also contain the target's addresses. The server sends a separate
+query for the target, and this module combines that answer with the CNAME. The reply contains every local CNAME in the
+chain. CNAMEs from upstream servers are flattened: their final addresses are returned under the target's name.
 """
 
 from dataclasses import dataclass, replace

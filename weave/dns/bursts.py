@@ -3,7 +3,7 @@
     received  [query 0]  [query 1]  [query 2]...
     replies   [reply 0]  [reply 2]...               query 1 has no reply yet: it is forwarded, and answered on its own
 
-Repeated queries are answered from the table of prebuilt replies, without Python's work on each.
+Repeated queries are answered in C, from a cache of encoded replies (`weave.dns.prebuilt`).
 """
 
 import ctypes

@@ -1,4 +1,4 @@
-"""The names that all peers have registered, and their current addresses.
+"""The DNS record store: the names that all peers have registered, and their current addresses.
 
 The catalogue gets the entries of the gossip channel `dns`, including the local entries, and the set of reachable peers.
 It looks up names and reverse names; it does not handle DNS messages. Invalid entries are ignored and counted.
@@ -11,11 +11,11 @@ containers are still running.
       prod.weave.local.     exists only because a name below it does: an empty non-terminal, NODATA
         db.prod.weave.local.
 
-A Docker network with its own subnet is isolated, and so are its names. For a container in it, `db` is the `db` in its
-own networks, and `db.shop_back` is the one in the network `shop_back`. The DNS server itself answers for the common
-network.
+A Docker network with its own subnet is isolated, and so are its names. For a container in such a network, `db` resolves
+within the container's own networks, and `db.shop_back` resolves within the network `shop_back`. Queries sent directly
+to the DNS server resolve only names outside the isolated networks.
 
-In the networks of a service, its name has the service's address only, even if containers have the same name.
+If a service and containers in the same network share a name, the name resolves only to the service IP.
 
 `generation` increases with every change that may change an answer.
 """
@@ -51,7 +51,7 @@ _EntryKey = tuple[PeerName, bytes]
 
 @dataclass(frozen=True, slots=True)
 class CatalogueEntry:
-    """One registration, as it appears in the report."""
+    """One DNS record (name, address, container and peer), for the status report."""
 
     fqdn: str
     address: IPAddress
@@ -224,7 +224,7 @@ class Catalogue:
     def lookup(self, name: Labels, qtype: int) -> LookupResult:
         """Look up the records of one type for a lower-case name in the weave domain or in a reverse zone.
 
-        For an address with a name in Kubernetes, that name is used, as Kubernetes' own servers do.
+        If an IP has both a Kubernetes name and a weave name, a reverse lookup returns the Kubernetes name.
         """
         if name[-1:] == LOCALHOST:
             return _localhost(qtype)
@@ -258,7 +258,8 @@ class Catalogue:
     def in_networks(self, name: Labels, networks: Collection[str], named: Collection[str] | None = None) -> list[Found]:
         """Resolve a name in the weave domain to its reachable addresses within these networks.
 
-        If there are none, read the name as NAME.NETWORK, where the network must be in `named` (None: any).
+        If no address is found, try the name as NAME.NETWORK, such as `db.shop_back`. `named` lists the networks that
+        may be used in that form; None allows all networks.
         """
         found = self._preferred(
             [(owner, address) for owner, address in self._live(name) if self.network_of(address) in networks])

@@ -21,7 +21,7 @@ _MAX_VALUE_BYTES = 1024
 
 @dataclass(frozen=True, slots=True)
 class NameEntry:
-    """One registration: a container's name with one address."""
+    """One DNS record that a container has registered: a name and one IP address."""
 
     fqdn: str
     """The FQDN in lower case, with the trailing dot."""
@@ -31,7 +31,7 @@ class NameEntry:
 
 
 def encode_name_entry(entry: NameEntry) -> tuple[bytes, bytes]:
-    """Return the key and the value of an entry."""
+    """Encode a DNS record as the key and the value of a gossip entry."""
     value = pack([entry.fqdn, entry.address.packed, entry.container])
     return _key_of(value), value
 

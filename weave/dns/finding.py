@@ -19,7 +19,7 @@ class LookupOutcome(Enum):
 
 @dataclass(frozen=True, slots=True)
 class LookupResult:
-    """The result for one name and type."""
+    """The result of a DNS lookup for one name and record type."""
 
     outcome: LookupOutcome
     zone: Labels = ()

@@ -45,7 +45,10 @@ class ListenAddress:
         serve: Callable[[Sockets], Awaitable[None]],
         on_problem: Callable[[IPAddress, str | None], None],
     ) -> None:
-        """`serve` runs until it is cancelled or a socket fails. It does not close the sockets."""
+        """`serve` is the callback that answers queries until it is cancelled or a socket fails.
+
+        The callback must not close the sockets.
+        """
         self.problem: str | None = None
         """The error message while DNS cannot be served at this address; otherwise None."""
         self._address = address
@@ -85,7 +88,7 @@ class ListenAddress:
             self._close()
 
     def stop(self) -> None:
-        """End `run`."""
+        """Stop serving DNS on this address, so that `run` returns."""
         self._scope.cancel()
 
     async def _serve_once(self) -> None:

@@ -1,8 +1,9 @@
 """Parse DNS queries and encode replies. This module is the adapter for dnslib.
 
-A plain query (one question, at most an OPT record without options) is parsed here in about two microseconds. dnslib
-parses additional records of other queries, and all its errors are caught here. An invalid query raises `NotAQuery` if
-it gets no reply, or `BadQuery` if `encode_error` makes the reply. Replies are encoded here.
+A plain query (one question, at most an OPT record without options) is parsed here in about two microseconds. For all
+other queries, dnslib parses the additional section, and this module catches all dnslib errors. An invalid message
+raises `NotAQuery` if it must be ignored, or `BadQuery` if it needs an error reply from `encode_error`. Replies are
+encoded here.
 
      0  id      2  flags   4  QDCOUNT 6  ANCOUNT 8  NSCOUNT 10 ARCOUNT
     12  question: name, type, class; then records: name, type, class, TTL, length, data

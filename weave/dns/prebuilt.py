@@ -40,7 +40,7 @@ class PrebuiltTable:
 
     @classmethod
     def create(cls) -> "PrebuiltTable | None":
-        """Return an empty table; None if the library is missing."""
+        """Create an empty C cache of DNS replies; return None if the C library is missing."""
         library = _load()
         return None if library is None else cls(library)
 
@@ -58,7 +58,10 @@ class PrebuiltTable:
         return Counter({kind: self._head.hits[index] for kind, index in self._kinds.items()})
 
     def admit(self, networks: Sequence[IPNetwork]) -> None:
-        """Set the client ACL of the C cache. Clients beyond the first `NETWORKS` subnets are served in Python."""
+        """Set the client ACL of the C reply cache.
+
+        The ACL holds at most `NETWORKS` subnets. Clients in the remaining subnets are served in Python.
+        """
         masked = [_masked(network) for network in networks[:NETWORKS]]
         self._library.admit(self._at, b"".join(masked), len(masked))
 
@@ -71,15 +74,15 @@ class PrebuiltTable:
         self._library.keep(self._at, query, len(query), name_bytes, b"".join(replies), ends, len(replies), index, until)
 
     def forget(self) -> None:
-        """Drop all replies."""
+        """Flush the cache of encoded DNS replies."""
         self._library.forget(self._at)
 
     def serve(self, descriptor: int, queries_at: int, replies_at: int, now: float) -> tuple[int, list[int]]:
         """Receive batches of queries and answer them from the cache; stop at the first batch with a cache miss.
 
-        Return how many queries that burst has, and the indexes of the unanswered queries. The other replies are
-        written, but not sent. The number is 0 if nothing is left to do, and -1 after an error: see
-        `ctypes.get_errno()`.
+        Return the number of queries in that last batch, and the indexes of its cache misses. The replies to its cache
+        hits are in the reply buffer, and the caller must send them. The number is 0 if no queries remain, and -1 after
+        an error (see `ctypes.get_errno()`).
         """
         count = self._library.serve(self._at, descriptor, queries_at, replies_at, now)
         return count, self._head.others[:self._head.other_count] if count > 0 else []

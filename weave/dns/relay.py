@@ -1,8 +1,9 @@
 """Translate between clients and upstream servers: the upstream query, its reply, and the reply to the client.
 
-A forwarded query is a new message, with a new id and the local OPT record. Only the boundaries and TTLs of the
-reply's records are parsed. The client gets it with the id, the upper and lower case, the size and the OPT record that
-match its query. Compressed names in records are not followed, so the cost of a reply is limited by its length.
+A forwarded query is a new message, with a new id and the local OPT record. Only the boundaries and TTLs of the reply's
+records are parsed. Before the reply goes to the client, its id, name case, size and OPT record are adjusted to match
+the client's query. Name compression pointers are not followed, so the parsing time is linear in the length of the
+reply.
 """
 
 import struct
@@ -38,16 +39,16 @@ class UpstreamQuery:
 
     @property
     def qtype(self) -> int:
-        """Return the requested type."""
+        """Return the record type (QTYPE) that the query asks for."""
         return int.from_bytes(self.question[-4:-2])
 
     @property
     def key(self) -> QuestionKey:
-        """Return the key of the query. Queries with the same key can share one reply."""
+        """Return the query's cache key. Queries with the same key can share one upstream reply."""
         return folded(self.question), self.flags, self.wants_dnssec
 
     def encode(self, ident: int, *, with_edns: bool = True) -> bytes:
-        """Return the query message."""
+        """Encode the query in DNS wire format, for sending to an upstream server."""
         opt = opt_record(0, wants_dnssec=self.wants_dnssec) if with_edns else b""
         return _HEADER.pack(ident, self.flags, 1, 0, 0, 1 if opt else 0) + self.question + opt
 
@@ -174,10 +175,10 @@ class _Reader:
         return at + 1
 
     def _lifetime_s(self, rcode: int, answers: list[int]) -> int:
-        """Return how long a reply with answers of these types may be cached.
+        """Return how many seconds an upstream reply may be cached. `answers` holds its answer record types.
 
-        For a negative reply the SOA record decides (RFC 2308). A reply is also negative if its aliases lead to a name
-        that has no records of the requested type.
+        The SOA record sets the lifetime of a negative reply (RFC 2308). A CNAME chain that ends without a record of the
+        requested type also counts as a negative reply.
         """
         is_positive = self._qtype in answers or (self._qtype == rtypes.ANY and bool(answers))
         if rcode == rtypes.NOERROR and is_positive:
@@ -193,7 +194,7 @@ def relay(query: Query, reply: UpstreamReply, limit: int, age_s: int = 0) -> byt
 
     The upstream's AD bit, "verified by DNSSEC", is removed, because this server does not validate (RFC 4035, 3.2.3).
 
-    A truncated reply is passed on over UDP only. Over TCP a client would take it for complete.
+    If the upstream reply is truncated, a TCP client gets SERVFAIL, because it would treat the reply as complete.
     """
     is_stream = limit == MAX_TCP_BYTES
     if not reply.question_bytes or reply.rcode > RCODE or (reply.is_truncated and is_stream):

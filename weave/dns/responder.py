@@ -1,9 +1,9 @@
 """Decide how to handle each DNS query: answer from local records, return an error, or forward upstream. No I/O.
 
-A reply from the catalogue is encoded once, in several rotations, and cached for the next identical query: in `table`,
-which answers before queries come here, or in a dictionary if there is no table. All cached replies are dropped when the
-catalogue's generation changes. For names outside the local zones the result is `AskUpstream`; the shell resolves them
-and answers with `relay`.
+A reply from local records is encoded once for each round-robin rotation, and cached for the next identical query. The
+cache is in C (`table`) if the native library is available, and otherwise in a dictionary. Any change to the records
+flushes the cache. For a name outside the local zones, the result is `AskUpstream`, and the I/O layer forwards the
+query.
 """
 
 from collections import Counter
@@ -58,7 +58,7 @@ class AskUpstream:
     """The client's original query, if `query` is for a CNAME target."""
 
     def finished(self, reply: bytes) -> bytes:
-        """Return the reply to the client, made from the upstream's reply to `query`."""
+        """Return the reply for the client: the upstream reply, preceded by the local CNAME chain if there is one."""
         return reply if self.alias is None else self.alias.joined(reply)
 
 
@@ -101,14 +101,14 @@ class Responder:
             self.table.admit(self._clients)
 
     def refresh(self) -> None:
-        """Drop all prebuilt replies if names have changed."""
+        """Flush the cache of encoded replies if any DNS record has changed."""
         if self._generation != self._catalogue.generation:
             self._drop_prebuilt()
 
     def datagram(self, data: bytes, source: str) -> bytes | AskUpstream | None:
-        """Return the reply to one datagram from the address `source`, the query to forward upstream, or None.
+        """Handle one UDP query from `source`; return the reply, a query to forward upstream, or None to ignore it.
 
-        Without a table this is the hot path: a repeated question takes only one look-up.
+        Without the C reply cache, this method is the hot path, so a repeated query costs only one dictionary lookup.
         """
         self.refresh()
         prebuilt = self._prebuilt.get(data[2:])
@@ -131,7 +131,7 @@ class Responder:
 
     @property
     def prebuilt_hits(self) -> int:
-        """Return how many queries got a prebuilt reply."""
+        """Return how many queries were answered from the cache of encoded replies."""
         return self._table_hits.total() + self._past_hits + sum(prebuilt.hits for prebuilt in self._prebuilt.values())
 
     @property

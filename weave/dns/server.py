@@ -1,8 +1,8 @@
 """The DNS server of one router.
 
-The bridge gets its address long after the router has started, and may get others. So `listen` sets the addresses at any
-time. The server then opens and closes sockets to match, and tries again if an address cannot be bound yet. `responder`
-decides the replies, and `upstream` resolves names outside the local zones.
+The server listens on the bridge's IPs, which may be assigned long after the router has started. So `listen` can change
+the listen addresses at any time. The server then opens and closes sockets to match, and tries again if an address
+cannot be bound yet. `responder` decides the replies, and `upstream` resolves names outside the local zones.
 """
 
 import logging
@@ -85,7 +85,7 @@ class DnsServer:
         self._changed.set()
 
     def set_rewritten(self, is_rewritten: bool) -> None:
-        """Record whether the kernel redirects `port` to `listen_port`. If not, the server binds both ports."""
+        """Record whether nftables redirects the DNS port (`port`) to `listen_port`. If not, bind both ports."""
         if is_rewritten != self._is_rewritten:
             self._is_rewritten = is_rewritten
             self._changed.set()

@@ -1,8 +1,9 @@
 """Answer DNS queries over UDP.
 
-Queries are read and answered in bursts on a plain socket, because a trio call for each would cost more than the answer.
+Queries are read and answered in batches on a plain socket, because a trio call for each query would take longer than
+building the answer.
 
-The socket is bound to one address, so that a reply has the address to which the query was sent as its source.
+Each socket is bound to one IP, so that the source IP of a reply matches the destination IP of its query.
 """
 
 import socket

@@ -81,7 +81,7 @@ class Upstream:
             self._cache.clear()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run the queries, and check the resolv.conf regularly, until cancelled."""
+        """Forward DNS queries upstream, and periodically check resolv.conf for changes, until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             await self._read_configuration()
@@ -173,7 +173,11 @@ class Upstream:
         over.set()
 
     async def _ask(self, server: str, outgoing: UpstreamQuery) -> UpstreamReply:
-        """Return one server's reply. Use UDP; retry without EDNS if that is refused, and over TCP if truncated."""
+        """Query one upstream DNS server, and return its reply.
+
+        The query is sent over UDP. It is repeated without EDNS if the server rejects EDNS, and over TCP if the reply is
+        truncated.
+        """
         reply = await self._ask_by_datagram(server, outgoing, with_edns=True)
         knows_edns = reply.rcode not in (FORMERR, NOTIMP)
         if not knows_edns:

@@ -25,7 +25,7 @@ class BadService(RemoteError):  # noqa: N818 - named after the document
 
 @dataclass(frozen=True, slots=True)
 class PublishedPort:
-    """A named port."""
+    """A named port of a Kubernetes service or endpoint, from which an SRV record is built."""
 
     name: str
     protocol: str
@@ -44,7 +44,7 @@ class ServiceEndpoint:
 
 @dataclass(frozen=True, slots=True)
 class ClusterService:
-    """One service."""
+    """The data of one Kubernetes service from which its DNS records are built."""
 
     namespace: str
     name: str
