@@ -61,7 +61,7 @@ class Allocators:
         await self.reserve_one(ident, interface).settled()
 
     def reserve_one(self, ident: str, interface: IPInterface) -> Reservation:
-        """Start a claim of one specific address; see `reserve`."""
+        """Start allocating one specific IP; the caller may configure the IP before the allocation is durable."""
         self._before_request()
         return self._of(interface.version).reserve_one(ident, interface)
 
@@ -74,18 +74,18 @@ class Allocators:
             await service.release(ident)
 
     async def prime(self) -> None:
-        """Wait until the ring of every IP range is initialized; may block forever."""
+        """Wait until the peers have agreed how to divide every IPAM range; may block forever."""
         for service in self._services.values():
             await service.prime()
 
     async def takeover(self, peer: PeerName) -> int:
-        """Take over all space of a dead peer, in all families; return the number of addresses."""
+        """Take over the IPv4 and IPv6 address ranges of a dead peer; return the number of addresses."""
         owning = [service for service in self._services.values()
                   if any(owner.peer == peer for owner in service.view().owners)]
         return sum([await service.takeover(peer) for service in owning or [self._first]])
 
     async def hand_over(self) -> int:
-        """Hand all local space over to other peers before leaving the network; return the number of addresses."""
+        """Hand this peer's address ranges over to other peers before leaving; return the number of addresses."""
         return sum([await service.hand_over() for service in self._services.values()])
 
     def lookup(self, ident: str, subnet: IPNetwork | None = None) -> list[IPInterface]:
@@ -102,7 +102,7 @@ class Allocators:
         return found
 
     def own_blocks(self) -> list[IPNetwork]:
-        """Return the blocks of all ranges that this peer owns."""
+        """Return the CIDR blocks that this peer owns, in all address families."""
         return [block for service in self._services.values() if service.core is not None
                 for block in service.core.own_blocks()]
 

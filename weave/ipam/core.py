@@ -1,11 +1,11 @@
 """The IPAM state machine: deterministically allocates the addresses of one range, in coordination with other peers.
 
-Its methods take events: requests, gossip, messages, or the time. They return effects, which the shell (`service`) must
-execute strictly in order. `deadline` returns when to call `tick` next. A peer first needs a ring, which maps each part
-of the range to its owner (`bootstrap`). The peer then takes part in the ring as a `RingMember`.
+Its methods take events: requests, gossip, messages, or the time. They return effects, which the I/O layer (`service`)
+must execute strictly in order. `deadline` returns when to call `tick` next. A peer first needs a ring, which maps each
+part of the range to its owner (`bootstrap`). The peer then takes part in the ring as a `RingMember`.
 
-Invariant: a peer allocates only addresses that it owns in its own view, and no two peers own an address in their own
-views at the same time. `ring` explains why, and lists the exceptions.
+Invariant: a peer allocates only addresses that it owns according to its local copy of the ring, and no two peers
+consider themselves the owner of an address at the same time. `ring` explains why, and lists the exceptions.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -100,7 +100,8 @@ class IpamCore(IpamStatus):
     def outdated(self, in_use: Iterable[int], now: float) -> list[Effect]:
         """Record that the state file is stale, and which IPs the other peers report as in use on this host.
 
-        The state file was restored from a backup, or copied to a clone. A clone is detected within `CLONE_DETECTION_S`.
+        A state file is stale if it was restored from a backup, or copied to another machine (a clone). Allocation
+        pauses for `CLONE_DETECTION_S`, which is long enough to detect a running clone.
         """
         self.space.share()
         for address in self.address_range.only(in_use):
@@ -110,8 +111,8 @@ class IpamCore(IpamStatus):
     def resync(self, now: float, settle_s: float = 0.0) -> list[Effect]:
         """Suspend allocation until the ring is synced with another peer, because the local state may be stale.
 
-        Call this after a system suspend, during which the local space may have been taken over. Gossip gets `settle_s`
-        to converge.
+        Call this after a system suspend, during which another peer may have taken over this peer's address ranges. The
+        sync lasts at least `settle_s`, so that gossip can converge.
         """
         if self._member is not None and (self._has_met_others or self._member.ownership.has_other_owners()):
             self.startup_sync.start(now, STALE_SYNC_TIMEOUT_S, settle_s)
@@ -139,7 +140,7 @@ class IpamCore(IpamStatus):
     def assume_standalone(self, now: float) -> list[Effect]:
         """Record that this router has no configured peers, so that allocation can skip the startup sync.
 
-        If other peers own a part of the range, the sync continues: they may connect and bring newer changes.
+        The sync is not skipped if other peers own part of the range, because they may connect and have a newer ring.
         """
         if self.ownership is None or not self.ownership.has_other_owners():
             self._finish_sync()
@@ -186,7 +187,7 @@ class IpamCore(IpamStatus):
         return self._attempt(request, lambda: self.address_requests.release(request, ident, address, now), now)
 
     def roll_back(self, changes: Sequence[Change], now: float) -> list[Effect]:
-        """Roll back the allocations in these changes, because the changes cannot be stored."""
+        """Release the IPs that these database changes would have allocated, because the changes cannot be stored."""
         for address, allocation in self._rows.taken(changes):
             if self.space.allocation(address) == allocation:
                 self.space.drop(address, now)
@@ -251,7 +252,7 @@ class IpamCore(IpamStatus):
         if self._member is None:
             raise LocalError("IPAM is not initialised yet, so the peer has no IP ranges to take over")
         if peer == self.me:
-            raise LocalError("cannot remove this peer itself; run `weave reset` to hand over its IP ranges")
+            raise LocalError("cannot run rmpeer on this peer itself; run `weave reset` to hand over its IP ranges")
         if peer in self.reachable:
             raise alive_error(self.name(peer))
         if self.is_superseded:
@@ -319,7 +320,11 @@ class IpamCore(IpamStatus):
         return self._finish(now)
 
     def _is_about_rings(self, peer: PeerName, entry: AnyEntry, now: float) -> bool:
-        """Return whether a gossip entry may reveal a competing ring. Retry space requests if the peer freed space."""
+        """Return whether a gossip entry may reveal a competing IPAM ring.
+
+        If the entry shows that its peer has more free addresses than before, also retry the pending requests to that
+        peer.
+        """
         if not isinstance(entry, HintEntry):
             return isinstance(entry, InitialAllocationEntry | JoiningEntry)
         if self._member is None:

@@ -1,6 +1,6 @@
 """The side effects that the IPAM state machine returns for its caller to execute: persist, publish, send, answer.
 
-The shell must execute the effects strictly in order. Effects after a `Persist` wait until its changes are durable.
+The caller must execute the effects strictly in order. Effects after a `Persist` wait until its changes are durable.
 """
 
 from dataclasses import dataclass

@@ -53,7 +53,7 @@ class Intervals:
         self._replace(low, high, [(first, last) for first, last in rest if first < last])
 
     def first(self, low: int, high: int) -> int | None:
-        """Return the lowest member between `low` and `high`, or None."""
+        """Return the lowest integer in the set between `low` and `high`, or None."""
         index = bisect_right(self._ends, low)
         if index == len(self._ends):
             return None
@@ -61,7 +61,7 @@ class Intervals:
         return found if found < high else None
 
     def last(self, low: int, high: int) -> int | None:
-        """Return the highest member between `low` and `high`, or None."""
+        """Return the highest integer in the set between `low` and `high`, or None."""
         index = bisect_left(self._starts, high) - 1
         if index < 0:
             return None
@@ -80,7 +80,7 @@ class Intervals:
             yield max(low, self._starts[index]), min(high, self._ends[index])
 
     def count(self, low: int, high: int) -> int:
-        """Return the number of members between `low` and `high`."""
+        """Return how many integers between `low` and `high` are in the set."""
         return sum(end - start for start, end in self.between(low, high))
 
     def condensed(self, most: int) -> tuple[tuple[int, int], ...]:

@@ -108,7 +108,7 @@ class RingMember:
         self._advertisement.publish(now)
 
     def leave(self, request: int, now: float) -> None:
-        """Start the handover of all local space to another peer, and reject the pending requests."""
+        """Start handing this peer's address ranges over to another peer, and reject the pending requests."""
         self.handover.start(request, self.ring_peers(), now)
         self._core.address_requests.refuse_waiting("this peer is leaving the network")
 
@@ -217,7 +217,7 @@ class RingMember:
     # --- serving requests --------------------------------------------------------------------------------------------
 
     def _serve(self, now: float) -> None:
-        """Serve pending requests from local space, and request the missing space from other peers."""
+        """Serve pending requests from this peer's address ranges, and ask other peers for more addresses if needed."""
         requests = self._core.address_requests
         if self.has_changed:
             self.has_changed = False
@@ -240,7 +240,7 @@ class RingMember:
         return sorted(parts, key=lambda part: (part[0] in contested, part))[: limits.MAX_CONCURRENT_RECLAIMS]
 
     def _weights(self, bounds: tuple[int, int]) -> Weights:
-        """Return the reachable owners of space between `bounds`, weighted by their free address counts."""
+        """Return the reachable peers that own addresses within `bounds`, weighted by their estimated free addresses."""
         weights: Weights = {}
         low, high = bounds
         for segment in self.ownership.ring.between(low, high):

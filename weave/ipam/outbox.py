@@ -24,7 +24,7 @@ class PendingEffects:
         self._effects: list[Effect] = []
 
     def persist(self, changes: Iterable[Change]) -> None:
-        """Store these changes before all other effects of this event."""
+        """Queue database changes. They are stored before any other effect of the current event is executed."""
         self._rows.extend(changes)
 
     def publish(self, key: bytes, value: bytes | None) -> None:
@@ -45,11 +45,11 @@ class PendingEffects:
             self.published[key] = value
 
     def send(self, peer: PeerName, ring_id: bytes, message: messages.Message) -> None:
-        """Send a message."""
+        """Queue a unicast IPAM message to a peer."""
         self._effects.append(SendTo(peer, messages.encode(self._address_range, ring_id, message)))
 
     def answer(self, request: int, outcome: Outcome) -> None:
-        """Answer a request."""
+        """Queue the result of a local IPAM request for its caller."""
         self._effects.append(Answer(request, outcome))
 
     def drain(self) -> list[Effect]:

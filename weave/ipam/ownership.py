@@ -1,8 +1,8 @@
-"""This peer's view of the ring: the part that it owns, and the ranges that it publishes.
+"""This peer's view of the IPAM ring: the address ranges that it owns, and the ranges that it gossips.
 
-Every change of the ring goes through `merge`, which stores the change, recomputes the owned space, and updates the
-gossip entries. A peer publishes a range if it owns the range, or if it wrote the range and the owner does not publish
-it yet. So eventually only the owner publishes each range, and no change is lost if its writer dies.
+Every change of the ring goes through `merge`, which stores the change, recomputes the owned addresses, and updates the
+gossip entries. Each peer gossips the ranges that it owns. A peer that transfers a range also gossips that range until
+the new owner does, so that the transfer is not lost.
 """
 
 from collections.abc import Collection, Iterable
@@ -37,7 +37,7 @@ class Ownership:
         self._update_owned()
 
     def restore(self, ranges: Iterable[Range]) -> None:
-        """Restore the stored ranges; publish nothing yet."""
+        """Load the IPAM ring records from the state file, without gossiping them yet."""
         for range_ in ranges:
             self.ring.merge(range_)
         self._update_owned()
@@ -48,7 +48,7 @@ class Ownership:
             self._publish(range_.block)
 
     def merge(self, ranges: Iterable[Range]) -> list[Range]:
-        """Merge ranges into the ring and store them; return the new ranges."""
+        """Merge ring records into the IPAM ring and store them; return the records that were new."""
         new = [range_ for range_ in ranges if self._merge(range_)]
         for range_ in new:
             self._publish(range_.block)
@@ -65,14 +65,14 @@ class Ownership:
         self._outbox.persist([self._rows.reserved(address, peer) for address in found])
 
     def end_reservations(self, peers: Collection[PeerName], until: float) -> None:
-        """Start the expiry of the IP reservations for peers that have rejoined."""
+        """Start the expiry timer of the IPs that were reserved for these peers while the peers were considered dead."""
         found = [address for address, peer in sorted(self.space.reserved.items()) if peer in peers]
         for address in found:
             self.space.end_reservation(address, until)
         self._outbox.persist([self._rows.unused(address) for address in found])
 
     def receive(self, publisher: PeerName, block: Block, range_: Range | None) -> None:
-        """Record that a peer gossips an entry for an address block. This does not change the ring; `merge` does."""
+        """Record that a peer gossips the ring record of an address block. Only `merge` changes the ring itself."""
         if range_ is not None and range_.owner == publisher:
             self._copies[block] = range_
         self._publish(block)

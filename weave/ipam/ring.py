@@ -87,7 +87,7 @@ class Ring:
             self._put(Range(block, owner, 0, owner))
 
     def merge(self, new: Range) -> bool:
-        """Merge one range; return whether it was new."""
+        """Merge one record into the IPAM ring; return whether the record was new."""
         old = self.get(new.block)
         if old is not None and old.rank >= new.rank:
             return False
@@ -96,11 +96,11 @@ class Ring:
         return True
 
     def get(self, block: Block) -> Range | None:
-        """Return the range of exactly this block, or None."""
+        """Return the ring record for exactly this address block, or None."""
         return self._by_size.get(block.size, {}).get(block.start)
 
     def at(self, address: int) -> Range:
-        """Return the range that determines the owner of an address."""
+        """Return the most specific ring record that contains an address. That record determines the address's owner."""
         for size in self._sizes:
             found = self._by_size[size].get(address & -size)
             if found is not None:
@@ -140,7 +140,7 @@ class Ring:
     def transfer(self, segment: Segment, block: Block, successor: PeerName, writer: PeerName, bump: int = 1) -> Range:
         """Return the ring record that transfers one block of a segment to `successor`; the caller must merge it.
 
-        The block must lie in the segment, so that it contains no smaller written block.
+        `block` must lie within `segment`. That guarantees that no more specific ring record overlaps the block.
         """
         assert segment.start <= block.start
         assert block.end <= segment.end
@@ -168,7 +168,8 @@ class Ring:
     def _sweep(self) -> Iterator[Segment]:
         """Yield all segments of the ring in address order.
 
-        The stack has the blocks that contain the current position, each with the number of takeovers up to it.
+        `stack` holds the nested blocks that contain the current address. Each block is paired with the number of
+        takeovers of that block and of the blocks around it.
         """
         everything = [range_ for by_start in self._by_size.values() for range_ in by_start.values()]
         everything.sort(key=lambda range_: (range_.block.start, -range_.block.size))

@@ -146,7 +146,7 @@ class IpamService:
         await self._request(lambda core, request, now: core.release(request, ident, address, now))
 
     async def prime(self) -> None:
-        """Wait until the ring of the IP range is initialized; may block forever."""
+        """Wait until the peers have agreed how to divide the IPAM range; may block forever."""
         await self._request(IpamCore.prime)
 
     async def takeover(self, peer: PeerName) -> int:
@@ -333,7 +333,8 @@ class IpamService:
     def _roll_back(self, rows: Sequence[Change], failure: CannotStore) -> None:
         """Fail the requests whose results are not committed to disk, and roll back their allocations.
 
-        The rows are stored later, followed by the rows that release the addresses.
+        The failed rows stay queued. When the disk recovers, they are stored, followed by rows that release the IPs
+        again.
         """
         for request in [request for request, call in self._calls.items() if call.is_decided]:
             self._end(request, failure)
@@ -364,7 +365,7 @@ class IpamService:
         except LocalError as exc:
             held_back = self._rate.admit("publish", trio.current_time())
             if held_back is not None:
-                log.warning("cannot publish an IPAM range", extra=fields(reason=str(exc), held_back=held_back))
+                log.warning("cannot gossip an IPAM entry to peers", extra=fields(reason=str(exc), held_back=held_back))
 
     def _end(self, request: int, outcome: Outcome | EnvironmentFailure) -> None:
         call = self._calls.pop(request, None)

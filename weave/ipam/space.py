@@ -41,7 +41,7 @@ def nothing(_address: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Allocation:
-    """The ident that an address is allocated to, and the prefix length of its subnet."""
+    """The allocation of one IP: its owner (`ident`, usually a container ID), and the prefix length of its subnet."""
 
     ident: str
     prefix: int
@@ -85,7 +85,7 @@ class Space:
         return self._used.get(address)
 
     def of(self, ident: str) -> dict[int, int]:
-        """Return the addresses of `ident` with their prefix lengths."""
+        """Return the IPs allocated to `ident` (usually a container ID), with their prefix lengths."""
         return self._by_ident.get(ident, {})
 
     def allocations(self) -> Iterator[tuple[int, Allocation]]:
@@ -94,7 +94,7 @@ class Space:
             yield address, self._used[address]
 
     def idents(self) -> list[str]:
-        """Return all idents that have an address, sorted."""
+        """Return the owner IDs (usually container IDs) that have an allocated IP, sorted."""
         return sorted(self._by_ident)
 
     def announcers(self, address: int) -> frozenset[PeerName]:
@@ -112,7 +112,7 @@ class Space:
         return tuple(self._quarantined)
 
     def is_quarantined(self, address: int) -> bool:
-        """Return whether an address is quarantined."""
+        """Return whether an IP is temporarily unavailable because its range was just taken over from a dead peer."""
         return _covers(self._quarantined, address)
 
     # --- choosing ------------------------------------------------------------------------------------------------
@@ -120,15 +120,17 @@ class Space:
     def next_free(self, low: int, high: int, skip: Skip = nothing, *, from_top: bool = False) -> int | None:
         """Return the lowest free address between `low` and `high` (the highest with `from_top`), or None.
 
-        Reversed space comes last, from the opposite end. Shared space is skipped; see `last_resort`.
+        In ranges whose allocation direction was reversed by a takeover, the search runs last and from the opposite end.
+        Ranges that another host may also allocate from are skipped; see `last_resort`.
         """
         return self._choose(low, high, lambda each: skip(each) or self._shared_around(each), from_top=from_top)
 
     def last_resort(self, low: int, high: int, skip: Skip = nothing, *, from_top: bool = False) -> int | None:
         """Return a fallback address between `low` and `high`, for use when no peer has free addresses; or None.
 
-        The order of preference is: taken-over space; space from a copied state file, from the end opposite to where the
-        clone allocates; the address that has been on hold longest; an address reserved for a dead peer's container.
+        The candidates, in order of preference, are ranges taken over from a dead peer, ranges shared with a clone
+        (searched from the opposite end), the released address that has been on hold longest, and addresses reserved for
+        a dead peer's containers.
         """
         found = self._choose(low, high, lambda each: skip(each) or self._copied.around(each), from_top=from_top)
         if found is None:
@@ -158,9 +160,9 @@ class Space:
     def largest_grant(self, segments: Sequence[Segment], low: int, high: int) -> tuple[Segment, Block] | None:
         """Return the block between `low` and `high` to grant to another peer, and the ring segment that contains it.
 
-        The result is the largest block that leaves this peer half of the free addresses in the interval. Ties go to the
-        highest block, because allocation starts at the lowest address. A single free address is granted too. Shared
-        space comes last.
+        The result is the largest CIDR block that leaves this peer at least half of its free addresses in the interval.
+        If only one address is free, that address is granted. Ties go to the highest block, because allocation starts at
+        the lowest address. Ranges that another host may also allocate from are granted last.
         """
         most = max(1, self.free.count(low, high) // 2)
         free = [(segment, start, end) for segment in segments
@@ -169,7 +171,10 @@ class Space:
         return _largest_block(own, most) or _largest_block(free, most)
 
     def _shared_around(self, address: int) -> tuple[int, int] | None:
-        """Return the taken-over or cloned interval that contains `address`, or None."""
+        """Return the interval around `address` that another host may also allocate from, or None.
+
+        Such an interval was taken over from a dead peer, or comes from a copied state file.
+        """
         return self._taken_over.around(address) or self._copied.around(address)
 
     def _unshared(self, start: int, end: int) -> Intervals:
@@ -191,7 +196,7 @@ class Space:
             self.unowned.add(address)
 
     def drop(self, address: int, until: float) -> None:
-        """Release an address, and block its reuse until the hold-down time `until`."""
+        """Release an IP, and block its reuse until the time `until`."""
         ident = self._used.pop(address).ident
         self.unowned.discard(address)
         local = self._by_ident[ident]
@@ -206,7 +211,10 @@ class Space:
         self.free.remove(address, address + 1)
 
     def end_reservation(self, address: int, until: float) -> None:
-        """Convert an IP reservation to a hold-down that ends at `until`, so that a rejoined peer can reclaim the IP."""
+        """End the reservation of an IP for a peer that has rejoined.
+
+        The IP stays unavailable until the time `until`, so that the peer can reclaim it.
+        """
         del self.reserved[address]
         self._hold(address, until)
 

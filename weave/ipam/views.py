@@ -19,7 +19,7 @@ class PaxosView:
 
 @dataclass(frozen=True, slots=True)
 class RangeView:
-    """Consecutive addresses of one owner."""
+    """A contiguous range of IPs that one peer owns, for the status report."""
 
     token: IPAddress
     size: int

@@ -156,8 +156,8 @@ class Bootstrap:
     def should_publish(self, local: InitialAllocation, *, is_published: bool, in_holdoff: bool) -> bool:
         """Return whether this peer is responsible for gossiping the ring's initial allocation.
 
-        The peers with the lowest names publish it immediately. The other peers publish it only if it is still missing
-        when their hold-off timer has expired.
+        The peers with the lowest names publish the allocation immediately. Any other peer waits for a hold-off timer,
+        and then publishes the allocation only if too few copies exist.
         """
         copies = sum(peer < self._me and other.ring_id == local.ring_id for peer, other in self._published.items())
         if copies >= SEED_COPIES:
@@ -168,15 +168,19 @@ class Bootstrap:
     def precedence(self, ring: InitialAllocation, *, is_local: bool = False) -> tuple[int, bool, tuple[int, bytes]]:
         """Return a ring's precedence. If rings compete, only the ring with the highest precedence may allocate.
 
-        The ring with more reachable members wins, so that a stray host cannot stop a network. In a tie, the ring that
-        was configured to connect to the other ring loses. All connected peers compute the same keys.
+        The ring with more reachable members wins, so that one misconfigured host cannot stop allocation in a whole
+        network. In a tie, a ring loses if one of its members was configured to connect to the other ring. All connected
+        peers compute the same result.
         """
         members = self.ring_peers(ring.ring_id)
         is_joining = not self._joining.isdisjoint(members) or (is_local and self._is_joining(ring))
         return len(members) + is_local, not is_joining, ring.rank
 
     def publish_joining(self, local: InitialAllocation) -> None:
-        """Publish whether this peer is configured to connect to a member of another ring."""
+        """Gossip whether this peer is configured to connect to a member of a competing IPAM ring.
+
+        Peers use this flag to break a tie between competing rings.
+        """
         self._outbox.publish(self._keys.joining, JOINING if self._is_joining(local) else None)
 
     def _is_joining(self, local: InitialAllocation) -> bool:

@@ -26,7 +26,7 @@ class InitialAllocation:
 
     @classmethod
     def among(cls, network: IPNetwork, peers: Sequence[PeerName]) -> "InitialAllocation":
-        """Return the allocation among these peers, which may be in any order."""
+        """Create the initial division of the IPAM range among these peers. The order of `peers` does not matter."""
         return cls(network, tuple(sorted(set(peers))))
 
     @cached_property

@@ -22,7 +22,7 @@ class Seed:
 
 @dataclass(frozen=True, slots=True)
 class Observer:
-    """Never vote; wait until the other peers have a ring, then request space from them."""
+    """The mode in which a peer never votes: it waits for the other peers to create the ring, then requests IPs."""
 
 
 InitMode: TypeAlias = Consensus | Seed | Observer

@@ -41,7 +41,7 @@ NO_BALLOT = Ballot(0, PeerName(""))
 
 @dataclass(frozen=True, slots=True)
 class Vote:
-    """The state of one elector."""
+    """The Paxos state of one voting peer: its promised ballot, and its accepted ballot and value."""
 
     expected: int
     """The number of electors that this elector is configured to expect."""
@@ -82,7 +82,7 @@ class Paxos:
         self.vote = replace(local, promised=max(local.promised, vote.promised), accepted=accepted, value=value)
 
     def lost(self, peer: PeerName) -> None:
-        """Drop the state of an elector that withdrew its vote after learning the result."""
+        """Forget the Paxos state of a peer that has withdrawn its vote because it knows the result."""
         self._remote_votes.pop(peer, None)
 
     def peers_changed(self, reachable: frozenset[PeerName]) -> None:
@@ -116,19 +116,19 @@ class Paxos:
 
     @property
     def quorum(self) -> int:
-        """Return the quorum size: a majority of the `expected` electors.
+        """Return the Paxos quorum: a majority of the expected or of the reachable voters, whichever is larger.
 
-        Reachable electors count too, because a configured number that is too low could create two rings.
+        Counting the reachable voters prevents two separate rings if the configured peer count is too low.
         """
         return self.expected // 2 + 1
 
     @property
     def expected(self) -> int:
-        """Return the expected number of electors: the highest configured count, or the reachable count if larger."""
+        """Return the expected number of Paxos voters: the maximum of all configured counts and the reachable count."""
         return max(self.vote.expected, *(vote.expected for vote in self._remote_votes.values()), len(self.electors()))
 
     def electors(self) -> list[PeerName]:
-        """Return the reachable electors, sorted."""
+        """Return the reachable peers that vote in the Paxos election, sorted."""
         reachable = [peer for peer in self._remote_votes if peer in self._reachable]
         return sorted([*reachable, *([self._me] if self.is_elector else [])])
 

@@ -1,7 +1,7 @@
 """Publishes this peer's ring id, its approximate free space, and the initial allocation of the ring.
 
-The hint entry contains the free space as a power of two, and is published at most every `HINT_INTERVAL_S`. Only a few
-peers publish the initial allocation, because the entry is big in a large network.
+The free address count is rounded to a power of two, and is published at most every `HINT_INTERVAL_S`. Only a few peers
+publish the initial allocation, because that gossip entry is large in a large network.
 """
 
 from math import inf

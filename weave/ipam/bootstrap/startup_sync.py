@@ -34,9 +34,10 @@ class StartupSync:
         """The time from which a response completes the sync; infinity until the first request is sent."""
 
     def start(self, now: float, timeout_s: float = limits.SYNC_GRACE_S, settle_s: float = 0.0) -> None:
-        """Start a ring sync with a timeout of `timeout_s`. A sync in progress keeps its deadline if that is later.
+        """Start syncing the IPAM ring with another peer, with a timeout of `timeout_s`.
 
-        After the first request, gossip gets `settle_s` to converge.
+        If a sync is already running, the later deadline applies. The sync lasts at least `settle_s` after the first
+        request, so that gossip can converge.
         """
         earlier = now if self.is_done or self._timeout_at == inf else self._timeout_at
         self._timeout_at = max(earlier, now + timeout_s)
@@ -60,7 +61,7 @@ class StartupSync:
         return peers[self._rng.randrange(len(peers))], self._nonce
 
     def is_answer(self, nonce: int) -> bool:
-        """Return whether this is the nonce of the last request."""
+        """Return whether a response with this nonce answers the latest ring sync request."""
         return nonce == self._nonce
 
     def answered(self, now: float) -> bool:

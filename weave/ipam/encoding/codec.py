@@ -86,7 +86,7 @@ def decode_block(address_range: AddressRange, value: object) -> Block:
 
 
 def range_fields(range_: Range) -> list[wire.Plain]:
-    """Return the fields of a ring record, except its block."""
+    """Return the fields that encode an IPAM ring record, except its address block."""
     return [peer_name_to_bytes(range_.owner), range_.version, peer_name_to_bytes(range_.writer)]
 
 
@@ -114,7 +114,7 @@ def decode_initial_allocation(address_range: AddressRange, data: bytes) -> Initi
 
 
 def encode_vote(network: IPNetwork, vote: Vote) -> bytes:
-    """Encode the state of an elector."""
+    """Encode the Paxos state of a voting peer."""
     return wire.pack([
         str(network), vote.expected, vote.wants, _ballot_fields(vote.promised), _ballot_fields(vote.accepted),
         encode_names(vote.value),

@@ -26,7 +26,7 @@ RANGE_PREFIX = b"t"
 
 @dataclass(frozen=True, slots=True)
 class RangeEntry:
-    """A gossiped ring record; None if the publishing peer has withdrawn the entry."""
+    """A gossip entry with one IPAM ring record. `range` is None if the peer has withdrawn the entry."""
 
     block: Block
     ring_id: bytes = b""
@@ -50,7 +50,10 @@ class VoteEntry:
 
 @dataclass(frozen=True, slots=True)
 class ObserverEntry:
-    """An observer's request that the electors create a ring for this range; None if withdrawn."""
+    """A gossip entry in which a non-voting peer asks the voters to create the IPAM ring for `network`.
+
+    `network` is None if the peer has withdrawn the request.
+    """
 
     network: IPNetwork | None
 
@@ -65,7 +68,7 @@ class HintEntry:
 
 @dataclass(frozen=True, slots=True)
 class JoiningEntry:
-    """Whether a peer is configured to connect to a member of another ring."""
+    """A gossip entry that says whether a peer is configured to connect to a member of a competing IPAM ring."""
 
     is_joining: bool
 
@@ -86,7 +89,7 @@ class EntryKeys:
         self._range_length = len(RANGE_PREFIX) + address_range.address_bytes + 1
 
     def range(self, block: Block) -> bytes:
-        """Return the key of a block."""
+        """Return the gossip key for the ring record of an address block."""
         return RANGE_PREFIX + codec.encode_block(self._address_range, block)
 
     def decode(self, key: bytes, value: bytes | None) -> AnyEntry | None:
@@ -122,15 +125,15 @@ class EntryKeys:
 
 
 def encode_range(ring_id: bytes, range_: Range) -> bytes:
-    """Encode the value of a range."""
+    """Encode an IPAM ring record as the value of a gossip entry."""
     return wire.pack([ring_id, *codec.range_fields(range_)])
 
 
 def encode_hint(ring_id: bytes, bits: int) -> bytes:
-    """Encode a free space hint."""
+    """Encode the gossip entry with this peer's ring id and its approximate number of free addresses."""
     return wire.pack([ring_id, bits])
 
 
 def encode_observer(network: IPNetwork) -> bytes:
-    """Encode the entry of a waiting observer."""
+    """Encode the gossip entry in which a non-voting peer asks the voters to create the IPAM ring."""
     return wire.pack([str(network)])

@@ -22,7 +22,7 @@ MAX_BYTES = 64 * 1024
 
 
 class Denial(IntEnum):
-    """Why a request for space was denied."""
+    """The reason why a peer denied a request for address space."""
 
     NONE_FREE = 1
     NOT_OWNER = 2
@@ -43,7 +43,7 @@ class RequestSpace:
 
 @dataclass(frozen=True, slots=True)
 class GrantSpace:
-    """Grants ranges to the receiver; the sender has already stored the transfer."""
+    """A message that grants address ranges to the receiver. The sender has already stored the change of ownership."""
 
     nonce: int
     ranges: tuple[Range, ...]
@@ -51,7 +51,7 @@ class GrantSpace:
 
 @dataclass(frozen=True, slots=True)
 class DenySpace:
-    """Denies a space request. `ranges` contains the ring records for the requested addresses."""
+    """A message that denies a request for address space. `ranges` shows who owns the requested addresses."""
 
     nonce: int
     reason: Denial
@@ -62,7 +62,7 @@ class DenySpace:
 
 @dataclass(frozen=True, slots=True)
 class ViewRequest:
-    """Requests the IPAM ranges that the receiver has recorded for one peer, for a takeover, handover or sync."""
+    """A request for the receiver's view of the IPAM ranges that `peer` owns; used for takeover, handover and sync."""
 
     nonce: int
     peer: PeerName
@@ -70,7 +70,7 @@ class ViewRequest:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The response to `ViewRequest`."""
+    """The response to a `ViewRequest`: the IPAM ring records that the responding peer knows."""
 
     nonce: int
     ranges: tuple[Range, ...]
@@ -82,7 +82,7 @@ class View:
 
 @dataclass(frozen=True, slots=True)
 class HandoverMessage:
-    """Hands over the ranges of a leaving peer; the receiver confirms them by publishing them."""
+    """A message that hands a leaving peer's address ranges to the receiver, which confirms by gossiping the ranges."""
 
     nonce: int
     ranges: tuple[Range, ...]

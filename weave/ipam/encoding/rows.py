@@ -60,11 +60,11 @@ class Rows:
         self._ring, self._used, self._seed, self._paxos = self.tables
 
     def range(self, ring_id: bytes, range_: Range) -> Change:
-        """Store a range."""
+        """Return the database write that stores an IPAM ring record."""
         return Put(self._ring, self._keys.range(range_.block), entries.encode_range(ring_id, range_))
 
     def used(self, address: int, allocation: Allocation) -> Change:
-        """Store the allocation of an address."""
+        """Return the database write that stores the allocation of an address."""
         value = wire.pack([allocation.ident, allocation.prefix])
         return Put(self._used, address.to_bytes(self._address_range.address_bytes), value)
 
@@ -73,7 +73,7 @@ class Rows:
         return self.used(address, Allocation(f"{RESERVED}{peer}", self._address_range.bits))
 
     def unused(self, address: int) -> Change:
-        """Remove the allocation or the reservation of an address."""
+        """Return the database write that deletes the allocation or reservation of an address."""
         return Delete(self._used, address.to_bytes(self._address_range.address_bytes))
 
     def taken(self, changes: Iterable[Change]) -> list[tuple[int, Allocation]]:
@@ -86,7 +86,7 @@ class Rows:
         return Put(self._seed, SEED_KEY, codec.encode_initial_allocation(initial)), Delete(self._paxos, VOTE_KEY)
 
     def vote(self, vote: Vote) -> Change:
-        """Store the local vote."""
+        """Return the database write that stores this peer's Paxos vote."""
         return Put(self._paxos, VOTE_KEY, codec.encode_vote(self._address_range.network, vote))
 
     def read(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> Stored:

@@ -33,7 +33,7 @@ class AddressRequest:
 
     @property
     def bounds(self) -> tuple[int, int]:
-        """Return `low` and `high`."""
+        """Return the interval of addresses that can satisfy this request, as `(low, high)`."""
         return self.low, self.high
 
     def __str__(self) -> str:
@@ -58,10 +58,10 @@ class AddressRequests:
         self._static: frozenset[int] = frozenset()
 
     def set_exclusions(self, networks: Collection[IPNetwork], fixed: Collection[IPAddress]) -> None:
-        """Set the subnets of isolated networks, and the static IPs, which only an explicit claim can allocate.
+        """Set the isolated subnets and the static IPs, which automatic allocation must skip.
 
-        A request for an enclosing subnet gets no address from an isolated network. Inside an isolated network,
-        allocation starts at the highest address, because users choose low addresses as static IPs.
+        An address in an isolated subnet is allocated automatically only if the request is for that subnet. Allocation
+        there starts at the highest address, because users tend to choose low addresses as static IPs.
         """
         family = self._address_range.family
         self._networks = tuple(sorted(subnet for subnet in networks if subnet.version == family))
@@ -114,7 +114,7 @@ class AddressRequests:
         return AddressTaken(f"{spec.claimed.ip} is in use by {allocation.ident}, on this host")
 
     def serve(self, spec: AddressRequest) -> Outcome:
-        """Serve a request from local space; return None if that is not possible now."""
+        """Serve a request from this peer's address ranges; return None if that is not possible now."""
         if spec.claimed is not None:
             is_local = spec.low in self._space.owned and not self._space.is_quarantined(spec.low)
             return self.take(spec, spec.low) if is_local else None
@@ -150,7 +150,7 @@ class AddressRequests:
         return self._address_range.interface(address, spec.prefix)
 
     def is_outside(self, spec: AddressRequest) -> bool:
-        """Return whether the claimed address lies outside the range, so that no ring manages it."""
+        """Return whether the requested static IP lies outside the IPAM range, so that no peer owns it."""
         return spec.claimed is not None and not self._address_range.contains(spec.low)
 
     def wait(self, request: int, spec: AddressRequest) -> None:
@@ -167,7 +167,7 @@ class AddressRequests:
                 self.end(request, outcome)
 
     def serve_last_resort(self, bounds: tuple[int, int]) -> None:
-        """Serve pending requests from taken-over or recently released IPs, because no peer has free space."""
+        """Serve pending requests when no peer has free addresses, by using taken-over or recently released IPs."""
         for request, spec in list(self.pending.items()):
             if spec.bounds == bounds and spec.claimed is None:
                 address = self._space.last_resort(

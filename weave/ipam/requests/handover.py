@@ -1,9 +1,8 @@
-"""Hands all local space over to a successor when this peer leaves the network permanently.
+"""Hands this peer's address ranges over to a successor when this peer leaves the network permanently.
 
-Several peers may leave at the same time, and gossip may not have reported that yet. So this peer first queries the
-peers that own the least space, and chooses among those that respond. A peer that is leaving too denies the query. This
-peer then retransmits the handover until the successor has published the ranges, because no other peer would retransmit
-it later.
+Several peers may leave at the same time, before gossip reports it. So this peer first queries the peers that own the
+fewest addresses, and chooses a successor among those that accept. A peer that is also leaving denies the query. This
+peer retransmits the handover until the successor gossips the ranges, because no peer could retransmit it afterwards.
 """
 
 from collections.abc import Iterable
@@ -43,7 +42,7 @@ class _HandoverState:
 
 
 class Handover:
-    """Chooses a successor and transfers the local space to it; `end` answers the request."""
+    """Transfers this peer's address ranges to a successor. The callback `end` reports the result to the caller."""
 
     def __init__(self, me: PeerName, ownership: Ownership, rng: "Random", send: Send, end: End) -> None:
         self.is_leaving = False
@@ -113,14 +112,14 @@ class Handover:
         return self._ownership.size_of(peer), peer
 
     def _query_candidates(self, handover: _HandoverState, now: float) -> None:
-        """Check that each candidate successor is alive. Use a `ViewRequest`, because older versions answer it too."""
+        """Check that each candidate successor is alive by sending a `ViewRequest`, which older routers also answer."""
         if now >= handover.resend_at:
             handover.resend_at = now + limits.VIEW_RESEND_S
             for peer in sorted(handover.waiting):
                 self._send(peer, ViewRequest(handover.nonce, peer))
 
     def _transfer(self, handover: _HandoverState, successor: PeerName, now: float) -> None:
-        """Transfer all local space to the successor in the ring."""
+        """Record in the IPAM ring that the successor now owns all of this peer's address ranges."""
         segments = list(self._ownership.segments)
         handover.successor, handover.count = successor, sum(segment.size for segment in segments)
         handover.ranges = tuple(self._ownership.ring.transfer_all(segments, successor, self._me))

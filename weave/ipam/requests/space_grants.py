@@ -1,7 +1,7 @@
 """Answers a peer's request for address space by granting half of the free space in the requested interval.
 
-A peer that returns after a takeover may also reclaim the addresses that its containers still use. It gets each address
-unless another container uses that address too.
+A peer that was considered dead, and whose ranges were taken over, may return and reclaim the IPs that its containers
+still use. Each such IP is granted unless another container now uses it.
 """
 
 from collections import OrderedDict
@@ -20,7 +20,7 @@ SHOWN_RANGES = 32
 
 
 class SpaceGrants:
-    """Grant or deny requests for space."""
+    """Grants or denies other peers' requests for address space."""
 
     def __init__(self, me: PeerName, ownership: Ownership, reachable: Callable[[], frozenset[PeerName]]) -> None:
         self._me = me
@@ -69,9 +69,10 @@ class SpaceGrants:
         return [self._ownership.ring.transfer(segment, block, peer, self._me) for segment, block in found]
 
     def _unused(self, low: int, high: int, peer: PeerName) -> Iterator[tuple[Segment, Block]]:
-        """Yield the local blocks between `low` and `high` that no reachable host except `peer` uses.
+        """Yield the locally owned address blocks between `low` and `high` that `peer` may reclaim.
 
-        Each block comes with the segment that contains it.
+        These blocks contain no IP that this host or another reachable host uses. Each block is paired with the ring
+        segment that contains it.
         """
         space, others = self._ownership.space, self._reachable() - {peer}
         for segment in self._ownership.segments:

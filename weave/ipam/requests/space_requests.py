@@ -65,22 +65,23 @@ class SpaceRequests:
         self._sent: OrderedDict[tuple[PeerName, int], Bounds] = OrderedDict()
 
     def keep(self, needed: Iterable[Bounds], in_use: Iterable[Bounds] = ()) -> None:
-        """Set the address intervals for which to request space; searches that are already running continue.
+        """Set the address intervals to request from other peers. Requests that are already in progress continue.
 
-        `in_use` lists the parts to reclaim, whose addresses local containers already use.
+        `needed` lists the intervals in which free addresses are needed. `in_use` lists the intervals to reclaim because
+        local containers already use their addresses.
         """
         self._in_use = frozenset(in_use)
         self._searches = {bounds: self._searches.get(bounds) or Search() for bounds in (*needed, *sorted(self._in_use))}
 
     def wake(self, peers: Iterable[PeerName], now: float) -> None:
-        """Retry these peers, because they may have free space now."""
+        """Retry the requests for address space to these peers, because the peers may have free addresses now."""
         peers = set(peers)
         for search in self._searches.values():
             search.denied -= peers
             search.wake(now)
 
     def step(self, weigh: Callable[[Bounds], Weights], now: float) -> list[SpaceStep]:
-        """Return the next step of each search that is due."""
+        """Return the next action of each search for free addresses whose timer has expired."""
         steps = []
         for bounds, search in self._searches.items():
             step = self._step(bounds, search, weigh, now)
@@ -89,7 +90,7 @@ class SpaceRequests:
         return steps
 
     def answered(self, peer: PeerName, nonce: int, *, granted: bool) -> Bounds | None:
-        """Process an answer; return the bounds of the request, or None if there was no such request."""
+        """Process a peer's reply to a request for addresses; return the requested interval, or None if unknown."""
         bounds = self._sent.pop((peer, nonce), None)
         search = None if bounds is None else self._searches.get(bounds)
         if search is None:

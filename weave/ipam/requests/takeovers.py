@@ -56,10 +56,10 @@ class Takeovers:
         self._takeovers[request] = Takeover(peer, self._rng.randint(1, MAX_NONCE))
 
     def view_for(self, source: PeerName, query: ViewRequest) -> View | DenySpace:
-        """Answer a view request, listing the ranges of the requested peer first.
+        """Answer a peer's request for this peer's view of the IPAM ring. The ranges of `query.peer` come first.
 
-        The sender is either taking over these ranges or syncing its own. If this peer is taking over the same ranges,
-        the peer with the lower name aborts.
+        The sender is either taking over those ranges or syncing its own ranges. If both peers are taking over the same
+        ranges, the peer with the lower name aborts its takeover.
         """
         for request, takeover in list(self._takeovers.items()):
             if takeover.peer == query.peer and source != query.peer:
@@ -89,7 +89,7 @@ class Takeovers:
         return False
 
     def denied(self, peer: PeerName, nonce: int) -> bool:
-        """Abort a takeover, because another peer is taking over the same ranges; return whether one was aborted."""
+        """Abort the local takeover, if any, whose ranges another peer is also taking over; return True if aborted."""
         for request, takeover in list(self._takeovers.items()):
             if takeover.nonce == nonce and peer in takeover.waiting:
                 self._abort(request, peer)
