@@ -1,10 +1,12 @@
 """Detects clones: two machines that run with the same key, for example after a disk was copied.
 
 Three kinds of evidence reveal a clone of this peer: a handshake presents the local key, another peer (a witness) has
-seen two processes with that key, or entries under that key overwrite the local entries (`gossip.own_versions`).
+seen two processes with that key, or gossip entries signed with that key overwrite the local entries
+(`gossip.own_versions`).
 
-The evidence expires, so that a stopped clone is noticed soon. To refresh it, this peer dials the addresses that the
-clone publishes. If those addresses are unreachable, the other evidence is refreshed less often.
+The evidence expires, so that this peer soon notices when the clone has stopped. To check that the clone still runs,
+this peer dials the addresses that the clone publishes. If those addresses are unreachable, this peer relies on the
+other two kinds of evidence, which arrive less often.
 """
 
 from collections.abc import Iterator
@@ -34,7 +36,7 @@ class Clones:
     # --- other peers ---------------------------------------------------------------------------------------------
 
     def add(self, peer: PeerName, address: str, now: float) -> None:
-        """Record that two machines run with a peer's key; `address` is that of the rejected machine."""
+        """Record that two machines run with a peer's key. `address` belongs to the machine that was rejected."""
         self._cloned_peers[peer] = (address, now)
 
     def forget_old(self, now: float) -> None:

@@ -98,7 +98,7 @@ class Connections:
         return sorted(found, key=lambda each: each.conn)
 
     def previous_processes(self, connection: Connection) -> list[Connection]:
-        """Return the stale connections to the peer's previous router processes."""
+        """Return the stale connections to the same peer, left over from before that peer's router restarted."""
         others = self.of(connection.peer)
         return [other for other in others if other.remote.uid != connection.remote.uid]
 
@@ -110,9 +110,10 @@ class Connections:
             del self._previous_uids[next(iter(self._previous_uids))]
 
     def is_clone(self, connection: Connection) -> bool:
-        """Return whether two router processes with the same peer name are connected, which indicates a clone.
+        """Return whether a new connection reveals a clone: two running routers with the same key.
 
-        A process that exited cannot reconnect, so two processes run with one key.
+        That is the case if a router process that seemed to have been replaced reconnects while its replacement is still
+        connected.
         """
         is_back = connection.remote.uid in self._previous_uids.get(connection.peer, ())
         return is_back and any(each.remote.uid != connection.remote.uid for each in self.of(connection.peer))
@@ -130,7 +131,10 @@ class Connections:
         return others
 
     def surplus(self, peer: PeerName) -> list[Connection]:
-        """Return the duplicate connections to close; empty until each connection to the peer has received new data."""
+        """Return the duplicate connections to a peer that should be closed: all except the oldest.
+
+        Only the peer with the lower name closes duplicates, and only after new data has arrived on every connection.
+        """
         if peer not in self._duplicated_at or self._me > peer:
             return []
         local = self.of(peer)
@@ -150,8 +154,8 @@ class Connections:
     def _dead_at(self, connection: Connection) -> float:
         """Return the time at which a connection times out for lack of received data.
 
-        The timeout is short if the peer sends only on a newer connection: the peer has abandoned this connection, and
-        its FIN or RST may have been lost.
+        A shorter timeout applies if the peer sends data only on a newer connection. The peer has then probably closed
+        this connection, and its FIN or RST was lost.
         """
         dead_at = connection.received_at + limits.DEAD_AFTER_S
         started = self._duplicated_at.get(connection.peer, inf)

@@ -67,9 +67,9 @@ class Commit:
 
 @dataclass(frozen=True, slots=True)
 class Foreign:
-    """Report gossip entries that a previous process or a clone signed with this peer's key.
+    """Report gossip entries that are signed with this peer's key, but that this process did not write.
 
-    The writer is a previous router process that is newer than the state file, or a clone.
+    Either a clone wrote the entries, or the state file is an old backup and a previous router process wrote them.
     """
 
     channel: str

@@ -1,8 +1,8 @@
 """Sends heartbeats to the neighbours round-robin, and processes received heartbeats.
 
-A heartbeat carries the roots of all gossip channels, for anti-entropy. It need not detect dead hosts, because TCP
-keep-alive does that (`weave.mesh.link`). So each round goes only to a few neighbours, and an idle peer sends hardly
-more with thirty neighbours than with five. New connections without a measured round-trip time come first.
+A heartbeat carries the root hashes of all gossip channels, for anti-entropy. Heartbeats need not detect dead hosts,
+because TCP keep-alive does that (`weave.mesh.link`). So each round goes only to a few neighbours, and idle traffic
+barely grows with the number of neighbours. New connections without a measured round-trip time come first.
 """
 
 from heapq import nsmallest

@@ -77,7 +77,7 @@ class PublicIdentity:
             raise IdentityError(f"invalid identity: length {len(raw)}, expected {PUBLIC_IDENTITY_BYTES} bytes")
         identity = cls(raw[:KEY_BYTES], raw[KEY_BYTES : 2 * KEY_BYTES], raw[2 * KEY_BYTES :])
         if not identity.verify(identity.binding, identity.static_key, _BINDING_CONTEXT):
-            raise IdentityError(f"the static key of {identity.name} is not bound to its signing key")
+            raise IdentityError(f"invalid identity of {identity.name}: its static key has no valid signature")
         try:
             _TEST_KEYS.exchange(identity.static_key)
         except NoiseError as exc:

@@ -180,7 +180,7 @@ def size_of(message: Message) -> int:
 
 
 def size_of_group(group: Group) -> int:
-    """Return the approximate size of a group in bytes."""
+    """Return the approximate encoded size, in bytes, of one peer's group of gossip entries."""
     return _GROUP_OVERHEAD_BYTES + len(group.identity) + sum(entry.size for entry in group.entries)
 
 
@@ -255,7 +255,7 @@ def _decode_group(item: object) -> tuple[Group, int]:
 
 
 def decode_entry(owner: PeerName, raw: object) -> Entry:
-    """Return the entry with these fields; raise `WireError` if they are invalid."""
+    """Decode one of `owner`'s gossip entries from its raw fields; raise `WireError` if the fields are invalid."""
     if not _has(raw, 4):
         _short("entry")
     fields = wire.expect_list(raw, "entry")

@@ -134,7 +134,7 @@ class MeshService:
             task_status.started()
 
     def check(self, channel: str, key: bytes, value: bytes | None) -> None:
-        """Raise `LocalError` if this entry cannot be published now."""
+        """Raise `LocalError` if this gossip entry cannot be published now, for example because it is too large."""
         self.core.check(channel, key, value)
 
     def publish(self, channel: str, key: bytes, value: bytes | None) -> None:
@@ -223,7 +223,7 @@ class MeshService:
     async def _watch_hosts(self) -> None:
         """Close connections to hosts whose kernel no longer responds.
 
-        The local kernel does this for idle connections only, not for those with unacknowledged data.
+        TCP keep-alive detects a dead host only on an idle connection, not on a connection with unacknowledged data.
         """
         while True:
             longest_s = 0.0

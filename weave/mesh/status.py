@@ -52,7 +52,7 @@ class MeshStatus:
         return peer in self._network.reachable
 
     def identity_of(self, peer: PeerName) -> bytes | None:
-        """Return the encoded identity that is pinned under a name, or None."""
+        """Return the encoded public identity that is pinned to a peer name, or None."""
         return self._gossip.identities.of(peer)
 
     def entries(self, channel: str) -> list[ChannelChange]:
@@ -60,7 +60,7 @@ class MeshStatus:
         return list(self._gossip.channel(channel).changes())
 
     def check(self, channel: str, key: bytes, value: bytes | None) -> None:
-        """Raise `LocalError` if this entry cannot be published now."""
+        """Raise `LocalError` if this gossip entry cannot be published now, for example because it is too large."""
         self._gossip.check(channel, key, value)
 
     def peers(self) -> list[PeerView]:

@@ -39,7 +39,7 @@ State = Literal["connecting", "waiting", "retrying", "failed", "connected"]
 
 @dataclass(frozen=True, slots=True)
 class TargetView:
-    """The dial state of one address, for `weave status targets` and `weave status connections`."""
+    """The state of the connection attempts to one address, for `weave status targets` and `connections`."""
 
     address: str
     state: State
@@ -76,10 +76,10 @@ class DialAttempt:
 
     @property
     def is_restarting(self) -> bool:
-        """Return whether the peer's router seems to be restarting, in which case its other addresses are not dialled.
+        """Return whether the peer's router seems to be restarting, because it has just begun to refuse connections.
 
-        Otherwise the link would move to whichever address is dialled first after the restart. That address may have
-        another MTU, or be outside the trusted subnets.
+        During a restart, the peer's other addresses are not dialled. Otherwise the link could move to an address that
+        has another MTU, or that is outside the trusted subnets.
         """
         return self.reason == REFUSED and self.failures < RESTART_REFUSALS
 

@@ -102,7 +102,7 @@ class Discovery:
                 del self._blocked[next(iter(self._blocked))]
 
     def unblock(self, key: str) -> None:
-        """Allow a blocked address again."""
+        """Undo `weave forget` for an address, so that discovery may dial the address again."""
         self._blocked.pop(key, None)
 
     def choose(self, now: float, up: Collection[PeerName], user_keys: Collection[str]) -> None:
@@ -127,7 +127,7 @@ class Discovery:
         self.candidates = candidates
 
     def _own_neighbours(self) -> list[PeerName]:
-        """Return the regular neighbours, the most important first."""
+        """Return the peers that this peer should connect to, in priority order, not counting replacements."""
         bound = self._bound * REJOIN_SHARE if self._is_sparse else self._bound
         self._is_sparse = len(self._known) + 1 > bound
         if not self._is_sparse:

@@ -63,7 +63,8 @@ class LinkTable:
     def reached(self) -> Reached:
         """Return the connected peers and the addresses at which they are reachable.
 
-        Addresses that a peer publishes count only if it connects from the same host, because it could publish any.
+        A peer could publish false addresses. So a published address counts only if its IP matches the remote IP of a
+        connection to that peer.
         """
         keys: set[str | None] = set()
         for link in self._links.values():

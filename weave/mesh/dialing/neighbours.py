@@ -55,8 +55,8 @@ def full_mesh_bound(conn_limit: int) -> int:
 def ring_sides(me: PeerName, names: Collection[PeerName]) -> list[Side]:
     """Return the nearest peers on both sides of `me` in each skip graph ring, in priority order.
 
-    Level 0 comes first, because it connects the mesh, then the other rings from the smallest, whose links reach
-    farthest, to the largest. `names` may contain `me`.
+    The level 0 ring comes first, because it keeps the mesh connected. The other rings follow from smallest to largest,
+    because the links of a small ring span the greatest distance. `names` may contain `me`.
     """
     position, bits = place(me)
     placed = ((name, *place(name)) for name in names if name != me)
@@ -74,12 +74,15 @@ def ring_sides(me: PeerName, names: Collection[PeerName]) -> list[Side]:
 
 
 def _side(ring: Sequence[tuple[int, PeerName, int]]) -> Side:
-    """Return the first peers of a skip graph ring. `ring` must be sorted by distance from this peer."""
+    """Return the nearest peers on one side of a skip graph ring. `ring` must be sorted by distance from this peer."""
     return tuple(name for _, name, _ in ring[: REACH + SPARES])
 
 
 def clockwise(me: PeerName, names: Collection[PeerName]) -> list[PeerName]:
-    """Return all other peers in ring order, starting after this peer, so that peers dial different targets."""
+    """Return all other peers in hash ring order, starting after this peer.
+
+    The order differs on each peer, which spreads the connection attempts across the mesh.
+    """
     position, _ = place(me)
     return sorted(
         (name for name in names if name != me), key=lambda name: ((place(name)[0] - position) % (1 << BITS), name)

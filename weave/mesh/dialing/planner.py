@@ -1,8 +1,8 @@
 """Decide which peer addresses to dial, when to dial them, and which connections to close.
 
 Its inputs are the configured targets, the peers and addresses in the topology, and the results of dials. `plan` returns
-what to do now, and `deadline` when to call `plan` again. The planner does not resolve host names; the shell does that
-when it dials.
+what to do now, and `deadline` when to call `plan` again. The planner does not resolve host names; the I/O layer does
+that when it dials.
 
 Invariants: a configured target is dialled forever, unless its peer is connected or it is this peer's own address. The
 maximum backoff is `LONGEST_RETRY_S`, plus `YIELD_S` if the target is dialling this peer. Without discovery, nothing
@@ -303,7 +303,8 @@ class Planner:
     def _unneeded(self) -> list[int]:
         """Return the connections to discovered peers that are no longer needed.
 
-        Inbound connections are left to the other end, because they may be configured targets there.
+        Only outbound connections are returned. An inbound connection may have been configured by the remote host's
+        operator, so the remote peer decides whether to close it.
         """
         if not self._config.discovery:
             return []

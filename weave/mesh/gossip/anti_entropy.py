@@ -74,7 +74,8 @@ class AntiEntropy:
     def compare(self, connection: Connection, now: float, *, quiet: bool) -> list[Message]:
         """Compare the remote root hash with the local one; return the messages that start an exchange.
 
-        `quiet` means that no peer joined or left recently. While a channel is changing, its roots always differ.
+        `quiet` means that no peer joined or left recently. The exchange is deferred while the mesh or the channel is
+        changing, because the root hashes are then expected to differ.
         """
         if connection.roots.get(self._channel.name, 0) == self._channel.root:
             self._backoffs.pop(connection.conn, None)
@@ -146,9 +147,10 @@ class AntiEntropy:
             exchange.has_sent = True
 
     def on_answer(self, connection: Connection, root: int | None, now: float) -> list[tuple[Connection, Message]]:
-        """Advance the exchange after a delta was merged; return the messages of the next exchange, if one is due.
+        """Advance an anti-entropy exchange after a batch of entries was merged; return the next messages to send.
 
-        A `root` marks the last delta of a reply. If the roots still differ, the exchange is repeated or postponed.
+        `root` is the remote root hash, which only the last batch of a reply carries. If the local and remote root
+        hashes still differ, the exchange is repeated or postponed.
         """
         exchange = self._initiated.get(connection.conn)
         if exchange is not None:

@@ -1,11 +1,11 @@
 """Write this peer's entries and tombstones in one gossip channel.
 
-Every write takes the next version of a counter. The counter starts at the incarnation, which grows with each start of
-the router. So no version is used twice, and entries of this process always replace those of previous processes. The
-floor removes the remaining entries of previous processes.
+Every write gets the next version from a counter. The counter starts at the incarnation number, which increases with
+each router start. So no version is used twice, and this process's entries always replace those of previous processes. A
+minimum valid version (the floor) deletes the remaining entries of previous processes.
 
-A peer may receive unknown entries under its own key, with versions above its counter (`own_versions`). In a durable
-channel it adopts such entries. In other channels it rewrites its own entries with higher versions.
+A peer may receive entries that are signed with its own key, but have versions above its counter (`own_versions`). In a
+durable channel, the peer adopts such entries. In other channels, it republishes its own entries with higher versions.
 """
 
 from collections.abc import Sequence
@@ -74,8 +74,8 @@ class Author:
             raise LocalError(f"a gossip value is limited to {limits.MAX_VALUE_BYTES} bytes, but has {len(value)}")
         held = self._channel.held(self._me)
         if held and not held.has_room_for(key, size_of(key, value, SIGNATURE_BYTES)):
-            raise LocalError(f"per-peer limit reached in {self._channel.name} ({held.live} entries); remove some "
-                             "entries first")
+            raise LocalError(f"this host has reached its limit in the gossip channel {self._channel.name} "
+                             f"({held.live} entries); remove some entries first")
 
     def sweep(self) -> Written:
         """Delete the gossip entries of previous router processes by raising the minimum valid version."""

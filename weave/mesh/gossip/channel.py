@@ -1,8 +1,9 @@
 """One replica of a gossip channel: the entries of all owners, with hashes for comparing two replicas.
 
 `put` merges an entry. It is a join: commutative, associative and idempotent, and it returns only what was new. The
-caller must have verified the entry. The hashes are updated with every entry. They cover the reachable owners, or all
-owners in a durable channel. So two peers that reach the same peers have equal roots exactly if they have equal entries.
+caller must have verified the entry. The hashes are updated with every entry. The hashes cover the entries of reachable
+peers, or of all peers in a durable channel. So if two replicas have the same reachable peers, their root hashes are
+equal exactly when their entries are equal.
 """
 
 from collections.abc import Iterable, Iterator
@@ -145,7 +146,7 @@ class Channel:
         return tuple(ChannelChange(owner, key, None) for key in sorted(live_keys(held)))
 
     def covered_owners(self) -> Iterator[PeerName]:
-        """Yield the peers whose entries are included in the root hash."""
+        """Yield the peers whose gossip entries are included in the channel's root hash, which anti-entropy compares."""
         if self.durable:
             return iter(self.owners)
         return (owner for owner in self.owners if owner in self._covered)
@@ -162,10 +163,10 @@ class Channel:
         return rows
 
     def after(self, owner: PeerName, version: int) -> list[Entry]:
-        """Return a peer's entries that are newer than a version, oldest first. The version floor entry comes last.
+        """Return a peer's gossip entries that are newer than `version`, oldest first.
 
-        Entries below a floor have often been rewritten above it. Sending the floor last keeps those keys present at the
-        receiver throughout.
+        The peer's floor entry, which deletes all its older entries, comes last. The receiver then gets the new value of
+        a key before the old value is deleted, so the key never disappears.
         """
         held = self.owners.get(owner)
         if held is None:

@@ -73,7 +73,7 @@ class ChannelChange:
 
 
 def size_of(key: bytes, value: bytes | None, signature_bytes: int) -> int:
-    """Return the approximate number of bytes of an entry in a message."""
+    """Return the approximate encoded size of a gossip entry in bytes."""
     return len(key) + len(value or b"") + signature_bytes + 16
 
 
@@ -97,5 +97,5 @@ def write_entry(
 
 
 def _rank(entry: Entry) -> tuple[bool, bytes]:
-    """Return the sort key of entries with the same version; equal keys mean the same value."""
+    """Return the key that breaks a tie between gossip entries with the same version. Equal keys mean equal values."""
     return entry.value is not None, entry.value or b""

@@ -1,7 +1,8 @@
 """The gossip send queue of one connection. Its size is bounded, because it keeps only the latest entry per key.
 
-A slow link therefore carries each changed key once, however often the key changed. Entries are sent in deltas of
-limited size. An owner's floor is sent after its other entries, so that no key disappears temporarily at the receiver.
+A slow link therefore carries each changed key once, however often the key changed. Entries are sent in batches of
+limited size. A peer's floor entry, which deletes its older entries, is sent after its other entries, so that no key
+disappears temporarily at the receiver.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -75,7 +76,7 @@ def _chunks(entries: list[Entry]) -> list[list[Entry]]:
 
 
 def _groups(entries: list[Entry], identity_of: IdentityOf) -> tuple[Group, ...]:
-    """Group sorted entries by owner; skip owners that were forgotten since their entries were queued."""
+    """Group sorted gossip entries by the peer that wrote them. Skip peers that have since left the mesh."""
     by_owner: dict[PeerName, list[Entry]] = {}
     for entry in entries:
         by_owner.setdefault(entry.owner, []).append(entry)

@@ -42,7 +42,7 @@ class OwnVersions:
         return self.incarnation << INCARNATION_SHIFT
 
     def is_foreign(self, version: int) -> bool:
-        """Return whether another process wrote this version after the state file was last saved."""
+        """Return whether a received version is too high to come from a router process that the state file records."""
         return version > self.first
 
     def received(self, version: int, now: float) -> bool:

@@ -75,11 +75,11 @@ class Identities:
         return ""
 
     def names(self) -> set[PeerName]:
-        """Return all names that have a pinned identity."""
+        """Return the peer names that are pinned to a public key."""
         return set(self._pinned)
 
     def forget(self, name: PeerName) -> None:
-        """Remove a pin; the next identity under this name will be pinned."""
+        """Remove the public key pinned to a peer name. The next key seen for that name will be pinned instead."""
         self._pinned.pop(name, None)
 
 
@@ -280,7 +280,7 @@ class Gossip:
     ) -> list[Entry]:
         """Process entries that a previous process or a clone signed with the local key; return the entries to merge.
 
-        Only durable channels merge them. In other channels, local entries or the floor replace them.
+        Only durable channels merge these entries. In other channels, this peer overwrites or deletes them.
         """
         own, top = self.own_versions, max(entry.version for entry in fresh)
         if replica.channel.durable:
@@ -309,7 +309,7 @@ class Gossip:
         return kept
 
     def _own(self, name: str, written: Written, next_hops: NextHops, now: float) -> list[Change]:
-        """Queue entries that this peer wrote; return the rows to store."""
+        """Queue the gossip entries that this peer wrote for sending; return the database rows to store."""
         if not written.entries:
             return []
         replica = self.replicas[name]

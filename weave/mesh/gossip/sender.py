@@ -16,7 +16,7 @@ from weave.mesh.messages import Delta, Message, Unicast, size_of
 
 
 class GossipSender:
-    """Turn messages into `Send` effects."""
+    """Batches the outgoing messages of each connection, and turns them into `Send` effects."""
 
     def __init__(self, gossip: Gossip, effects: list[Effect]) -> None:
         self._gossip = gossip
@@ -53,7 +53,7 @@ class GossipSender:
             self.send(connection, connection.held.popleft())
 
     def await_flush(self, connections: Iterable[Connection], now: float) -> None:
-        """Include these connections in the next `flush_all`, and schedule it."""
+        """Schedule the queued gossip of these connections to be sent by the next `flush_all`."""
         for connection in connections:
             self._waiting[connection.conn] = connection
         self.flush_due = min(self.flush_due, now + limits.FLUSH_DELAY_S)

@@ -143,7 +143,10 @@ class Handshake:
         return self._take_outbox()
 
     def refuse(self, reason: Reason, detail: str = "") -> HandshakeRefused:
-        """Abort the handshake. The caller must send the returned exception's `reply` to the peer, then raise it."""
+        """Abort the handshake and return an exception.
+
+        The caller must send the exception's `reply` to the peer, and then raise the exception.
+        """
         assert self.established is None, "an established connection is closed, not refused"
         self._step = _Step.OVER
         body = encode_refusal(reason, detail)
@@ -185,7 +188,7 @@ class Handshake:
     # -- records ----------------------------------------------------------------------------------------------------
 
     def _take_record(self) -> tuple[_Kind, bytes] | None:
-        """Return the next complete record; refuse invalid kinds and lengths before their body is buffered."""
+        """Return the next complete handshake record. Reject an invalid type or length as soon as the header arrives."""
         if len(self._buffer) < _HEADER.size:
             return None
         kind, length = _HEADER.unpack_from(self._buffer)

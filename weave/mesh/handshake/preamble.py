@@ -81,7 +81,7 @@ def check_prefix(received: bytes | bytearray, local: Preamble) -> None:
 def agree_version(local: tuple[int, int], remote: tuple[int, int]) -> int:
     """Return the highest common version of two ranges; raise `HandshakeRefused` if there is none."""
     if remote[0] > remote[1] or remote[0] == 0:
-        raise HandshakeRefused(Reason.MALFORMED, f"the remote protocol versions are {remote[0]} to {remote[1]}")
+        raise HandshakeRefused(Reason.MALFORMED, f"invalid protocol version range: {remote[0]} to {remote[1]}")
     version = min(local[1], remote[1])
     if version < max(local[0], remote[0]):
         raise HandshakeRefused(

@@ -118,7 +118,7 @@ class Network:
         return [name for name in neighbours if name in children or name not in local]
 
     def not_beside(self, owner: PeerName, neighbours: Iterable[PeerName]) -> list[PeerName]:
-        """Return the neighbours that need `owner`'s gossip relayed, because they are not connected to `owner`."""
+        """Return this peer's neighbours that have no link to `owner`, and so need `owner`'s gossip relayed to them."""
         beside = self.graph.neighbours.get(owner, ())
         return [name for name in neighbours if name not in beside]
 
@@ -184,7 +184,8 @@ class Network:
     def _find_addresses(self) -> Addresses:
         """Return each peer's published addresses, and the addresses at which other peers have reached it.
 
-        For a peer that publishes none, add the addresses from which others saw it connect, with its control port.
+        If a peer publishes no addresses, use the source IPs of its connections to other peers, combined with its
+        control port.
         """
         found: dict[PeerName, dict[str, None]] = {}
         ports = {}

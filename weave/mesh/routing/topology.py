@@ -118,7 +118,8 @@ def other_addresses(value: bytes | None, me: LocalPeer) -> tuple[str, ...]:
 def encode_links(links: tuple[LinkRecord, ...]) -> bytes:
     """Encode the first `MAX_LINKS` links of this peer, which must be sorted by remote peer name.
 
-    If they do not fit into one value, the addresses are left out. They only help to find peers that publish none.
+    If the encoded list exceeds the size limit of a gossip value, the remote addresses are omitted. Those addresses are
+    needed only to discover peers that publish no address of their own.
     """
     kept = links[: limits.MAX_LINKS]
     value = _pack_links(kept)
