@@ -1,7 +1,8 @@
 """Detect from rtnetlink notifications that another program changed weave's FDB or neighbour entries. Pure.
 
-The router changes these entries for every container, and reads the notifications a moment later. So only the latest
-notification of an entry counts: the entry has drifted if that notification differs from the router's last write.
+The router itself changes these entries for every container, and reads the notifications with a short delay. So only the
+latest notification for an entry is evaluated. If that notification differs from the router's last write, another
+program has changed the entry.
 """
 
 from typing import Protocol

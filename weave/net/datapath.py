@@ -162,9 +162,9 @@ class Datapath:
     async def reconcile(self, *, listing: bool = True, entries: bool = True) -> None:
         """Compare the kernel's devices, FDB entries and firewall rules with the desired state, and repair any drift.
 
-        Listing the host's firewall runs `nft`. Without `listing`, the firewall is listed only if another program has
-        changed nftables since the last call. There can be many forwarding entries. Without `entries`, they are read
-        only after the kernel has reported a foreign change, and every ten minutes.
+        Two expensive checks are optional. With `listing`, always list the host's firewall with `nft`; otherwise list it
+        only if another program has changed nftables. With `entries`, always read all forwarding entries; otherwise read
+        them only if another program has changed an entry, or every ten minutes.
         """
         entries |= self._monitor.take_entry_drift()
         self._underlay = None
@@ -413,7 +413,8 @@ class Datapath:
     async def keep_sources(self, *, wanted: bool) -> None:
         """Disable SNAT for connections from external clients to the local containers. Call this after each attach.
 
-        By default these addresses are masqueraded, because containers on other hosts have no return path.
+        By default, the source IPs of external clients are masqueraded, because containers on other hosts have no return
+        route to those clients.
         """
         local = frozenset(item.ip for found in self._veth_pairs.known() for item in found.addresses)
         await self._overlay.keep_sources(local if wanted else None)

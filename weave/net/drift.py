@@ -56,8 +56,8 @@ class DriftMonitor:
                  is_port: Callable[[int], bool], is_broken: Callable[[int], bool]) -> None:
         """Create the monitor. The rtnetlink socket is opened later, by `listening`.
 
-        `is_port` returns whether a device is, or was, the port of an attached container. `is_broken` checks in the
-        kernel whether a device is such a port and has stopped forwarding.
+        The callback `is_port` returns whether a device is, or was, a container's bridge port. The callback `is_broken`
+        queries the kernel, and returns whether a container's bridge port has stopped forwarding.
         """
         self._overlay = overlay
         self._host_firewall = host_firewall

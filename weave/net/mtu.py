@@ -70,6 +70,7 @@ def read_claim(value: object) -> int | None:
 def adjusted(has: int, before: int, after: int) -> int | None:
     """Return the new MTU of a container's interface after the overlay MTU has changed; None if unchanged.
 
-    An interface that had the overlay MTU gets the new MTU. An interface with a smaller MTU keeps it, if possible.
+    `has` is the interface's current MTU. It is changed if it equals the old overlay MTU (`before`), or exceeds the new
+    overlay MTU (`after`).
     """
     return after if has > after or has == before != after else None

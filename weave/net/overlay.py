@@ -46,8 +46,8 @@ ATTEMPTS = 2
 class Snooping:
     """Reads the multicast groups with local members, which the bridge learns by IGMP and MLD snooping.
 
-    After a relevant notification, the whole list is read again, because notifications may be lost. Most changes are not
-    relevant: every container joins groups that are never pruned.
+    After a relevant MDB notification, the whole group list is read again, because notifications may be lost.
+    Notifications about always-flooded groups, which every container joins, are ignored.
     """
 
     def __init__(self, netlink: Netlink, namespace: int | None) -> None:
@@ -56,7 +56,7 @@ class Snooping:
         self._socket: socket.socket = run_there(namespace, lambda: listen(NETLINK_ROUTE, (RTNLGRP_MDB,)))
 
     def close(self) -> None:
-        """Stop listening."""
+        """Close the socket that receives the bridge's multicast (MDB) notifications."""
         self._socket.close()
 
     async def changed(self) -> None:
@@ -194,8 +194,8 @@ class Overlay:
     async def set_remotes(self, remotes: Sequence[Remote], accepted: Collection[IPAddress] = ()) -> None:
         """Replace the set of peers. Peers with a VTEP address exchange plain VXLAN with this host.
 
-        If a peer is named twice, the last one counts. VXLAN from `accepted` addresses is accepted, too. Peers whose
-        device cannot be created are left out (see `device_error`); each call tries again.
+        VXLAN from the `accepted` addresses is also accepted. If a peer is listed twice, its last entry is used. A peer
+        is skipped if its tunnel device cannot be created (see `device_error`); the next call retries.
         """
         self._remotes = tuple({remote.peer: remote for remote in remotes}.values())
         vteps = frozenset(remote.vtep for remote in self._remotes if remote.vtep is not None)

@@ -59,7 +59,7 @@ TUNNEL_PORT = {
 
 @dataclass(frozen=True, slots=True)
 class DeviceResult:
-    """The result of `reconcile`."""
+    """The result of reconciling the bridge and its tunnel devices: the working devices, and the errors."""
 
     links: Mapping[str, NetworkDevice]
     """The devices that are in the desired state, by name."""
@@ -110,8 +110,9 @@ def _tunnel(config: DatapathConfig, version: int, mtu: int, *, no_link_local: bo
 def reconcile(targets: list[DesiredDevice], netlink: Netlink, namespace: int | None) -> DeviceResult:
     """Create and change devices until they are in the desired state.
 
-    Raise `EnvironmentFailure` if the bridge fails. A port that fails is reported in the result, and does not affect the
-    others. TAP devices are created in the network namespace `namespace` (None: that of the calling thread).
+    Raise `EnvironmentFailure` if the bridge cannot be configured. An error on a bridge port is reported in the result,
+    and does not affect the other ports. TAP devices are created in the network namespace `namespace` (None: the calling
+    thread's namespace).
     """
     applied = 0
     ports = {desired.name for desired in targets if desired.master is not None}

@@ -3,10 +3,10 @@
     container -> first    the bridge has the address, so the local router answers
               -> second   table inet weave_dns: DNAT to the router of another host
 
-While no router listens at the first address, its queries are also forwarded to another host. Rejecting them is not
-enough: the kernel sends each client only one ICMP error per second, and all other queries time out. Forwarding needs no
-local process, because the addresses and the table stay when the router stops. If no other host answers DNS queries,
-there is no table, and the local router answers at both addresses.
+While no router listens at the first address, queries for that address are also forwarded to another host. Rejecting the
+queries would not make clients fail over quickly: the kernel sends each client only one ICMP error per second, and all
+other queries time out. Forwarding needs no local process, because the addresses and the table stay when the router
+stops. If no other host answers DNS queries, there is no table, and the local router answers at both addresses.
 """
 
 import errno
@@ -27,9 +27,10 @@ def forwarding_table(addresses: Sequence[IPAddress], servers: Sequence[IPAddress
                      finds_sockets: bool = True) -> Table | None:
     """Return the nftables table that DNATs DNS queries to these servers round-robin; None without servers.
 
-    The table forwards all queries for the second address. If the kernel `finds_sockets`, the table also forwards the
-    queries of containers for the first address while no router listens; the host's own programs need no rule, because
-    local ICMP errors are not rate-limited. The queries are masqueraded, so that the replies return through this host.
+    All queries for the second address are forwarded. With `finds_sockets` (the kernel has nft_socket), container
+    queries for the first address are also forwarded while no router listens. Queries from the host itself need no such
+    rule: they get an immediate ICMP error, because local ICMP errors are not rate-limited. Forwarded queries are
+    masqueraded, so that the replies return through this host.
     """
     chains: dict[str, list[str]] = {"prerouting": [], "output": [], "postrouting": []}
     for index, address in enumerate(addresses):

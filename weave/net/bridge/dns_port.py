@@ -32,7 +32,10 @@ _PROTOCOLS = ("udp", "tcp")
 
 
 def rewrite_table(addresses: Collection[IPAddress], *, finds_sockets: bool = True) -> Table:
-    """Return the nftables table that rewrites the DNS port for these IPs. `finds_sockets` requires nft_socket."""
+    """Return the nftables table that rewrites the DNS port for these IPs.
+
+    Set `finds_sockets` only if the kernel has the module nft_socket.
+    """
     name = DNS_PORT_REWRITE
 
     def matching(side: str, port: int, action: str, comment: str) -> list[str]:

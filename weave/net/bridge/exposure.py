@@ -131,8 +131,8 @@ class BridgeAddresses:
         await self._overlay.set_masqueraded(after)
         for subnet in sorted(after - before, key=str):
             if subnet.version == 6:
-                log.info("IPv6 forwarding is not enabled, because a forwarding host ignores router "
-                         "advertisements; set net.ipv6.conf.all.forwarding=1 if this host does not need them",
+                log.info("weave does not enable IPv6 forwarding, because the host would then ignore router "
+                         "advertisements; to route the exposed subnet anyway, set net.ipv6.conf.all.forwarding=1",
                          extra=fields(subnet=subnet))
 
     async def _set_subnets(self, addresses: Collection[IPInterface]) -> None:

@@ -54,7 +54,7 @@ class ForwardingTable:
 
     @property
     def actual(self) -> Forwarding:
-        """Return the cached state of the kernel."""
+        """Return the cached copy of the kernel's FDB and neighbour entries."""
         return Forwarding(frozenset(self._floods), self._macs, self._neighbours, frozenset(self._copies))
 
     def neighbour(self, address: Packed) -> Mac | None:
@@ -114,8 +114,8 @@ class ForwardingTable:
     def apply(self, change: ForwardingChange) -> Iterator[int]:
         """Apply FDB and neighbour changes in batches. Yield the number of netlink messages in each batch.
 
-        The cache is updated with each part, before another task can read the kernel's notifications for that part.
-        After an error, call `read` before the next change.
+        The cache is updated after each batch, before another task can read the kernel's notifications for that batch.
+        After an error, call `read` before applying the next change.
         """
         for vteps in _slices(change.floods):
             done = self._set([messages.add_flood(self._tunnels[len(vtep)], FLOOD, vtep) for vtep in vteps])

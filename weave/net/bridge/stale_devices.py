@@ -29,8 +29,8 @@ def stale_tunnels(links: Sequence[NetworkDevice], config: DatapathConfig) -> lis
 def stale_bridges(links: Sequence[NetworkDevice], config: DatapathConfig) -> list[NetworkDevice]:
     """Return weave's stale bridges: bridges with no ports and a name other than the configured name.
 
-    A bridge with ports may belong to another program and still have weave's MAC: a bridge takes the MAC of one of its
-    ports, which may be a VLAN device on top of weave's bridge.
+    A bridge that has ports is never returned, even if it has weave's MAC. Another program's bridge can inherit that MAC
+    from a port, such as a VLAN device on top of weave's bridge.
     """
     in_use = {link.master for link in links}
     return [link for link in links if link.kind == "bridge" and link.name != config.bridge

@@ -17,7 +17,7 @@ DEFAULTS = ("8.8.8.8", "8.8.4.4")
 
 
 def redirect_rules(servers: Iterable[str], answering: IPAddress) -> str:
-    """Return the transaction, in nft's syntax, that replaces the table."""
+    """Return the nft commands that replace a container's table of DNS redirection (DNAT) rules."""
     addresses = [ip_address(without_zone(server)) for server in servers]
     upstreams = {address for address in addresses if address.version == 4 and not address.is_loopback}
     listed = ", ".join(sorted(map(str, upstreams or map(ip_address, DEFAULTS))))

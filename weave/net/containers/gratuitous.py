@@ -1,7 +1,7 @@
 """Send gratuitous ARP, neighbour advertisements and multicast queries on an interface. Blocking.
 
-Two steps are slow: a broadcast costs time for each port of the bridge, and the kernel waits for all processors when it
-closes a packet socket. `announce` leaves both to its caller, which may do them on another thread.
+Two steps are slow: flooding a broadcast to every bridge port, and closing a packet socket, for which the kernel
+synchronises all CPUs. `announce` defers both steps, so that its caller can run them on another thread.
 """
 
 import errno
@@ -28,7 +28,8 @@ def announce(interface: str, frames: Sequence[bytes], later: ExitStack) -> None:
         raw.bind((interface, 0))
     except OSError as exc:
         if exc.errno not in GOING_DOWN:
-            raise EnvironmentFailure(f"cannot send from {interface}: {exc.strerror}; weave needs CAP_NET_RAW") from exc
+            raise EnvironmentFailure(f"cannot open a packet socket on {interface}: {exc.strerror}; weave needs "
+                                     "CAP_NET_RAW") from exc
     else:
         later.callback(_send, raw, interface, frames)
 

@@ -43,7 +43,7 @@ LOOPBACK = 1
 
 @dataclass(frozen=True, slots=True)
 class VethPair:
-    """An attachment to create: the request, with its defaults resolved."""
+    """The parameters of a veth pair to create: the attach request, with defaults filled in."""
 
     request: AttachRequest
     bridge: int
@@ -58,12 +58,12 @@ class VethPair:
 
     @property
     def host_interface(self) -> str:
-        """Name of the host end."""
+        """Return the interface name of the veth pair's host end."""
         return naming.host_interface(self.request.container, self.request.interface)
 
     @property
     def port(self) -> dict[int, bytes]:
-        """Options of the host end as a port of the bridge."""
+        """Return the bridge port options of the veth pair's host end."""
         return port_options(hairpin=self.request.hairpin, is_guarded=self.is_guarded)
 
     def __str__(self) -> str:
@@ -233,7 +233,8 @@ def _host_end_message(veth_pair: VethPair, index: int) -> Message:
 def port_options(*, hairpin: bool, is_guarded: bool) -> dict[int, bytes]:
     """Return the options of a container's bridge port.
 
-    Only a guarded port uses multicast fast leave. Behind an unguarded port, other members may remain.
+    Multicast fast leave is enabled only with anti-spoofing (`is_guarded`), which limits the port to one MAC. Without
+    that limit, several group members could share the port.
     """
     return {IFLA_BRPORT_MODE: bytes([hairpin]), IFLA_BRPORT_FAST_LEAVE: bytes([is_guarded]),
             IFLA_BRPORT_LEARNING: b"\1"}
@@ -279,8 +280,8 @@ def _write_settings(veth_pair: VethPair, addresses: Sequence[IPInterface]) -> No
 def _configure(veth_pair: VethPair, inside: Netlink, link: NetworkDevice, missing: Inside) -> tuple[Route, ...]:
     """Bring up the interface and add its missing addresses and routes; return the optional routes that were skipped.
 
-    On failure, the new addresses are removed. If a container has several interfaces, the first one keeps the multicast
-    route and the optional routes.
+    On failure, the new addresses are removed. The multicast route and the other optional routes are skipped if another
+    interface of the container already has them.
     """
     optional = {_route_step(route): route for route in (Route(MULTICAST), *veth_pair.request.optional_routes)}
     left_out: list[Route] = []

@@ -67,8 +67,9 @@ class VethPairs:
     def scan(self, *, adopting: bool = False) -> list[Attachment]:
         """Read the veth pairs from the kernel; return the attachments, sorted by container and interface.
 
-        The MAC and addresses come from the registry, because a container may have changed its own. For an unregistered
-        veth pair, the MAC is read from the container, and with `adopting` also the addresses.
+        MACs and IPs come from weave's registry, because a container may have changed its interface. For a veth pair
+        that is not in the registry, the MAC is read from the container. With `adopting`, the IPs are read from the
+        container too.
         """
         known: dict[Key, VethRecord] = {}
         for end in inspection.host_ends(self._netlink):
@@ -147,7 +148,8 @@ class VethPairs:
     def admit_together(self, attachments: Sequence[Attachment]) -> None:
         """Let the anti-spoofing rules accept a container's IPs on any of its interfaces in the same subnet.
 
-        The container's kernel sends all packets for the subnet through the first interface, whatever their source.
+        This is needed because the container's routing table sends all packets for the subnet through the first
+        interface, even packets with another interface's source IP.
         """
         for attachment in attachments:
             for sibling in self._in_same_subnet(attachment):

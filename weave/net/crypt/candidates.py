@@ -37,9 +37,10 @@ class KernelAbility:
 
     @property
     def overhead(self) -> int:
-        """Return the maximum encryption overhead in bytes for a VXLAN packet over IPv4.
+        """Return the maximum number of bytes that encryption adds to a VXLAN packet over IPv4.
 
-        If the kernel can also encrypt over IPv6, its longer headers are included, because any two hosts may use it.
+        If the kernel can also encrypt over IPv6, the result includes the longer IPv6 header, because any link may use
+        IPv6.
         """
         longer = limits.VXLAN_OVERHEAD[6] - limits.VXLAN_OVERHEAD[4]
         if not self.wireguard:

@@ -1,6 +1,7 @@
 """Removes the encrypted links that a previous router process left in the kernel.
 
-A router without a password loads this module, but not the links themselves (`weave.net.crypt.service`).
+This module is separate from `weave.net.crypt.service`, so that a router without a password can clean up without
+importing the code for encrypted links.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,8 +1,8 @@
 """The state machine of the encrypted links to all peers: takes events and the time, returns effects. Pure.
 
-The shell must apply all effects in order before it passes in the next event. For example, a security association (SA)
-must be in the kernel before the message is sent that allows the other end to use it. On `ReconcileKernel`, the shell
-makes the kernel match `desired_wireguard`, `esp_in_use` and `protected`.
+The I/O layer must apply all effects in order before it passes in the next event. For example, a security association
+(SA) must be in the kernel before the message is sent that allows the other end to use it. On `ReconcileKernel`, the I/O
+layer makes the kernel match `desired_wireguard`, `esp_in_use` and `protected`.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -256,5 +256,5 @@ class CryptCore:
 
 
 def _reported_fields(link: SecureLink) -> tuple[object, ...]:
-    """Return the link fields that trigger a change notification; the RTT is excluded."""
+    """Return the fields of an encrypted link whose changes are reported to the router. The RTT is not included."""
     return link.mode, link.vtep, link.reasons

@@ -84,7 +84,7 @@ class SecureLink:
     """The reason why each more preferred tunnel is unused; lists all tunnels if no tunnel is in use."""
 
     def describe(self) -> str:
-        """Return the reasons as one string."""
+        """Explain, in one string, why the more preferred tunnel types to this peer are not in use."""
         return "; ".join(f"no {tunnel.link_mode}: {reason}" for tunnel, reason in self.reasons)
 
     words = describe  # the name in earlier releases

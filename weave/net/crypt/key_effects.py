@@ -66,7 +66,7 @@ Effect = SendMessage | AddAssociation | UseAssociation | DropAssociation | KeysA
 
 @dataclass(frozen=True, slots=True)
 class Party:
-    """The identity and the secrets of this host."""
+    """This host's identity and secret keys for the key exchange."""
 
     name: PeerName
     static: KeyPair

@@ -1,7 +1,7 @@
 """The encrypted link state of one peer: keys, tunnels and tunnel selection. Pure.
 
-WireGuard has precedence if both peers support it. IPsec costs associations and messages, so it is prepared only if
-WireGuard is impossible or has failed, and it is removed some time after WireGuard works again.
+WireGuard is preferred if both peers support it. IPsec needs extra security associations and key exchange messages, so
+it is set up only if WireGuard is unavailable or has failed. IPsec is torn down some time after WireGuard recovers.
 """
 
 from collections.abc import Callable, Sequence
@@ -112,7 +112,7 @@ class SecurePeer:
         )
 
     def link(self, now: float) -> SecureLink:
-        """Return the state of the tunnels."""
+        """Return the status of the encrypted tunnels to this peer."""
         local = self.candidates()
         reasons: list[tuple[KernelTunnel, str]] = []
         for tunnel in KernelTunnel:
@@ -148,7 +148,7 @@ class SecurePeer:
     # -- events ---------------------------------------------------------------------------------------------------
 
     def update(self, desired: Counterpart, now: float) -> list[Effect]:
-        """Apply new parameters of the peer."""
+        """Apply a change of the remote peer's tunnel parameters, such as its address or capabilities."""
         has_moved = replace(self.desired, reachable=desired.reachable) != desired
         self.desired = desired
         for monitor in self.monitors.values():

@@ -42,10 +42,10 @@ class ProbeRequest:
 
 
 class ProbeTimeout:
-    """The timeout for probes to one peer.
+    """The adaptive timeout for tunnel probes to one peer.
 
-    An overloaded host must keep its kernel tunnel: a tunnel through user space would increase its load. As in TCP (RFC
-    6298), the timeout follows the round trips.
+    As in TCP (RFC 6298), the timeout adapts to the measured RTT. Otherwise an overloaded host would fail over from its
+    kernel tunnel to the user-space tunnel, which would increase its load.
     """
 
     def __init__(self) -> None:
@@ -59,7 +59,7 @@ class ProbeTimeout:
 
     @property
     def factor(self) -> float:
-        """Return the ratio of this timeout to the default timeout."""
+        """Return the ratio of the current probe timeout to the default probe timeout."""
         return self.wait_s / limits.ANSWER_S
 
     def learn(self, rtt_s: float) -> None:
@@ -221,7 +221,7 @@ class TunnelMonitor:
     # -- work -----------------------------------------------------------------------------------------------------
 
     def _skip_stall(self, late_s: float) -> None:
-        """Extend the probe timeouts after this process stalls, because replies may be in the socket buffer."""
+        """Extend the probe timeouts after this process has stalled, because unread replies may be in the socket."""
         if late_s <= limits.STALLED_S:
             return
         self._in_flight = {token: (sent_at + late_s, large) for token, (sent_at, large) in self._in_flight.items()}
@@ -257,8 +257,8 @@ class TunnelMonitor:
     def _fast_interval_s(self) -> float:
         """Return the short probe interval, which applies while a tunnel is being verified or is losing probes.
 
-        The interval doubles while there are no answers, and is longer with many or slow peers, so that overloaded hosts
-        that start simultaneously do not increase their load.
+        During verification, the interval doubles with each lost probe. The interval also grows with the number of peers
+        and with the peer's RTT, so that probes do not overload hosts that start at the same time.
         """
         backs_off = self.phase == PROVING and not self._is_lossy
         doublings = min(self._lost[False], limits.MAX_DOUBLINGS) if backs_off else 0

@@ -45,7 +45,7 @@ def injector(netlink: Netlink, config: DatapathConfig, bridge: int) -> int:
 
 
 def remove(netlink: Netlink) -> None:
-    """Remove the pair, if it exists."""
+    """Remove the veth pair that injects direct-link packets into the bridge, if the pair exists."""
     found = find(netlink, PORT) or find(netlink, INJECTOR)
     if found is not None:
         netlink.run([messages.delete_link(found.index)], f"remove {found.name}")

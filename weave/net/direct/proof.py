@@ -1,8 +1,8 @@
 """Probe the direct path to each peer, and select the peers for which traffic bypasses VXLAN. Pure.
 
-A direct link is used only while both ends have verified it. VXLAN is always available as the fallback, so a link is
-dropped at the first sign of loss. Packets are lost until a probe detects the failure, so every peer is probed at the
-full rate, however many peers there are.
+A direct link is used only while both hosts have verified it. Traffic falls back to VXLAN after the first lost probe.
+Container packets are lost until a probe detects a failure, so the probe interval does not grow with the number of
+peers.
 """
 
 from collections.abc import Callable, Collection

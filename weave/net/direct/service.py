@@ -195,7 +195,7 @@ class DirectLinks:
         self._table.reconciler.trigger_at(min(now + ROUTE_AGE_S, self._containers.next_eligible_at(now)))
 
     def _resolve_routes(self, netlink: Netlink, now: float) -> None:
-        """Read the routes to all hosts."""
+        """Look up the LAN next hop of each peer that is eligible for a direct link."""
         self._resolved_at = now
         for name, peer in self._peers.items():
             route = route_to(netlink, peer.address)

@@ -95,7 +95,7 @@ def remote_text(mac: Mac, address: Packed, peer: PeerName) -> tuple[int, str, st
 
 
 def local_element(address: Packed, mac: Mac) -> Element:
-    """Return the element that delivers direct packets to a local container."""
+    """Return the nftables map element that delivers direct-link packets to a local container."""
     return _element(f"local{_version(address)}", address, value=mac)
 
 

@@ -81,7 +81,7 @@ class GuardedPort:
 
 
 def port_of(attachment: Attachment) -> GuardedPort:
-    """Return the port of an attachment."""
+    """Return the bridge port of a container interface, with its allowed source MAC and IPs."""
     return GuardedPort(attachment.host_interface, Mac(mac_bytes(attachment.mac)),
                        frozenset(Packed(item.packed) for item in attachment.addresses))
 

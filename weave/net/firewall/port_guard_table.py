@@ -36,7 +36,7 @@ class PortGuard:
         self._ports = {port.name: port for port in ports}
         if self._enabled and not checks_targets(version := await nft.version()):
             self._checks_targets = False
-            log.warning("containers can spoof IPv6 neighbour advertisements; install nftables 1.0.3 or newer",
+            log.warning("nft is too old to block spoofed IPv6 neighbour advertisements; install 1.0.3 or newer",
                         extra=fields(nft=version))
         await self.table.apply()
 

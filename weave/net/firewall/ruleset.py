@@ -36,9 +36,9 @@ def guard_table(vteps: Iterable[IPAddress], subnets: Iterable[IPNetwork] | None 
     The table also stops the host from routing between `subnets`, in which the bridge has addresses. If `subnets` is
     None, the host may route between them. `mac` is the MAC of the bridge.
 
-    Peers accept plain VXLAN by its source address, so this host must not masquerade VXLAN that it forwards. VXLAN from
-    weave's containers is dropped; VXLAN from other unknown addresses keeps its source. WireGuard, ESP, the sleeve and
-    the mesh authenticate by key, so their ports need no such rules.
+    Peers trust unencrypted VXLAN based on its source IP, so this host must never SNAT forwarded VXLAN to its own IP.
+    The table therefore drops VXLAN from weave's containers, and exempts VXLAN from other unknown sources from NAT.
+    WireGuard, ESP, the sleeve and the mesh authenticate by key, so their ports need no such rules.
     """
     not_vxlan = rule(f"th dport != {port} accept", "not VXLAN")  # faster than also comparing the protocol
     vxlan = f"th dport {port} meta l4proto 17"
@@ -64,9 +64,9 @@ def guard_table(vteps: Iterable[IPAddress], subnets: Iterable[IPNetwork] | None 
 def _between_subnets(subnets: Iterable[IPNetwork], bridge: str, mac: str) -> Iterator[str]:
     """Yield the rules that stop the host from routing packets between containers in different subnets.
 
-    With br_netfilter, bridged frames pass the same chain. They are addressed to the MAC of a container, while packets
-    that the host should route are addressed to the MAC of the bridge. But br_netfilter bridges a packet after DNAT, so
-    the addresses are checked too.
+    With br_netfilter, bridged frames traverse the forward chain too. The rules identify routed packets by their
+    destination MAC, which is the bridge's MAC. The rules also check the IP addresses, because br_netfilter bridges a
+    DNATed packet instead of routing it.
     """
     for subnet in (ordered := _sorted(subnets)):
         ip = IP[subnet.version]
@@ -86,8 +86,9 @@ def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPA
     those hosts. With `local`, two kinds of packets keep their source:
 
     * Packets from external clients to the `local` containers, whose replies pass this host anyway.
-    * Packets from a container to a container on another host, where network policy depends on the source. SNAT to the
-      same address stops other programs from masquerading them, as kube-proxy does outside its `--cluster-cidr`.
+    * Packets from a container to a container on another host, where network policy depends on the source. These packets
+      are SNATed to their own source IP. That prevents masquerading by other programs, such as kube-proxy for sources
+      outside its `--cluster-cidr`.
     """
     masquerading, identity_snat = [], []
     for subnet in _sorted(subnets):

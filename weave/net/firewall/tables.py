@@ -19,7 +19,7 @@ def nftables_in(namespace: int | None) -> Nftables:
 
 
 class Firewall:
-    """Owns the tables `weave` and `weave_nat`. Set the attributes, then apply `table`."""
+    """Owns the nftables tables `weave` and `weave_nat`. After changing an attribute, call `table.apply`."""
 
     def __init__(self, config: DatapathConfig, kernel: Nftables) -> None:
         self.vteps: frozenset[IPAddress] = frozenset()

@@ -86,8 +86,8 @@ def run_there(descriptor: int | None, job: Callable[[], T]) -> T:
 async def run_there_async(descriptor: int | None, job: Callable[[ExitStack], T]) -> T:
     """Run a blocking job on a new thread in a network namespace (None: the process's namespace); await the result.
 
-    Cancellation is delayed until the job ends, so that the caller knows what to roll back. Callbacks that the job puts
-    on the stack run after this function returns, because some sockets take 20 ms to close.
+    Cancellation is delayed until the job ends, so that the caller knows what to roll back. The job receives an
+    `ExitStack` for slow cleanup, such as closing a socket (20 ms). That cleanup runs after this function returns.
     """
     done = trio.Event()
     token = trio.lowlevel.current_trio_token()
@@ -108,7 +108,8 @@ async def run_there_async(descriptor: int | None, job: Callable[[ExitStack], T])
 async def run_in_each(descriptors: Sequence[int], job: Callable[[int, ExitStack], T]) -> list[T | WeaveError]:
     """Run a short job in several namespaces in sequence, on one new thread. The job gets each namespace's index.
 
-    Return the result or the `WeaveError` of each job. The stack works as in `run_there_async`.
+    Return the result or the `WeaveError` of each run. The job also receives an `ExitStack` for slow cleanup, which runs
+    after this function returns.
     """
     def visit_all(later: ExitStack) -> list[T | WeaveError]:
         results: list[T | WeaveError] = []
@@ -125,8 +126,8 @@ async def run_in_each(descriptors: Sequence[int], job: Callable[[int, ExitStack]
 def visit(descriptor: int, home: int, job: Callable[[ExitStack], T]) -> T:
     """Run a very short job in a network namespace on the calling thread, then switch back to `home`.
 
-    A new thread would cost as much time as the job. Callbacks on the stack still run on a thread, as in
-    `run_there_async`.
+    This avoids waiting for a new thread, which would take as long as the job itself. Cleanup callbacks that the job
+    adds to its `ExitStack` still run on another thread.
     """
     later = ExitStack()
     try:

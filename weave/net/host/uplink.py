@@ -18,7 +18,8 @@ def underlay_addresses(links: Sequence[NetworkDevice], addresses: Iterable[Addre
                        own: Collection[str], confirmed: Collection[IPAddress] = ()) -> tuple[IPAddress, ...]:
     """Return the addresses at which other hosts may reach this host.
 
-    The `confirmed` addresses come first, on any device. The addresses of devices with a default route follow.
+    The `confirmed` addresses, which peers have seen as this host's source IPs, come first. The addresses of devices
+    with a default route come next.
     """
     uplinks = _uplinks(links, routes, own)
     rank = {link.index: position for position, link in enumerate(uplinks)}
@@ -34,9 +35,9 @@ def segment_mtu(links: Sequence[NetworkDevice], addresses: Sequence[Address], ro
                 own: Collection[str], *, advertised: Collection[IPAddress] = (), sealing: int = 0) -> int:
     """Return the overlay MTU: the underlay MTU minus the encapsulation overhead.
 
-    VXLAN over IPv6 has larger headers, and its packets are never fragmented. The MTU is fixed before any peer has
-    connected, so IPv6 counts as soon as peers may use it. They do not if this host advertises only IPv4 addresses
-    (`advertised`). `sealing` is the size of the headers of encryption, for both families.
+    VXLAN over IPv6 has larger headers, and its packets are never fragmented. The MTU is chosen before any peer
+    connects, so the IPv6 overhead applies whenever peers could use IPv6. It does not apply if `advertised` contains
+    only IPv4 addresses. `sealing` is the encryption overhead in bytes.
     """
     overhead = max(limits.VXLAN_OVERHEAD_V4 + sealing,
                    limits.VXLAN_OVERHEAD_V6 if _by_ipv6(links, addresses, routes, own, advertised) else 0)
@@ -47,7 +48,7 @@ def underlay_mtu(links: Sequence[NetworkDevice], addresses: Iterable[Address], r
                  own: Collection[str]) -> int:
     """Return the lowest MTU of the uplinks, and of the default routes that use them.
 
-    A device can have several default routes: one for each family, and spare ones with a higher metric.
+    A device can have several default routes: one for each address family, and backup routes with a higher metric.
     """
     primary = {link.index: link.mtu for link in _primary_uplinks(links, addresses, routes, own)}
     if not primary:

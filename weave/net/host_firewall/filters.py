@@ -80,7 +80,8 @@ class NftFilter:
     async def change(self, edits: Sequence[Edit]) -> None:
         """Apply rule edits, with `iptables-restore` for iptables-nft tables and with `nft` for all other tables.
 
-        `nft` adds the jumps, because it finds their position by handle, even after another program has inserted rules.
+        The jumps to weave's chains are always added with `nft`. It positions a rule by handle, which stays correct even
+        if another program inserts rules concurrently.
         """
         program = f"{_PROGRAMS[self.versions[0]]}-nft"
         if self.is_of_iptables and shutil.which(f"{program}-restore"):  # without iptables, nothing misreads nft's rules

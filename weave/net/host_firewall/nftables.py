@@ -1,7 +1,7 @@
 """Find the default-drop nftables tables, and convert weave's rules to nftables commands. Pure.
 
-These are the tables of iptables (`ip filter`, `ip6 filter`), where the policy of FORWARD may change at any time, and
-all others with a chain for forwarded or incoming packets whose policy or last rule drops them.
+A table counts as default-drop if it has a forward or input chain whose policy or last rule drops packets. The iptables
+tables (`ip filter`, `ip6 filter`) always count, because their FORWARD policy may change at any time.
 
 In the tables of iptables-nft, `iptables` must write the rules that have matches. Old versions of `iptables-save` omit
 the matches of a rule that `nft` wrote, and the restored rule then accepts all packets.
@@ -74,7 +74,8 @@ def has_rule_for_all(listing: Json) -> bool:
 def read_table(listing: Json) -> FilterTable:
     """Parse the output of `nft -j list table`.
 
-    Handles identify rules: the kernel never changes a rule, and gives each new rule and each new table a new handle.
+    Rules are compared by their nftables handles. That is reliable, because the kernel never modifies a rule in place,
+    and gives each new rule and each new table a new handle.
     """
     chains, rules = _objects(listing, "chain"), _objects(listing, "rule")
     table = next((found["handle"] for found in _objects(listing, "table")), 0)
@@ -132,7 +133,7 @@ def _objects(listing: Json, kind: str) -> list[Mapping[str, Any]]:
 
 
 def commands(table_name: TableName, edits: Sequence[Edit]) -> list[Json]:
-    """Return the commands of one transaction."""
+    """Return the nftables commands that apply these rule edits to a table in one transaction."""
     return [command for edit in edits
             for command in _commands({"family": table_name.family, "table": table_name.name}, edit)]
 

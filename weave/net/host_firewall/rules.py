@@ -101,7 +101,7 @@ class FilterTable:
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """The rules that the router last wrote for a hook, and the resulting rule listing."""
+    """The firewall rules that the router last wrote for a netfilter hook, and how the kernel listed them afterwards."""
 
     rules: tuple[HostRule, ...]
     listed: tuple[str, ...] | None
@@ -174,15 +174,15 @@ def input_rules(bridge: str, ports: Iterable[OpenPort]) -> tuple[HostRule, ...]:
 
 
 def of_versions(rules: Iterable[HostRule], versions: Collection[int]) -> tuple[HostRule, ...]:
-    """Return the rules that apply to these IP versions."""
+    """Filter firewall rules to those that apply to these IP versions."""
     return tuple(rule for rule in rules if not rule.versions.isdisjoint(versions))
 
 
 def entries(table: FilterTable, hook: Hook) -> dict[str, int]:
     """Map each default-drop chain to its catch-all drop rule, or to 0 if the chain's policy drops.
 
-    A chain to which several rules jump is never returned, because some of these rules may be about specific packets.
-    Instead, the rule that sends every packet to it counts as the rule that drops.
+    A drop-all chain that is the target of several jumps is not returned, because some of those jumps may match only
+    specific packets. The unconditional jump to that chain is returned as the drop rule instead.
     """
     callers = Counter(step.target for step in table.steps)
     found: dict[str, int] = {}

@@ -125,8 +125,11 @@ class HostFirewall:
         return await self._reconcile_table(table, rules)
 
     async def _dropping_tables(self, listing: Json, deciding: set[str]) -> list[TableName]:
-        """Return the nftables tables that may drop weave's traffic. Add the chains that may start to drop to
-        `deciding`."""
+        """Return the nftables tables that may drop weave's traffic.
+
+        Other programs' base chains with the policy `accept` are added to `deciding`, so that the caller can watch them
+        for new drop rules.
+        """
         found = set(nftables.dropping_tables(listing))
         for table_name, chain in nftables.undecided(listing):
             deciding.add(chain)

@@ -30,7 +30,7 @@ class Ipsec:
         self._netlink = run_there(namespace, lambda: Netlink(nl.NETLINK_XFRM))
 
     def close(self) -> None:
-        """Close the socket. Associations and policies stay in effect."""
+        """Close the netlink socket. The IPsec SAs and XFRM policies stay in effect."""
         self._netlink.close()
 
     def install(self, association: Association) -> None:
@@ -59,7 +59,7 @@ class Ipsec:
         return missing(actual, known)
 
     def associations(self) -> list[AssociationState]:
-        """Return all associations in the kernel, including those of other software."""
+        """Return all IPsec SAs in the kernel, including those of other software."""
         return [xfrm.read_association(body) for body in
                 self._netlink.dump(xfrm.dump_associations(), "list the IPsec associations")]
 
@@ -69,7 +69,7 @@ class Ipsec:
         return [policy for policy in found if policy is not None]
 
     def wipe(self) -> None:
-        """Remove weave's associations and policies."""
+        """Remove weave's IPsec SAs and XFRM policies."""
         self.reconcile({}, ())
         self.sweep((), ())
 

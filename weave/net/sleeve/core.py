@@ -1,11 +1,11 @@
 """The sleeve's state machine: handshakes, liveness, roaming, path MTU, retransmission. Pure.
 
-The shell passes in the time, every datagram that is not a fragment, and each unit that it has authenticated. The core
-appends its actions to `effects`. The shell itself encrypts and decrypts units with the core's sessions, because that is
-the hot path.
+The I/O layer passes in the time, the control and handshake datagrams, and a notice of each authenticated frame batch.
+The state machine appends its actions to `effects`. For speed, the I/O layer encrypts and decrypts frame batches itself,
+using the sessions that this module creates.
 
-Invariants: a session is found only by an unpredictable, locally chosen index. Only peers whose static key the router
-configured have a session. A datagram that does not authenticate changes nothing but a counter.
+Invariants: a session is looked up only by an unpredictable, locally chosen index. A peer can have a session only if the
+router has configured its static key. A datagram that fails authentication only increments a counter.
 """
 
 from collections import Counter
@@ -284,8 +284,8 @@ class SleeveCore:
     def _current_wins(self, new: Inbox, current: Inbox | None) -> bool:
         """Break the tie between simultaneous handshakes; return True if the current session stays in use.
 
-        Handshakes are simultaneous if the new one began before the current session existed. Otherwise the new session
-        wins, because the other end may have restarted and lost the current one.
+        Two handshakes are simultaneous if the new handshake began before the current session was created. If they are
+        not simultaneous, the new session wins, because the peer may have restarted and lost the current session.
         """
         if current is None or new.session.is_initiator == current.session.is_initiator:
             return False
@@ -387,7 +387,7 @@ class SleeveCore:
     def _probe(self, peer: Peer, now: float) -> None:
         """Send a liveness probe (echo request).
 
-        Every second probe has the size of a full fragment, to detect a path that drops large ones.
+        Every second probe is padded to the full datagram size, to detect a path that drops large datagrams.
         """
         assert peer.current is not None, "only established peers are probed"
         peer.probe_number = peer.probe_number + 1 & _LARGEST_NUMBER

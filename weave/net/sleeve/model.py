@@ -54,7 +54,7 @@ class SendDatagram:
 
 @dataclass(frozen=True, slots=True)
 class Resend:
-    """Retransmit the fragments that are still buffered."""
+    """An effect that asks the I/O layer to retransmit the requested fragments, if they are still buffered."""
 
     peer: "Peer"
     receiver: int

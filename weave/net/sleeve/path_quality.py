@@ -23,7 +23,7 @@ NEVER, FAR = float("-inf"), float("inf")
 
 
 class PathKind(IntEnum):
-    """One of the two paths to a peer."""
+    """One of the two paths to a peer: direct, or through a relay."""
 
     DIRECT = 0
     RELAYED = 1
@@ -166,7 +166,7 @@ class PathComparison:
         return is_suspect or any(direct is None for direct, _ in self._pairs) or self._is_slow(limits.TRIALS_FEW)
 
     def next_at(self, interval_s: float) -> float:
-        """Return the time at which the next probe pair is due at the given rate."""
+        """Return the time at which the next pair of path-quality probes is due, given the probe interval."""
         return self._sent_at + interval_s
 
     def should_switch(self, now: float) -> bool:

@@ -2,12 +2,12 @@
 
     none --initiate--> waiting --response--> current                (local initiator)
     none --initiation--> pending --first datagram--> current        (remote initiator)
-    current --rekey--> previous, still opened until it expires
+    current --rekey--> previous, receive-only until it expires
 
-Datagrams are sealed with `current` and opened with any of these sessions, so renewing keys loses nothing. Several
-sessions are pending where a round trip takes longer than the first retry; the first datagram shows which one the peer
-uses. A peer's address is the source of its newest authenticated datagram. If it stops answering, every known address is
-tried.
+Datagrams are encrypted with `current` and decrypted with any of these sessions, so rekeying loses no packets. Several
+sessions can be pending if the RTT is longer than the handshake retry interval; the first datagram shows which one the
+peer uses. A peer's address is the source of its newest authenticated datagram. If it stops answering, every known
+address is tried.
 """
 
 from collections.abc import Iterable
@@ -26,7 +26,7 @@ from weave.net.sleeve.protocol.wire import RELAY_BYTES, Address, relay_of, short
 class ReorderBuffer:
     """Buffers out-of-order frame batches until the missing batch is retransmitted or times out.
 
-    TCP would treat the late unit as lost and halve its rate.
+    Without this buffer, the containers' TCP connections would treat the late frames as lost and halve their rate.
     """
 
     __slots__ = ("_held_bytes", "passed", "until", "waiting")
@@ -204,7 +204,7 @@ class Peer:
     def confirmed(self, inbox: Inbox) -> list[Inbox]:
         """Record that the peer has used a pending session; remove and return the older pending sessions.
 
-        Later ones stay: if this datagram was delayed, the peer may have initiated them since.
+        Newer pending sessions are kept, because the peer may have initiated them while this datagram was in transit.
         """
         at = self.pending.index(inbox)
         dropped = self.pending[:at]

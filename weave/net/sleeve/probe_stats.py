@@ -58,8 +58,8 @@ class ProbeStats:
 class SizeSearch:
     """Path MTU discovery by padded probes; falls back to a safe size when the current size stops working.
 
-    A relay header reduces every size, so that datagrams have the same size on the wire on both paths and the receiver's
-    buffers fit both.
+    On a relayed path, each size is reduced by the length of the relay header. Datagrams then have the same size on the
+    wire on the direct and the relayed path, so the same receive buffers fit both.
     """
 
     __slots__ = ("_candidates", "_first", "_retry_at", "_sizes", "lost_in_row", "most", "size")

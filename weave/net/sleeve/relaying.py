@@ -69,10 +69,11 @@ class Relaying:
         return SendDatagram(RELAY_HEAD.pack(Kind.RELAYED, hops - 1, to, origin) + data[RELAY_BYTES:], where)
 
     def route(self, data: bytes, address: Address, count: int = 1) -> Address | None:
-        """Return a relayed datagram's next hop; `via(relay)` for local delivery, or None to drop the datagram.
+        """Route a relayed datagram; return the next hop's address, `via(relay)` if it is for this host, or None.
 
-        `data` holds the relay header that all `count` datagrams share, and at least the first byte after it. The source
-        address must be that of an authenticated peer, and a datagram to forward must name that peer as its origin.
+        None means that the datagram is dropped. `data` holds the relay header that all `count` datagrams share, and at
+        least one more byte. The source address must belong to an authenticated peer. A datagram is forwarded only if
+        its relay header names that peer as the origin.
         """
         sender = self._at.get(address)
         if len(data) <= RELAY_BYTES or sender is None or sender.address != address or data[RELAY_BYTES] == Kind.RELAYED:

@@ -1,8 +1,8 @@
 """Compare the direct and the relayed path to a peer, and start a handshake to switch to the better path. Pure.
 
-The end with the lower static key decides for both: its handshake takes the better path, and both ends then use the path
-of that session. The other end measures only the unused direct path, for the status; its trials also punch holes through
-NAT for the first end. Only peers that exchange frames or are reached through a relay are measured.
+The peer with the lower static key decides. It sends a handshake over the better path, and both peers then use that
+path. The other peer probes only the unused direct path, for its status report. Those probes also open NAT mappings for
+the deciding peer. Paths are probed only to peers that exchange frames or are reached through a relay.
 """
 
 from collections.abc import Callable, Sequence

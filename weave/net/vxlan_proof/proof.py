@@ -21,7 +21,7 @@ from weave.net.vxlan_proof.probe import ANSWER, REQUEST, VxlanProbe, decode, enc
 
 @dataclass(frozen=True, slots=True)
 class Emit:
-    """Send a datagram to the VXLAN port of an address."""
+    """An effect that asks the I/O layer to send a probe datagram to a peer's VXLAN port."""
 
     peer: PeerName
     token: bytes

@@ -47,7 +47,10 @@ class DeviceChange:
 
 
 def plan_device(desired: DesiredWireGuardDevice, actual: WireGuardDevice, unix_time_s: float) -> DeviceChange:
-    """Return the changes; `unix_time_s` is compared with the kernel's handshake times."""
+    """Return the changes that bring the WireGuard device to its desired state.
+
+    `unix_time_s` is the current time, which is compared with each peer's last handshake to detect expired sessions.
+    """
     has = {peer.public_key: peer for peer in actual.peers}
     by_key = {peer.public_key: peer for peer in desired.peers}
     changes = (_plan_peer(by_key[key], has.get(key), unix_time_s) for key in sorted(by_key))

@@ -224,7 +224,7 @@ class SleeveClient:
             while True:
                 data = await stream.receive_some(_READ_BYTES)
                 if not data:
-                    raise RemoteError("the sleeve closed the connection before its greeting")
+                    raise RemoteError("the sleeve process closed its control socket before reporting its version")
                 for message in reader.feed(data):
                     match message:
                         case Peers():
@@ -234,7 +234,7 @@ class SleeveClient:
                         case ProcessInfo():
                             return message, PreviousConfig(tuple(peers), macs)
                         case Keys() | Quit() | Status():
-                            raise RemoteError("the sleeve process sent no valid greeting on its control socket")
+                            raise RemoteError("the sleeve process sent an unexpected message instead of its version")
 
     async def _write(self, stream: trio.SocketStream) -> None:
         while True:
@@ -254,14 +254,14 @@ class SleeveClient:
             try:
                 data = await stream.receive_some(_READ_BYTES)
                 if not data:
-                    return RemoteError("the sleeve closed the connection")
+                    return RemoteError("the sleeve process closed its control socket")
                 for message in reader.feed(data):
                     if isinstance(message, Status):
                         self._update_status(message)
             except RemoteError as exc:
                 return exc
             except trio.BrokenResourceError:
-                return RemoteError("the sleeve closed the connection")
+                return RemoteError("the sleeve process closed its control socket")
 
     # -- helpers -------------------------------------------------------------------------------------------------
 

@@ -75,7 +75,7 @@ class ControlSocket:
         return sock.fileno()
 
     def read(self, descriptor: int) -> list[Message] | None:
-        """Return the messages of a router; None if it has disconnected."""
+        """Read the pending messages from a router's connection; return None if the router has disconnected."""
         client = self.clients[descriptor]
         try:
             data = client.sock.recv(_READ_BYTES)

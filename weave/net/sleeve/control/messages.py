@@ -42,7 +42,7 @@ _MICRO = 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """The secrets of this host."""
+    """The control message that passes this host's static key and pre-shared keys to the sleeve process."""
 
     static: bytes
     psks: tuple[bytes, ...]

@@ -1,11 +1,11 @@
 """Send buffers for encrypted frame batches, and zero-copy sending of their fragments.
 
     slot    headers  [h0][h1][h2]...            one array, 16 bytes each
-            payload  [ c0 ][ c1 ][ c2 ]...      one array, the contiguous sealed unit
+            payload  [ c0 ][ c1 ][ c2 ]...      one array, the encrypted frame batch
             iovec    h0 c0 h1 c1 h2 c2 ...      prepared once for each datagram size
 
-One `sendmsg` with UDP_SEGMENT sends all fragments of a unit. It is called through ctypes because Python's `sendmsg`
-would need a list of buffers for each datagram.
+One `sendmsg` with UDP_SEGMENT sends all fragments of a frame batch. It is called through ctypes because Python's
+`sendmsg` would need a list of buffers for each datagram.
 """
 
 import ctypes
@@ -178,9 +178,9 @@ _RELAY_WORDS = 6
 class RelaySend:
     """Sends an encrypted frame batch through a relay, with a relay header in front of each fragment.
 
-        iovec    r h0 c0 r h1 c1 ...     r is shared and stored here; headers and payload are in the unit's slot
+        iovec    r h0 c0 r h1 c1 ...     r is shared and stored here; headers and payload are in the batch's `Slot`
 
-    One iovec serves all slots. Filling it for each unit takes 2 microseconds and saves a second iovec in every slot.
+    All send buffers (slots) share this one iovec, which saves memory. Filling it takes 2 microseconds per batch.
     """
 
     def __init__(self) -> None:

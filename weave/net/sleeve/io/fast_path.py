@@ -120,7 +120,7 @@ class FastPath:
             self._finish(left, now)
 
     def forget_macs(self) -> None:
-        """Flush the library's cache of MACs."""
+        """Flush the C fast path's MAC-to-peer cache."""
         self._library.forget_macs(self._path)
 
     def close(self) -> None:

@@ -27,10 +27,10 @@ _WHOLE = (b"\0\0", b"\x40\0")
 
 
 class _Family:
-    """The layout of a UDP frame in one version of IP, with the fields that all frames of a flow share.
+    """The header layout of a UDP frame for one IP version, used to detect frames of the same flow.
 
-    These are: record length, virtio header, everything before the IP length, IP length, what follows up to the
-    addresses, addresses and ports, UDP length.
+    `fields` unpacks these parts, in order: the record length, the virtio header, the bytes before the IP length, the IP
+    length, the bytes up to the IP addresses, the addresses and ports, and the UDP length.
     """
 
     def __init__(self, fields: Struct, ip_bytes: int, ethertype: bytes) -> None:

@@ -1,11 +1,11 @@
 """UDP receive buffers, filled either with one GRO batch or with separate datagrams from `recvmmsg`.
 
-    joined    one `recvmsg`: the kernel has joined the fragments of a unit (UDP_GRO) and scatters them to h0 c0 h1 c1...
+    joined    one `recvmsg`: the kernel scatters a GRO batch (UDP_GRO) into one header and payload per fragment
     many      one `recvmmsg`: each datagram goes to its own header and payload, and any excess to a spill buffer
 
-In both cases all headers are adjacent, and so are all payloads. So a unit that arrived in order is contiguous and is
-opened in place. `joined` is faster for bulk traffic where the kernel joins datagrams. `many` is faster for small
-frames, and for devices and kernels that do not join. The caller chooses.
+In both cases all headers are adjacent, and so are all payloads. So a frame batch whose fragments arrived in order is
+contiguous, and is decrypted in place. The caller chooses the method: `joined` is faster for bulk traffic with GRO, and
+`many` is faster for small frames or without GRO.
 """
 
 import ctypes
@@ -108,8 +108,8 @@ class ReceiveBuffers(Area):
     def receive_joined(self, descriptor: int, first: int) -> tuple[int, int]:
         """Receive one datagram or one GRO batch; return the total length and the datagram size.
 
-        The datagrams go to the slots from `first` on. The length is -1 if nothing was queued. If the size differs from
-        the prepared size, `linear` returns the data.
+        The datagrams are stored in the buffer slots starting at `first`. The length is -1 if nothing was queued. If the
+        datagram size differs from the size set by `lay_out`, the caller must read the data with `linear`.
         """
         words = self._joined_words
         words[1], words[5] = self._name_bytes, CONTROL_BYTES
@@ -173,9 +173,10 @@ class ReceiveBuffers(Area):
         return self._controls[control + 4] if has_size else self._lengths[at]
 
     def datagram(self, at: int) -> bytes:
-        """Return a datagram.
+        """Return the datagram in a buffer slot.
 
-        Its spilled part may be overwritten if more than `SPILLS` were received; see `is_whole`.
+        The end of an oversized datagram is in a shared overflow buffer, where a later datagram may have overwritten it.
+        Check that with `is_whole`.
         """
         length, place, spill = self._lengths[at], at * self.room, at % limits.SPILLS * limits.MAX_DATAGRAM
         return (bytes(self.headers[at * HEADER_BYTES:at * HEADER_BYTES + min(length, HEADER_BYTES)])

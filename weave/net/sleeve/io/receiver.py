@@ -1,8 +1,8 @@
 """Receive datagrams from one UDP socket and write their frames to the bridge. Hot path.
 
-Usually the fragments of a unit arrive in order and their payloads are contiguous, so the unit is opened in place. Only
-the first and the last header are checked, because a foreign fragment between them makes authentication fail. In all
-other cases, and after a failure, each fragment goes through `Reassembly`.
+The fragments of a frame batch usually arrive in order, so the batch is decrypted in place. Only the first and the last
+fragment header are checked, because a wrong fragment between them makes authentication fail. Out-of-order fragments,
+and batches that fail authentication, go through `Reassembly` one fragment at a time.
 """
 
 import os
@@ -173,9 +173,10 @@ class Receiver:
         return True
 
     def _unit(self, start: int, have: int, last: int, named: int, now: float) -> bool:
-        """Decrypt the buffered fragments as one frame batch; return False if they do not form a complete batch.
+        """Decrypt consecutive buffered fragments as one frame batch, or hold them until the rest of the batch arrives.
 
-        `named` is the slot that has their source address.
+        Return False if the fragments must be processed singly. `named` is the index of the buffer slot that contains
+        the source address.
         """
         buffers = self._buffers
         kind, total, index, receiver, counter = buffers.header(start)

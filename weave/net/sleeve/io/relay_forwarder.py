@@ -81,7 +81,7 @@ class RelayForwarder:
     def take(self, first: int, count: int, last: int, named: int, now: float) -> bool:
         """Forward or decrypt consecutive relayed datagrams together; return False if they must be processed singly.
 
-        `named` is the slot that has their source address.
+        `named` is the index of the buffer slot that contains the datagrams' source address.
         """
         buffers = self._buffers
         if last <= RELAY_BYTES or buffers.headers[first * HEADER_BYTES] != _RELAYED:

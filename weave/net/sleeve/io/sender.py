@@ -1,8 +1,8 @@
 """Read frames from the bridge, batch them, encrypt each batch once, and send the batch as fragments. Hot path.
 
-A unit contains frames for one peer that were waiting together: one frame of up to 64 KiB, or small ones up to
-`AGGREGATE`. Each is stored as `length (u32) · virtio header · frame`. The latest sealed units are kept for
-retransmission.
+A batch (a *unit* in the code) contains the queued frames for one peer: either one frame of up to 64 KiB, or small
+frames of up to `AGGREGATE` bytes in total. Each frame is stored as `length (u32) · virtio header · frame`. The latest
+encrypted batches are kept for retransmission.
 """
 
 import errno
@@ -68,7 +68,10 @@ class Sender:
         """Return the datagrams of a frame batch that the fast path has sent."""
 
     def pump(self, now: float, first: bytes = b"") -> None:
-        """Send the queued frames, up to the burst limit. `first` is an already read frame to send before them."""
+        """Read frames from the TAP device and send them to peers, up to the burst limit.
+
+        `first` is a frame that the caller has already read. It is sent first.
+        """
         plain, tap, peers, macs, readv = self._plain, self._tap, self._peers, self.macs, os.readv
         filled, target, units, frames = 0, ALL_PEERS, 0, 0
         room = self._first
@@ -84,8 +87,8 @@ class Sender:
             except BlockingIOError:
                 break
             except OSError as exc:
-                raise EnvironmentFailure(f"cannot read frames: {exc.strerror}; the router will create the device again "
-                                         "and restart the sleeve") from exc
+                raise EnvironmentFailure(f"cannot read from the sleeve's TAP device: {exc.strerror}; the router will "
+                                         "recreate the device and restart the sleeve process") from exc
             frames += 1
             owner = macs.get(_mac(plain, filled + _MAC_AT)[0])
             destination = ALL_PEERS if owner is None else peers.get(owner)

@@ -1,8 +1,8 @@
 """The sleeve's handshake: Noise IKpsk2 in two datagrams, with MACs that reject unknown hosts cheaply. Pure.
 
 Peers learn each other's static keys from gossip, so a session takes one round trip and needs no control connection
-between the two. The initiator's tag shows which password it uses, and the responder replies with the same password.
-That allows changing the password without an outage.
+between the two. The authentication tag of the first message shows which password the initiator uses, and the responder
+replies with the same password. That allows changing the password without an outage.
 """
 
 from dataclasses import dataclass
@@ -100,7 +100,8 @@ def response_receiver(datagram: bytes) -> int:
 def complete(initiation: Initiation, datagram: bytes, now: float) -> SleeveSession:
     """Return the session of a completed handshake; raise `RemoteError` if the response does not authenticate.
 
-    The state needs no copy: a forged response fails at its tag, which requires the password.
+    The handshake state is not copied before use. Without the password, a forged response fails the earlier check of its
+    authentication tag, and cannot corrupt the state.
     """
     _, remote, _ = RESPONSE_HEAD.unpack_from(datagram)
     at = RESPONSE_HEAD.size

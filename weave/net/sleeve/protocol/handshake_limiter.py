@@ -1,8 +1,8 @@
 """Protects the handshake against floods, using authentication tags, replay detection, rate limits and cookies. Pure.
 
-The first tag requires the password. Above a certain rate, only initiators that present a cookie are served; the cookie
-proves that they receive at their source address. A cookie is sent only for a valid first tag. The reply is smaller than
-the initiation, and only the initiator can decrypt it.
+Each handshake initiation carries an authentication tag that requires the password. Above a certain rate, an initiator
+must also present a cookie, which proves that it can receive packets at its source address. A cookie is sent only in
+reply to a valid tag. The cookie reply is smaller than the initiation, and only the initiator can decrypt it.
 """
 
 from collections import OrderedDict

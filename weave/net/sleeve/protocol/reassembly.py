@@ -1,8 +1,8 @@
 """Reassemble encrypted frame batches from their fragments. Pure.
 
-A fragment is unauthenticated until its whole unit is complete, so its effects are bounded: how far ahead a counter may
-be, the number of incomplete units, and their memory. A forged fragment corrupts only the unit whose counter it carries,
-and that unit is requested again.
+A fragment cannot be authenticated until its whole batch is complete. So this module limits how far ahead a sequence
+number may be, the number of incomplete batches, and their memory. A forged fragment corrupts only the batch with its
+sequence number, and the receiver requests that batch again.
 """
 
 from dataclasses import dataclass

@@ -1,8 +1,8 @@
 """Schedule retransmission requests (NACKs) for missing frame batches. Pure.
 
-A unit is missing if a newer unit was authenticated first, or if it is the newest and stays incomplete. It is requested
-after a short delay, in case it was only reordered, and then at most twice more, each after a round trip. Only
-authenticated units trigger requests, so forged fragments cannot cause a flood of requests.
+A batch counts as missing if a newer batch was authenticated first, or if the newest batch stays incomplete. The first
+NACK is sent after a short delay, in case the batch was only reordered. At most two more NACKs follow, one round trip
+apart. Only authenticated batches trigger NACKs, so forged fragments cannot cause a flood of NACKs.
 """
 
 from dataclasses import dataclass
@@ -37,7 +37,7 @@ class Recovery:
 
     @property
     def is_idle(self) -> bool:
-        """Return whether nothing is missing."""
+        """Return whether no frame batch is waiting for retransmission."""
         return not self.gaps and not self._reassembly.partial
 
     def oldest_above(self, counter: int) -> int | None:

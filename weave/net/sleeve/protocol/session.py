@@ -1,8 +1,8 @@
 """One session: a key for each direction, and counters that never repeat. Pure.
 
-A nonce consists of a 32-bit purpose and a 64-bit counter. Units and control messages are counted separately under the
-same key, so a gap in the counters of units means a lost unit. Keys come from a new handshake and exist only in the
-memory of one process, so no counter is used twice, even after a crash.
+A nonce consists of a 32-bit purpose and a 64-bit counter. Frame batches and control messages use the same key but
+separate counters, so a gap in the batch counter means that a batch was lost. Keys come from a new handshake and exist
+only in the memory of one process, so no counter is used twice, even after a crash.
 """
 
 from struct import Struct

@@ -145,21 +145,21 @@ class MissingUnit:
 
 @dataclass(frozen=True, slots=True)
 class Nack:
-    """Request a retransmission."""
+    """A NACK message, which requests the retransmission of missing frame batches."""
 
     units: tuple[MissingUnit, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class LocateRequest:
-    """Requests the address of a peer."""
+    """A control message that asks for the last observed address of a peer, for NAT hole punching."""
 
     key: Key
 
 
 @dataclass(frozen=True, slots=True)
 class Hint:
-    """Reports the last observed address of a peer."""
+    """A control message that reports the last observed address of a peer, for NAT hole punching."""
 
     key: Key
     address: Address
