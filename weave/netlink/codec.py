@@ -31,7 +31,7 @@ class GarbledNetlink(EnvironmentFailure):
 
 
 class Message(NamedTuple):
-    """A request without its header."""
+    """A netlink request: its type, flags and body. The netlink header is added when the request is sent."""
 
     kind: int
     flags: int

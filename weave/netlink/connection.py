@@ -146,7 +146,8 @@ class Netlink:
     def run(self, messages: Sequence[Message], subject: str | Callable[[int], str]) -> None:
         """Execute all messages, even after an error; then raise `NetlinkFailure` for the first error.
 
-        `subject` completes "cannot ...", for the whole batch or for the message with that index.
+        The error message reads "cannot <subject>". `subject` is a string, or a function that returns the string for the
+        index of the failed message.
         """
         for error in self.attempt(messages):
             text = subject if isinstance(subject, str) else subject(error.index)
@@ -253,8 +254,10 @@ class Netlink:
                     return errors
 
     def _send(self, messages: Sequence[Message], more_flags: int, flagged: int = -1) -> int:
-        """Send all messages in one datagram; return the first sequence number. The message at `flagged` gets more
-        flags."""
+        """Send all netlink messages in one datagram; return the first sequence number.
+
+        `more_flags` is added to the flags of the message at index `flagged`.
+        """
         first = self._sequence + 1
         self._sequence += len(messages)
         marked = first + flagged % len(messages)

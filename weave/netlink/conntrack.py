@@ -139,7 +139,7 @@ def is_established(body: bytes) -> bool:
 
 
 def relax_tcp(connection: FiveTuple) -> Message:
-    """Disable the window check of a TCP connection, and forget its highest ACK and its unacknowledged data."""
+    """Disable conntrack's TCP window check for a connection, and clear the ACK state in its conntrack entry."""
     flags = bytes([TCP_BE_LIBERAL, TCP_BE_LIBERAL | TCP_DATA_UNACKNOWLEDGED | TCP_MAXACK_SET])  # value and mask
     return _for_entry(IPCTNL_MSG_CT_NEW, connection, nested(CTA_PROTOINFO, nested(
         CTA_PROTOINFO_TCP, attribute(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, flags),

@@ -81,8 +81,8 @@ def create_link(name: str, kind: str, mac: str, data: Mapping[int, bytes]) -> Me
 def create_veth(name: str, mac: str, *, master: int, mtu: int, peer: str, peer_mac: str, namespace: int) -> Message:
     """Create a veth pair: one end is a port of `master`, the other end is in the given network namespace.
 
-    Each end has one queue. The kernel's default is one for each processor, which only XDP uses; creating them takes a
-    third of the time with two processors, and more with more.
+    Each end gets one queue instead of the kernel's default of one queue per CPU. Only XDP uses the extra queues, and
+    creating them is slow: a third of the total time on two CPUs, and more on larger machines.
     """
     inside = (LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0) + codec.text(nl.IFLA_IFNAME, peer) + codec.u32(nl.IFLA_MTU, mtu)
               + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(peer_mac)) + codec.u32(nl.IFLA_NET_NS_FD, namespace)
@@ -211,7 +211,8 @@ def dump_routes(version: int) -> Message:
 def get_route(destination: IPAddress, source: IPAddress | None = None, arrives: int = 0) -> Message:
     """Request a route lookup for an address. `arrives` is the ingress ifindex, or 0 for locally generated traffic.
 
-    The reply names the routing table. Over IPv6 it always does, and a kernel with strict checking rejects the flag.
+    The reply names the matching routing table. Only IPv4 needs the flag RTM_F_LOOKUP_TABLE for that. For IPv6 the flag
+    is omitted, because a kernel with strict checking rejects it.
     """
     bits = destination.max_prefixlen
     flags = nl.RTM_F_LOOKUP_TABLE if destination.version == 4 else 0
@@ -276,7 +277,8 @@ def add_flood(device: int, mac: bytes, vtep: bytes) -> Message:
 def add_blackhole(device: int, mac: bytes, own: bytes) -> Message:
     """Blackhole a MAC, with an FDB entry that points to an unused VNI on the loopback address.
 
-    A VXLAN device counts these frames as errors. It does not accept an entry without an address.
+    The VXLAN device counts the dropped frames as errors. The loopback address is needed because the device rejects an
+    FDB entry without a destination.
     """
     kind, flags, body = add_flood(device, mac, own)
     return Message(kind, flags, body + _NO_NETWORK)

@@ -76,8 +76,8 @@ class RuleInfo(NamedTuple):
 def transaction(removed: Sequence[Element], added: Sequence[Element]) -> list[Message]:
     """Return an nfnetlink transaction that changes set elements. The elements must be grouped by set.
 
-    The kernel accepts existing elements that are added, and newer kernels accept missing ones that are removed. A
-    missing table or set is an error (ENOENT).
+    Adding an element that already exists is not an error. On newer kernels, removing a missing element is not an error
+    either. A missing table or set is an error (ENOENT).
     """
     return as_batch([*removals(removed), *additions(added)])
 

@@ -78,7 +78,7 @@ class Association:
 
 @dataclass(frozen=True, slots=True)
 class AssociationState:
-    """An association in the kernel, without its key."""
+    """An IPsec SA in the kernel, without its key."""
 
     source: IPAddress
     destination: IPAddress
@@ -110,7 +110,7 @@ class PolicyState:
 
 @dataclass(frozen=True, slots=True)
 class Expired:
-    """The kernel reports that an association reached its soft limit (soon unusable) or its hard limit."""
+    """An XFRM notification that an IPsec SA has reached its soft lifetime (it expires soon) or its hard lifetime."""
 
     source: IPAddress
     destination: IPAddress
@@ -144,13 +144,13 @@ def add_association(association: Association) -> Message:
 
 
 def delete_association(destination: IPAddress, spi: int) -> Message:
-    """Remove an association."""
+    """Delete an IPsec SA."""
     return Message(XFRM_MSG_DELSA, 0, Struct("=16s4sHBx").pack(
         destination.packed, spi.to_bytes(4), _FAMILY[destination.version], IPPROTO_ESP))
 
 
 def dump_associations() -> Message:
-    """Request all associations."""
+    """Request all IPsec SAs."""
     return Message(XFRM_MSG_GETSA, 0, b"")
 
 
@@ -168,12 +168,12 @@ def set_policy(key: PolicyKey, spi: int) -> Message:
 
 
 def delete_policy(key: PolicyKey) -> Message:
-    """Remove a policy."""
+    """Delete an XFRM policy."""
     return Message(XFRM_MSG_DELPOLICY, 0, _selector(key) + Struct("=IBxxx").pack(0, _direction(key)))
 
 
 def dump_policies() -> Message:
-    """Request all policies."""
+    """Request all XFRM policies."""
     return Message(XFRM_MSG_GETPOLICY, 0, b"")
 
 
