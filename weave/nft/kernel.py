@@ -194,14 +194,14 @@ class Nftables:
         return [element for body in bodies for element in read_map(body)]
 
     async def elements(self, table: TableName, item: NftSet, name: str) -> list[str]:
-        """Return the elements of `name` in nft's syntax. `item` determines whether `name` is a set or a map."""
+        """Return the elements of the nftables set or map `name`, in nft's syntax. `item` says whether it is a map."""
         if not self.keys(table, name):
             return []
         return listed_elements(await nft.list_text([item.kind, table.family, table.name, name], self.namespace))
 
     @contextmanager
     def _large_change(self) -> Iterator[None]:
-        """Prevent a notification overflow from weave's own large transaction from being reported as drift."""
+        """Wrap a large nftables transaction, so that the resulting notification overflow is not reported as drift."""
         generation = self._read_generation()
         self.poll()
         self._generation = generation + 1

@@ -40,11 +40,11 @@ class ManagedTable:
 
     def __init__(self, name: str, tables: Sequence[TableName], desired: Callable[[], Iterable[Table] | None], *,
                  impact: str, advice: str = ADVICE, debounce_s: float = 0.0, kernel: Nftables | None = None) -> None:
-        """Describe the tables; nothing happens before `run` or `apply`.
+        """Set up the management of these nftables tables. The kernel is not changed until `run` or `apply`.
 
-        `desired` returns those of `tables` that should exist; the others are deleted. While `desired` returns None,
-        the tables of the previous router process stay as they are. `name`, `impact` and `debounce_s` are passed to the
-        `Reconciler`. `advice` ends the message of a failed load.
+        The callback `desired` returns the tables that should exist; the other tables in `tables` are deleted. While
+        `desired` returns None, the tables of the previous router process are left unchanged. `name`, `impact` and
+        `debounce_s` are passed to the `Reconciler`. `advice` is appended to the error message if a load fails.
         """
         self.reconciler = Reconciler(name, self._reconcile, impact=impact, debounce_s=debounce_s)
         self.on_applied: Callable[[], None] = lambda: None
@@ -85,7 +85,8 @@ class ManagedTable:
     async def apply(self, *, verify: bool = False) -> None:
         """Wait until the desired state is in effect; raise `EnvironmentFailure` if it cannot be loaded.
 
-        With `verify`, read the tables from the kernel first. That is only needed outside of `run` and `watching`.
+        With `verify`, first check the kernel's tables for changes by other programs. That is needed only if neither
+        `run` nor `watching` is active.
         """
         self._must_verify |= verify
         await self.reconciler.reconcile_now()
@@ -107,8 +108,9 @@ class ManagedTable:
     def update_elements(self, transaction: Sequence[Message]) -> None:
         """Change set elements immediately through netlink. Only for `Updates.NETLINK` and `Updates.DYNAMIC` sets.
 
-        `desired` must already include the change. If the table is missing or not as expected, a pass loads it again.
-        A `DECLARED` set may get additions ahead of the pass that declares them.
+        The `desired` callback must already return the changed state. If the table is missing or has an unexpected
+        structure, the reconciler reloads it. As an exception, elements may be added to an `Updates.DECLARED` set before
+        the next reconcile would add them.
         """
         if self._replay is not None:
             self._replay.append(transaction)
@@ -222,7 +224,7 @@ class ManagedTable:
             try:
                 elements = await self.kernel.elements(table.name, item, source)
             except EnvironmentFailure as exc:
-                log.warning("cannot copy the dynamic elements of an nftables set; open connections may be reset",
+                log.warning("cannot preserve the connection state in an nftables set; open connections may be reset",
                             extra=fields(table=table.name, set=source, reason=exc))
             else:
                 text += element_command("add", table.name, item.name, elements)
@@ -241,7 +243,7 @@ class ManagedTable:
                 failure = exc
                 continue
             if text != copying:
-                log.warning("replaced an nftables table without its dynamic elements; open connections may be reset",
+                log.warning("reloaded an nftables table and lost its connection state; open connections may be reset",
                             extra=fields(table=self._listed, reason=failure))
             return True
         raise failure

@@ -48,7 +48,7 @@ class NftSet:
 
     @property
     def kind(self) -> str:
-        """Return nft's keyword for this object."""
+        """Return nft's keyword for this object: `set` or `map`."""
         return "map" if " : " in self.definition else "set"
 
     @property
@@ -146,7 +146,10 @@ def refill(table: Table) -> str:
 
 
 def difference(loaded: Table, desired: Table) -> str:
-    """Return the commands that update the declared elements. Both tables have the same structure."""
+    """Return the nft commands that change the `Updates.DECLARED` set elements of `loaded` into those of `desired`.
+
+    Both tables must have the same structure.
+    """
     commands = []
     for old, new in zip(loaded.sets, desired.sets, strict=True):
         if new.updates is not Updates.DECLARED or old.elements == new.elements:
@@ -161,7 +164,7 @@ def difference(loaded: Table, desired: Table) -> str:
 
 
 def dynamic_sources(table: Table, actual: Outline) -> Iterator[tuple[NftSet, str]]:
-    """Yield each dynamic set whose elements must be preserved, with the loaded set to copy them from."""
+    """Yield each dynamic set of `table` with the name of the kernel set whose elements it inherits in a reload."""
     for item in table.sets:
         source = next((name for name in (item.name, *item.former_names) if name in actual.sets), None)
         if item.updates is Updates.DYNAMIC and source is not None:
