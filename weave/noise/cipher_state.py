@@ -39,7 +39,7 @@ class CipherState:
         try:
             plaintext = self._aead.decrypt(nonce, ciphertext, ad)
         except (InvalidTag, ValueError) as exc:
-            raise NoiseError("a message does not authenticate: it was altered, replayed, or has another key") from exc
+            raise NoiseError("message authentication failed: altered or replayed message, or wrong key") from exc
         self.nonce += 1
         return plaintext
 

@@ -93,7 +93,7 @@ class HandshakeState:
         return (from_initiator, from_responder) if self._initiator else (from_responder, from_initiator)
 
     def split_keys(self) -> tuple[bytes, bytes]:
-        """Return the sending and the receiving key, for a tunnel that has its own nonces."""
+        """Return the raw send and receive keys, for a tunnel protocol that manages nonces itself."""
         assert self.is_finished, "the handshake is not finished"
         from_initiator, from_responder = self._symmetric.split_keys()
         return (from_initiator, from_responder) if self._initiator else (from_responder, from_initiator)
