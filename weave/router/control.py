@@ -1,6 +1,6 @@
 """The control API operations that involve several router components.
 
-The API calls the parts themselves for everything else.
+For an operation that involves only one component, the API calls that component directly.
 """
 
 import secrets

@@ -1,9 +1,10 @@
 """Validate the configured peers and the IPAM range before a host first joins a network.
 
-The range cannot be changed later, so it is refused if a host has one of its addresses, and the default range also if a
-host route overlaps it. A host that has already joined a network always starts, even if a VPN now overlaps the range.
+The range cannot be changed later. So the router refuses a range that contains the IP of this host or of a configured
+peer. It also refuses the default range if a route of this host overlaps it. A host that has already joined a network
+skips these checks, and starts even if a VPN route now overlaps the range.
 
-The number of initial hosts follows from the named peers; a host may be among its own peers, and does not count twice.
+The initial host count is derived from the configured peers. If that list includes this host, it is counted only once.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -33,7 +34,8 @@ async def prepare(settings: Settings, store: Store, own: Mapping[IPAddress, str]
                   routes_into: Callable[[IPNetwork], Sequence[ForeignRoute]]) -> Settings:
     """Set the initial peer count; raise `LocalError` if the IPAM range contains the IP address of a host.
 
-    `own` are the addresses of this host, each with its device. A host that belongs to a network is not checked.
+    `own` lists this host's addresses, each with its device. The checks are skipped if this host has already joined a
+    network.
     """
     for range_ in settings.ipalloc_range:
         _, _, division, _ = table_names(range_.version)

@@ -27,7 +27,7 @@ async def identify(state_dir: Path) -> PeerName:
 
 
 def main() -> None:
-    """Print the name for the directory given as the only argument."""
+    """Print the peer name that is stored in the state directory given as the only argument."""
     if len(sys.argv) != 2:
         sys.exit("usage: python -m weave.router.identify STATE_DIR")
     state_dir = Path(sys.argv[1])

@@ -17,7 +17,7 @@ def invitation(settings: Settings, peers: Iterable[PeerView], token: str) -> Inv
 
 
 def join_settings(settings: Settings, peers: Iterable[PeerView]) -> JoinSettings:
-    """Return the settings that a new host needs in addition to the address of this host."""
+    """Return the settings that an invited host needs to join: the password, other peers and shared options."""
     addresses = [_address(peer) for peer in peers if peer.reachable and not peer.is_self and peer.addresses]
     return JoinSettings(password=settings.passwords[0] if settings.passwords else "", peers=tuple(addresses),
                         options=shared_options(settings))

@@ -1,7 +1,7 @@
 """Build the router's status report from the state of its components, on each request.
 
-`weave.api.report` defines its format. Explanations, such as why a link is not better or why a target is retried, come
-from the parts that decided, and are only combined here.
+`weave.api.report` defines the report's format. Each component supplies its own explanations, such as why a link does
+not use a faster mode, or why a connection is being retried. This module only combines them.
 """
 
 from collections import Counter

@@ -1,7 +1,7 @@
 """Cache the endpoint and DNS rows of the status report, because there can be thousands of rows. Pure.
 
-A list is the same object until something changes, so that readers can recognise it. Rows and lists must not be
-modified.
+The cache returns the same list object until the data changes, so callers can detect changes by identity. Callers must
+not modify the lists or their rows.
 """
 
 from collections.abc import Mapping, Sequence
@@ -13,7 +13,7 @@ from weave.net import Endpoint
 
 
 class EndpointRows:
-    """Caches the rows of endpoints."""
+    """Caches the status report's rows for container interfaces."""
 
     def __init__(self, me: PeerName) -> None:
         self._me = me
@@ -48,7 +48,7 @@ class EndpointRows:
 
 
 class NameRows:
-    """Caches the rows of names."""
+    """Caches the status report's rows for DNS records."""
 
     def __init__(self) -> None:
         self._generation = 0

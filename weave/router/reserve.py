@@ -1,6 +1,7 @@
 """Reserve disk space, so that the router can write its state at the next start even if the disk is full.
 
-A file beside the state file holds the space. Each start releases a part of it, and refills it if the disk has space.
+A placeholder file beside the state file occupies the space. At each start, the router shrinks that file, and later
+grows it again if the disk has room.
 """
 
 import os

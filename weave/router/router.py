@@ -66,7 +66,7 @@ async def wipe(settings: Settings, config: DatapathConfig, datapath: Datapath,
     try:
         await datapath.wipe()
     except FirewallNotCleaned as exc:  # not raised: systemd would restart a router that has left its network
-        log.error("the reset is incomplete", extra=fields(reason=exc))  # noqa: TRY400 - not a bug
+        log.error("reset left some firewall rules", extra=fields(reason=exc))  # noqa: TRY400 - not a bug
         error_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         error_file.write_text(str(exc), encoding="utf-8")
     await wipe_links(config)
@@ -145,7 +145,7 @@ class Router:
         except StoreLocked as exc:
             raise LocalError(str(exc)) from exc
         except (StoreError, LocalError) as exc:
-            log.warning("cannot read the state file; removing it anyway", extra=fields(reason=exc))
+            log.warning("cannot read the state file; the reset removes it anyway", extra=fields(reason=exc))
         config = self._datapath_config(me)
         async with host_lock(), Datapath.open(config) as datapath:
             await wipe(self._settings, config, datapath, containers)

@@ -123,8 +123,9 @@ async def remember_targets(store: Store, added: Iterable[str], dropped: Iterable
                            replace: bool = False) -> None:
     """Persist the peer addresses that a user added or removed. Only one call may run at a time.
 
-    A target has several spellings (with `port`, in brackets). Removing a target removes all its spellings, and adding a
-    target keeps only the latest spelling. `replace` removes every target that is not in `added`.
+    One address can be spelled in several forms, such as with or without the default port. Removing an address removes
+    all its spellings, and adding an address keeps only the latest spelling. `replace` removes every address that is not
+    in `added`.
     """
     texts = {dial_key(text, port): text.strip() for text in added}
     superseded = {*texts, *(dial_key(text, port) for text in dropped)}
