@@ -29,7 +29,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class MapType(IntEnum):
-    """The types of maps."""
+    """The eBPF map types that weave uses."""
 
     HASH = 1
     ARRAY = 2
@@ -39,7 +39,7 @@ class MapType(IntEnum):
 
 
 class ProgramType(IntEnum):
-    """The types of programs."""
+    """The eBPF program types that weave uses."""
 
     SOCKET_FILTER = 1
     TC = 3
@@ -128,7 +128,10 @@ class RingReader:
 
 
 def load_program(name: str, kind: ProgramType, code: bytes, maps: Iterable[tuple[int, Map]]) -> int:
-    """Load a program, and return its descriptor. `maps` has the byte offset of each instruction that names a map."""
+    """Load an eBPF program and return its descriptor.
+
+    `maps` pairs each map with the byte offset of an instruction that refers to the map.
+    """
     instructions = ctypes.create_string_buffer(code, len(code))
     for offset, used in maps:
         pack_into("<Bxxi", instructions, offset + 1, code[offset + 1] | _PSEUDO_MAP_FD << 4, used.descriptor)
@@ -147,7 +150,7 @@ def load_program(name: str, kind: ProgramType, code: bytes, maps: Iterable[tuple
             return load(1, _LOG_BYTES, ctypes.addressof(log))
         except OSError as exc:
             reason = "".join(log.value.decode(errors="replace").splitlines()[-2:-1]) or first.strerror
-            raise OSError(first.errno, f"the verifier rejected the program {name}: {reason}") from exc
+            raise OSError(first.errno, f"the kernel's eBPF verifier rejected the program {name}: {reason}") from exc
 
 
 def has_tcx() -> bool:

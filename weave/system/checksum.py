@@ -16,7 +16,8 @@ def with_checksum(data: bytes, *, at: int, pseudo: bytes = b"") -> bytes:
 def ones_complement_sum(data: bytes) -> int:
     """Return the ones' complement sum of the data's 16-bit words.
 
-    Ones' complement addition of 16-bit words is addition modulo 2¹⁶ - 1. Modulo that, all of the data as one number is
-    the sum of its words. Only zeros add up to 0, and no header has only zeros.
+    Ones' complement addition is addition modulo 65535. Because 65536 mod 65535 is 1, the data read as one big integer
+    has the same remainder as the sum of its words. A remainder of 0 is returned as 0xFFFF, which is correct for all
+    data except all zeros.
     """
     return int.from_bytes(data) % MOST or MOST

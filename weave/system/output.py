@@ -1,6 +1,6 @@
 """Report a failed write to standard output (for example, a full disk) as a one-line error on standard error.
 
-A closed pipe is not reported; click ends the program.
+A broken pipe is not reported, because the click library handles it by ending the program.
 """
 
 import errno

@@ -68,7 +68,7 @@ class Reconciler:
     def trigger_at(self, deadline: float) -> None:
         """Request a pass no later than `deadline` on trio's clock.
 
-        Every pass clears the request, so `reconcile` calls this each time for the next deadline of its core.
+        Every pass clears the request. So a `reconcile` function that needs a timer must call this method in every pass.
         """
         if deadline < self._due:
             self._due = deadline

@@ -31,7 +31,7 @@ def notify(state: str) -> bool:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as there:
             there.sendto(state.encode(), address)
     except OSError as exc:
-        log.warning("cannot notify the service manager", extra=fields(state=state, reason=exc.strerror))
+        log.warning("cannot send a status notification to systemd", extra=fields(state=state, reason=exc.strerror))
         return False
     return True
 
