@@ -53,7 +53,10 @@ def ip_interface(value: str | IPAddress | tuple[str | bytes | int | IPAddress, i
 
 
 def without_zone(text: str) -> str:
-    """Remove the zone identifier from an address in resolv.conf, or in a row that an older version stored."""
+    """Remove the IPv6 zone identifier (such as `%eth0`) from an address.
+
+    Zone identifiers occur in resolv.conf, and in state files that older versions wrote.
+    """
     return re.sub(r"%[^/]*", "", text)
 
 

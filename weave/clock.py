@@ -1,8 +1,8 @@
 """The router's clock. It aligns periodic timers to whole seconds, which reduces CPU wake-ups.
 
 After an idle period the CPU caches are cold, and a wake-up costs more than most periodic tasks. So periodic work runs
-on whole seconds, as with the kernel's `round_jiffies`. Hosts whose clocks agree also
-send their periodic messages at these moments, so a message finds its receiver awake.
+on whole seconds, as with the kernel's `round_jiffies`. Hosts with synchronised clocks also send their periodic messages
+on whole seconds, so these messages cause no extra wake-up.
 """
 
 import time

@@ -58,7 +58,7 @@ def check_labels(labels: Labels) -> dict[str, str]:
             raise LocalError(f"{value[:80]!r} is not a valid label value: up to {MAX_VALUE_CHARACTERS} letters, "
                              "digits, '-', '_' and '.', beginning and ending with a letter or digit")
     if sum(len(key) + len(value) for key, value in labels.items()) > MAX_LABELS_CHARACTERS:
-        raise LocalError(f"too long: the labels of one container may have {MAX_LABELS_CHARACTERS} characters in all")
+        raise LocalError(f"the container's labels exceed the limit of {MAX_LABELS_CHARACTERS} characters in total")
     return dict(sorted(labels.items()))
 
 
