@@ -58,7 +58,7 @@ def check_labels(labels: Labels) -> dict[str, str]:
             raise LocalError(f"{value[:80]!r} is not a valid label value: up to {MAX_VALUE_CHARACTERS} letters, "
                              "digits, '-', '_' and '.', beginning and ending with a letter or digit")
     if sum(len(key) + len(value) for key, value in labels.items()) > MAX_LABELS_CHARACTERS:
-        raise LocalError(f"the container's labels exceed the limit of {MAX_LABELS_CHARACTERS} characters in total")
+        raise LocalError(f"the container's labels exceed the limit of {MAX_LABELS_CHARACTERS} characters in all")
     return dict(sorted(labels.items()))
 
 

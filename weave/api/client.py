@@ -183,4 +183,4 @@ def refusal_in(answer: HttpResponse) -> Refused | None:
 
 def _refused(answer: HttpResponse) -> Refused:
     sentence = answer.text.strip().partition("\n")[0][:200] or "no reason given"
-    return refusal_in(answer) or Refused(answer.status, "http", f"the router returned HTTP {answer.status}: {sentence}")
+    return refusal_in(answer) or Refused(answer.status, "http", f"the router answered {answer.status}: {sentence}")

@@ -113,7 +113,7 @@ def _inspect(socket_path: str, runtime: str, word: str) -> Target | None:
     try:
         return _from_runtime(container)
     except (KeyError, TypeError) as exc:
-        raise LocalError(f"cannot read the response of {where} for container {word}: missing field {exc}") from exc
+        raise LocalError(f"cannot read the response of {where} for container {word}: field {exc} is missing") from exc
 
 
 def running_names() -> list[str]:

@@ -102,7 +102,7 @@ def changed(cluster: "Cluster", files: Sequence[Path], remove: Sequence[str], na
     before, after = before_and_after(cluster, change, replace=replace)
     after = without(after, remove, namespace)
     for name in unresolved(before, after):
-        warn(f"the IPs of the domain {name} are not known until an applied policy names it; connections to it may "
+        warn(f"the addresses of {name} are not known until an applied policy names that domain; its connections may "
              "wrongly be listed as denied")
     return before, after
 
