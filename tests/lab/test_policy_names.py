@@ -72,6 +72,17 @@ for name in sys.argv[1:]:
         print("shut", flush=True)
 """
 
+QUERY_BY_TCP = """
+import socket, sys
+from dnslib import DNSRecord
+server = socket.create_connection((sys.argv[1], 53), timeout=10)
+replies = server.makefile("rb")
+for name in sys.argv[2:]:
+    query = DNSRecord.question(name).pack()
+    server.sendall(len(query).to_bytes(2) + query)
+    print(len(DNSRecord.parse(replies.read(int.from_bytes(replies.read(2)))).rr))
+"""
+
 KEEP = """
 import socket, sys
 kept = socket.create_connection((sys.argv[1], 8080), timeout=3)
@@ -121,7 +132,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Controllers]:
 
 def connect(running: Controllers, container: str, *wanted: str) -> list[str]:
     """Return for each name whether its first and last address can be reached."""
-    done = running.world.lab.execute(container, sys.executable, "-c", CONNECT, *wanted)
+    done = running.world.lab.execute(container, sys.executable, "-c", CONNECT, *wanted, timeout=120)
     assert done.returncode == 0, done.stderr
     return done.stdout.split()
 
@@ -145,6 +156,13 @@ def test_hundreds_of_new_names_are_allowed_on_the_first_connection(running: Cont
 def test_cnames_and_answers_larger_than_a_datagram_are_handled(running: Controllers) -> None:
     running.set(names("alias.example.org", "many2000.example.org"))
     assert connect(running, "web", "alias.example.org", "many2000.example.org") == ["open", "open"]
+
+
+def test_one_tcp_connection_carries_many_dns_replies(running: Controllers) -> None:
+    running.set(names("*.example.org"))
+    server = running.world.report("h1")["DNS"]["Address"].rpartition(":")[0]
+    assert running.world.inside("web", sys.executable, "-c", QUERY_BY_TCP, server, "n1.example.org",
+                                "many3000.example.org", "n2.example.org").split() == ["1", "300", "1"]
 
 
 def test_connections_survive_replacement_of_the_controller(running: Controllers) -> None:

@@ -95,6 +95,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(FLOWS, "forward", 100),  # after policies: denied packets do not count as connections
     ),
     "bridge output": (
+        BaseChain(ADMISSION, "drop_diverted", -310),
         BaseChain(VIP_RETURN_PATH, "clear_next_hop", 0),
         BaseChain(FLOWS, "output", 100),
     ),
@@ -234,6 +235,8 @@ HTTP_PROXY_GROUP = 6785
 """The device group of the HTTP proxy's port."""
 RESENT = 0x57E
 """Packet mark of replies from name servers that weave-npc sends again. It is below the bits that Kubernetes uses."""
+DIVERTED = 0x57D
+"""Packet mark of the TCP segments of a local DNS server that weave-npc has copied, and that the bridge must drop."""
 
 _BY_NAME = {(entry.table, entry.chain): (hook.partition(" ")[2], entry) for hook, entries in BASE_CHAINS.items()
           for entry in entries}

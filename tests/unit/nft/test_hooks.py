@@ -30,7 +30,7 @@ def test_a_chain_declares_its_hook_and_priority() -> None:
                               "Tailscale masquerade", "Tailscale bypass"])
 def test_packet_marks_avoid_the_bits_of_other_programs(foreign: int) -> None:
     marks = (hooks.UPLINK_MASK, hooks.FROM_HOST, hooks.FROM_EXTERNAL, hooks.FROM_PROXY, hooks.MASQUERADED,
-             hooks.SYN_PROBE, hooks.VIA_EGRESS_IP, hooks.INBOUND_REPLY, hooks.RESENT)
+             hooks.SYN_PROBE, hooks.VIA_EGRESS_IP, hooks.INBOUND_REPLY, hooks.RESENT, hooks.DIVERTED)
     assert [hex(mark) for mark in marks if mark & foreign] == []
 
 

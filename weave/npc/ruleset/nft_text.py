@@ -18,6 +18,7 @@ from typing import assert_never
 
 from weave.nft.hooks import (
     ADMISSION,
+    DIVERTED,
     FROM_PROXY,
     NAME_REPLIES,
     POLICY,
@@ -172,6 +173,9 @@ def _name_replies(ruleset: PolicyRuleset, *, is_learning: bool) -> Iterator[str]
     The controller adds the resolved addresses to the nftables sets, and then reinjects the reply. A reinjected reply
     bypasses conntrack, so it is not diverted again. If the controller stops, the elements of the set `delaying` expire,
     which ends the diversion.
+
+    The bridge drops the TCP segments of a local server. A drop in an IP hook would return an error to the server's TCP
+    stack, which would then treat the segment as unsent, ignore the client's ACK, and never send the next segment.
     """
     at = POLICY
     yield f"add set {at} {DELAYING} {{ type inet_proto; flags timeout; }}"
@@ -180,7 +184,11 @@ def _name_replies(ruleset: PolicyRuleset, *, is_learning: bool) -> Iterator[str]
     yield _base_chain(POLICY, "resent")
     yield f"add rule {at} resent meta mark {RESENT} notrack"
     yield f"add chain {at} delay"
-    yield f"add rule {at} delay log group {NAME_REPLIES} drop"
+    yield f"add rule {at} delay log group {NAME_REPLIES}"
+    yield f"add rule {at} delay meta l4proto tcp fib saddr type local meta mark set {DIVERTED} accept"
+    yield f"add rule {at} delay drop"
+    yield _base_chain(ADMISSION, "drop_diverted")
+    yield f"add rule {ADMISSION} drop_diverted meta mark {DIVERTED} drop"
     yield f"add chain {at} replies"
     for family in FAMILIES:
         name, protocol = resolving_name(family), _PROTOCOL[family]
