@@ -49,6 +49,8 @@ class FakeUpstream:
 
     async def serve_tcp(self, stream: trio.SocketStream) -> None:
         length = int.from_bytes(await stream.receive_some(2))
+        if not length:  # the client gave up before it sent its query
+            return
         query = dns.message.from_wire(await stream.receive_some(length))
         self.queries.append(("tcp", query))
         for reply in self.behave(query, "tcp"):

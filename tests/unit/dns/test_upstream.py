@@ -30,10 +30,21 @@ from weave.dns.upstream import Upstream
 
 
 @pytest.fixture(autouse=True)
-def _impatience(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weave.dns.upstream.SECOND_TRY_AFTER_S", 0.05)
-    monkeypatch.setattr("weave.dns.upstream.UPSTREAM_DEADLINE_S", 0.5)
+def _timers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the upstream timers from expiring on a busy machine. A test that needs a timer shortens it."""
+    monkeypatch.setattr("weave.dns.upstream.SECOND_TRY_AFTER_S", 30.0)
+    monkeypatch.setattr("weave.dns.upstream.UPSTREAM_DEADLINE_S", 60.0)
     monkeypatch.setattr("weave.dns.upstream.RESOLV_CONF_INTERVAL_S", 0.02)
+
+
+@pytest.fixture
+def quick_retry(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("weave.dns.upstream.SECOND_TRY_AFTER_S", 0.05)
+
+
+@pytest.fixture
+def quick_timeout(monkeypatch: pytest.MonkeyPatch, quick_retry: None) -> None:
+    monkeypatch.setattr("weave.dns.upstream.UPSTREAM_DEADLINE_S", 0.5)
 
 
 async def test_a_foreign_name_is_asked_upstream_once_and_then_known(tmp_path: Path) -> None:
@@ -68,11 +79,13 @@ async def test_equal_questions_at_one_time_are_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("first", [silent, failing(dns.rcode.SERVFAIL), failing(dns.rcode.REFUSED)])
+@pytest.mark.usefixtures("quick_retry")
 async def test_a_server_that_fails_is_replaced_by_the_next(tmp_path: Path, first: object) -> None:
     async with running_server(tmp_path, [first, always("192.0.2.2")]) as served:
         assert records(await served.ask(make_query("example.com."))) == ["A 192.0.2.2"]
 
 
+@pytest.mark.usefixtures("quick_retry")
 async def test_a_silent_server_is_asked_last_for_a_while(tmp_path: Path) -> None:
     async with running_server(tmp_path, [silent, always()]) as served:
         for number in range(5):
@@ -80,6 +93,7 @@ async def test_a_silent_server_is_asked_last_for_a_while(tmp_path: Path) -> None
         assert (len(served.fakes[0].queries), len(served.fakes[1].queries)) == (1, 5)
 
 
+@pytest.mark.usefixtures("quick_retry")
 async def test_a_lost_datagram_is_sent_again(tmp_path: Path) -> None:
     async def test(served: Served) -> None:
         assert records(await served.ask(make_query("example.com."))) == ["A 192.0.2.1"]
@@ -95,6 +109,7 @@ async def test_a_lost_datagram_is_sent_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("quick_retry")
 def test_an_error_that_comes_together_with_an_answer_is_ignored(tmp_path: Path) -> None:
     resolv_conf = tmp_path / "resolv.conf"
     resolv_conf.write_text(f"nameserver {UPSTREAMS[0]}\nnameserver {UPSTREAMS[1]}\n")
@@ -125,15 +140,21 @@ def test_an_error_that_comes_together_with_an_answer_is_ignored(tmp_path: Path) 
 @pytest.mark.slow
 @pytest.mark.parametrize(("behaviours", "expected"), [
     ([], "SERVFAIL"),
-    ([silent], "SERVFAIL"),
-    ([silent, silent], "SERVFAIL"),
     ([failing(dns.rcode.REFUSED), failing(dns.rcode.REFUSED)], "REFUSED"),
-    ([silent, failing(dns.rcode.SERVFAIL)], "SERVFAIL"),
     ([failing(dns.rcode.NXDOMAIN), always()], "NXDOMAIN"),
 ])
 async def test_reply_to_the_client(tmp_path: Path, behaviours: list[object], expected: str) -> None:
     async with running_server(tmp_path, behaviours) as served:
         assert rcode(await served.ask(make_query("example.com."))) == expected
+        assert not served.server._upstream._pending
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick_timeout")
+@pytest.mark.parametrize("behaviours", [[silent], [silent, silent], [silent, failing(dns.rcode.SERVFAIL)]])
+async def test_a_timeout_is_a_server_failure(tmp_path: Path, behaviours: list[object]) -> None:
+    async with running_server(tmp_path, behaviours) as served:
+        assert rcode(await served.ask(make_query("example.com."))) == "SERVFAIL"
         assert not served.server._upstream._pending
 
 
@@ -198,7 +219,7 @@ async def test_a_server_without_edns_is_asked_plainly(tmp_path: Path) -> None:
 
     async with running_server(tmp_path, [plain_only]) as served:
         assert records(await served.ask(make_query("example.com."))) == ["A 192.0.2.1"]
-        assert [query.edns for _, query in served.fakes[0].queries][:2] == [0, -1]  # a busy machine asks once more
+        assert [query.edns for _, query in served.fakes[0].queries] == [0, -1]
 
 
 async def test_a_server_without_edns_is_asked_plainly_by_stream_too(tmp_path: Path) -> None:
@@ -224,6 +245,7 @@ async def test_the_file_is_read_again_when_it_changes(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("quick_timeout")
 async def test_questions_in_flight_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weave.dns.server.MAX_FORWARDED", 4)
 

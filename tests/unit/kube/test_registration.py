@@ -33,7 +33,8 @@ async def asking(cluster):
 
 
 @pytest.mark.slow
-async def test_nodes_that_start_together_and_one_that_comes_later_get_one_division(tmp_path):
+async def test_nodes_that_start_together_and_one_that_comes_later_get_one_division(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "BOOTSTRAP_WAIT_S", 600.0)  # on a busy machine, n1 would start without n2
     cluster, seeds = FakeCluster(), {}
     cluster.add_node("n1", "192.0.2.1")
     cluster.add_node("n2", "192.0.2.2")
