@@ -116,22 +116,25 @@ class Agent:
     # -- client -----------------------------------------------------------------------------------------------------
 
     async def _attempt(self, probe: Probe, timeout_s: float) -> str:
+        connected = asyncio.Event()
         try:
             async with asyncio.timeout(timeout_s):
-                return await (self._resume(probe) if probe["resume"] else self._connect(probe))
+                return await (self._resume(probe) if probe["resume"] else self._connect(probe, connected))
         except TimeoutError:
-            return "!timeout"
+            return "!a timeout after the TCP handshake" if connected.is_set() else "!timeout"
         except (ConnectionError, EOFError):
             return "!reset"
         except OSError as exc:
             return f"!{errno.errorcode.get(exc.errno or 0, exc)}"
 
-    async def _connect(self, probe: Probe) -> str:
+    async def _connect(self, probe: Probe, connected: asyncio.Event) -> str:
         address = await self._resolve(probe) if probe["resolver"] else probe["address"]
         sock = _socket(probe["family"], socket.SOCK_DGRAM if "UDP" in probe["traffic"] else socket.SOCK_STREAM)
         received, is_held = bytearray(), False
         try:
             await self._loop.sock_connect(sock, (address, probe["port"]))
+            if sock.type == socket.SOCK_STREAM:
+                connected.set()
             if "UDP" in probe["traffic"]:
                 reply = await self._echo(sock, LARGE_BYTES if probe["traffic"] == "LARGE_UDP" else 0)
             elif probe["traffic"] == "STREAM":

@@ -1,6 +1,6 @@
 """Group containers into workloads, for the web UI and for `weave flows` on a terminal. Pure.
 
-The first rule that applies names the workload of a container:
+A container's workload name comes from the first matching row:
 
     a Compose service     PROJECT/SERVICE
     a Kubernetes pod      NAMESPACE/OWNER, where OWNER is the pod's name without its generated suffix or ordinal

@@ -98,8 +98,8 @@ def up(hosts: int, options: tuple[str, ...], policy_dir: Path | None, example: b
 
         started = start_example(selected)
         click.echo(f"example started: {' '.join(started)}" if started else "the example is running already")
-        click.echo(f"to see it in a browser, run: {selected.cli_prefix} ui\n"
-                   f"to list its connections, run: {selected.cli_prefix} exec h1 -- weave flows")
+        click.echo(f"to open the web UI, run: {selected.cli_prefix} ui\n"
+                   f"to list the connections, run: {selected.cli_prefix} exec h1 -- weave flows")
 
 
 @lab.command()

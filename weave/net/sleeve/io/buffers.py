@@ -193,7 +193,7 @@ class RelaySend:
         self._burst = Burst(_RELAY_WORDS * 8 // IOVEC_BYTES)
 
     def send(self, slot: Slot, head: bytes, descriptor: int, name: Name) -> int:
-        """Send the frame batch in a slot with this relay header before each fragment; return 0 or an error number."""
+        """Send the frame batch that `slot` stores, and prefix each fragment with `head`. Return 0 or an errno."""
         total, words, source = slot.total, self._iovec, slot.iovec
         end, source_end = total * _RELAY_WORDS, total * PAIR_WORDS
         self._head[:] = head
