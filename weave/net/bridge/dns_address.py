@@ -13,8 +13,7 @@ import errno
 from collections.abc import Sequence
 
 from weave.addresses import IPAddress, IPInterface, parse_interface
-from weave.errors import EnvironmentFailure
-from weave.net.bridge.dns_port import HAS_LISTENER, PORT
+from weave.net.bridge.dns_port import HAS_LISTENER, PORT, SocketMatch
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.replies import read_link
@@ -71,29 +70,18 @@ class DnsAddresses:
                                   impact="DNS queries are not forwarded to other hosts")
         self._bridge = bridge
         self._servers: Sequence[IPAddress] | None = None
-        self._finds_sockets = True
-        """The kernel has nft_socket, and so can detect whether a router listens."""
+        self._socket_match = SocketMatch()
 
     async def reconcile(self, servers: Sequence[IPAddress]) -> None:
         """Add the DNS server IPs to the bridge, and DNAT queries for the second IP to the given remote routers."""
         self._add_to_bridge()
         self._servers = servers
-        try:
-            await self.table.apply()
-        except EnvironmentFailure:
-            if not self._finds_sockets:
-                raise
-            self._finds_sockets = False
-            try:
-                await self.table.apply()
-            except EnvironmentFailure:
-                self._finds_sockets = True  # nft_socket was not the cause
-                raise
+        await self._socket_match.apply(self.table)
 
     def _desired(self) -> list[Table] | None:
         if self._servers is None:
             return None
-        table = forwarding_table(self.addresses, self._servers, finds_sockets=self._finds_sockets)
+        table = forwarding_table(self.addresses, self._servers, finds_sockets=self._socket_match.is_supported)
         return [] if table is None else [table]
 
     def _add_to_bridge(self) -> None:

@@ -62,6 +62,27 @@ def rewrite_table(addresses: Collection[IPAddress], *, finds_sockets: bool = Tru
         base_chain(name, "replies", matching("s", LISTEN_PORT, "goto from_port_53", "reply from weave DNS"))])
 
 
+class SocketMatch:
+    """Detects whether the kernel has nft_socket, which rules need to match packets that have a local listener."""
+
+    def __init__(self) -> None:
+        self.is_supported = True
+
+    async def apply(self, table: ManagedTable) -> None:
+        """Load a table whose rules depend on `is_supported`. If the load fails, try again without the socket match."""
+        try:
+            await table.apply()
+        except EnvironmentFailure:
+            if not self.is_supported:
+                raise
+            self.is_supported = False
+            try:
+                await table.apply()
+            except EnvironmentFailure:
+                self.is_supported = True  # nft_socket was not the cause
+                raise
+
+
 class DnsPort:
     """Owns the table that rewrites the DNS port."""
 
@@ -69,7 +90,7 @@ class DnsPort:
         self.table = ManagedTable("dns-port", (DNS_PORT_REWRITE,), self._desired,
                                   impact=f"weave DNS binds port {PORT}, so no other program can bind 0.0.0.0:{PORT}")
         self._addresses: frozenset[IPAddress] = frozenset()
-        self._finds_sockets = True
+        self._socket_match = SocketMatch()
         self._is_rootless = is_in_user_namespace()
         """Recent kernels forbid header rewrites in a user namespace, so the router binds port 53 there."""
 
@@ -79,13 +100,8 @@ class DnsPort:
             self.table.on_diverged()
             task_status.started()
             return
-        for finds_sockets in (True, False):
-            self._finds_sockets = finds_sockets
-            with suppress(EnvironmentFailure):  # the reconciler reports the failure
-                await self.table.apply()
-                break
-        else:
-            self._finds_sockets = True  # nft_socket was not the cause
+        with suppress(EnvironmentFailure):  # the reconciler reports the failure
+            await self._socket_match.apply(self.table)
         await self.table.run(task_status)
 
     def rewrite_at(self, addresses: Collection[IPAddress]) -> None:
@@ -99,7 +115,7 @@ class DnsPort:
                 self.table.trigger()  # the reconciler retries, and reports a lasting failure
 
     def _desired(self) -> list[Table]:
-        return [rewrite_table(self._addresses, finds_sockets=self._finds_sockets)]
+        return [rewrite_table(self._addresses, finds_sockets=self._socket_match.is_supported)]
 
 
 def _elements(addresses: Collection[IPAddress]) -> list[Element]:
