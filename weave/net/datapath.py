@@ -98,8 +98,8 @@ class Datapath:
                    grants: Mapping[tuple[str, str], Grant] = MappingProxyType({})) -> AsyncIterator["Datapath"]:
         """Adopt the devices, FDB entries and nftables tables of the previous router process; create missing ones.
 
-        `grants` holds the assigned MAC and addresses by container and interface, because a container may have added
-        addresses itself. An interface without a grant keeps the addresses that it has.
+        `grants` maps (container, interface) to the MAC and IPs that weave assigned; a container may have added other
+        IPs itself. For an interface that is not in `grants`, its current IPs are adopted.
 
         Works in the network namespace of the calling thread, or in that of the descriptor `netns`, which must stay
         open. Raise `EnvironmentFailure` if the host lacks permissions, kernel features or `nft`.
@@ -380,9 +380,9 @@ class Datapath:
 
     async def restore_exposed(self, interfaces: Collection[IPInterface], lent: Collection[IPInterface],
                               exposed: Collection[IPInterface] = ()) -> None:
-        """Restore the previous router process's bridge addresses. Also restore routing and SNAT for exposed subnets.
+        """Restore the previous router process's bridge addresses, and the routing and SNAT of `weave expose`.
 
-        The addresses in `lent` are exposed with masquerading, and the addresses in `exposed` without. Addresses that
+        The host routes the subnets of `lent` with masquerading, and the subnets of `exposed` without. Addresses that
         other programs added to the bridge stay.
         """
         await self._exposure.restore(interfaces, lent, exposed)
@@ -393,8 +393,8 @@ class Datapath:
     async def expose(self, interface: IPInterface, *, masquerade: bool = True) -> None:
         """Give the host an address in the overlay network, and route between its subnet and external hosts.
 
-        With `masquerade`, that traffic is SNATed to an address of the host. Masquerading lasts while any host address
-        in the subnet is exposed with it.
+        With `masquerade`, that traffic is SNATed to an address of the host. The subnet stays masqueraded while any
+        of the host's addresses in it has `masquerade` set.
         """
         await self.add_bridge_address(interface)
         await self._exposure.expose(interface, masquerade=masquerade)
@@ -411,7 +411,7 @@ class Datapath:
         await self.remove_bridge_address(interface)
 
     async def keep_sources(self, *, wanted: bool) -> None:
-        """Disable SNAT for connections from external clients to the local containers. Call this after each attach.
+        """If `wanted`, preserve the source IPs of external clients of local containers. Call this after each attach.
 
         By default, the source IPs of external clients are masqueraded, because containers on other hosts have no return
         route to those clients.

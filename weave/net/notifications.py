@@ -1,6 +1,6 @@
 """Detect drift of weave's devices and firewall rules from kernel notifications. Pure.
 
-Every removal of one of weave's devices or addresses counts, even by the router itself. An unnecessary resync costs
+Any removal of a weave device or address is drift, even if the router removed it. An unnecessary resync costs
 milliseconds, while a missed resync costs packets. `altered_entries` handles forwarding entries.
 """
 

@@ -235,7 +235,7 @@ class Overlay:
     async def set_local(self, local: Local, take_changes: Callable[[], tuple[set[Mac], set[Packed]]]) -> None:
         """Replace the local MACs and IPs, which take priority over conflicting MACs and IPs from peers.
 
-        `take_changes` returns the MACs and addresses of containers that may have changed since its last call.
+        Each call of `take_changes` returns the container MACs and IPs that may have changed since the last call.
         """
         self.local = local
         async with self._lock:
@@ -369,7 +369,7 @@ class Overlay:
     def _moved(self, change: ForwardingChange) -> list[bytes]:
         """Return gratuitous ARP and ND frames that notify local containers of remote IPs whose MAC has changed.
 
-        The frames that remote containers send do not arrive, because the bridge suppresses ARP and ND.
+        A remote container's own announcements do not arrive, because the bridge suppresses ARP and ND.
         """
         known = self.table.actual.neighbours
         frames = [announcement(mac, ip) for ip, mac in change.neighbours

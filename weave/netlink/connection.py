@@ -196,7 +196,7 @@ class Netlink:
     def dump(self, message: Message, subject: str) -> list[bytes]:
         """Return the bodies of all replies, which form a consistent snapshot.
 
-        Raise `NetlinkFailure` if the list is incomplete or cannot be started.
+        Raise `NetlinkFailure` if the dump fails or is incomplete.
         """
         for _ in range(DUMP_ATTEMPTS):
             bodies, interrupted = self._dump_once(message, subject)

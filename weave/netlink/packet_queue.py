@@ -1,6 +1,6 @@
 """The NFQUEUE messages with which a process receives packets and returns verdicts. Pure.
 
-    rule: queue N ──► packet (id, bytes) ──► program ──► verdict: let it pass, or go through the rules again as another
+A verdict either accepts the packet (NF_ACCEPT), or replaces the packet and runs the hook again (NF_REPEAT).
 
 Source: linux/netfilter/nfnetlink_queue.h.
 """

@@ -106,11 +106,11 @@ class ManagedTable:
                 await self.reconciler.run(task_status)
 
     def update_elements(self, transaction: Sequence[Message]) -> None:
-        """Change set elements immediately through netlink. Only for `Updates.NETLINK` and `Updates.DYNAMIC` sets.
+        """Change elements of `Updates.NETLINK` and `Updates.DYNAMIC` sets immediately, through netlink.
 
-        The `desired` callback must already return the changed state. If the table is missing or has an unexpected
-        structure, the reconciler reloads it. As an exception, elements may be added to an `Updates.DECLARED` set before
-        the next reconcile would add them.
+        In an `Updates.DECLARED` set, only add elements that the next reconcile would add anyway. The `desired` callback
+        must already return the changed state. If the table is missing or has an unexpected structure, the reconciler
+        reloads it.
         """
         if self._replay is not None:
             self._replay.append(transaction)

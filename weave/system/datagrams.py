@@ -1,6 +1,6 @@
 """Bindings for recvmmsg(2) and sendmmsg(2), which receive or send a batch of datagrams.
 
-    messages  [ msghdr length ][ msghdr length ]...   each points to a socket address and to the parts of a datagram
+    A batch is an array of `struct mmsghdr`. Each element points to a socket address and to one datagram's buffers.
 """
 
 import ctypes

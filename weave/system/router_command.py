@@ -1,7 +1,7 @@
 """The command that starts the router of this host. This module is kept fast to import.
 
-`weave install` creates a systemd service. `weave launch` does not read the options of that service, so it would start
-the router without its password.
+After `weave install`, the command is `systemctl start weave`. `weave launch` would ignore the service's options,
+including the password.
 """
 
 import os

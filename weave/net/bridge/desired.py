@@ -3,8 +3,8 @@
 Each change marks the MACs and addresses that it affects as dirty. Only marked entries are compared with the kernel's
 entries, in batches. So the cost of a change does not depend on the number of endpoints.
 
-If two endpoints have the same MAC or the same address, the first one in the order of (peer, MAC) is used, which is the
-same one on every host. Until both the peers and the endpoints have been set, the kernel's entries are kept.
+If two endpoints have the same MAC or the same address, every host uses the endpoint with the lowest (peer, MAC).
+Until both the peers and the endpoints have been set, the kernel's entries are kept.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -2,14 +2,14 @@
 
     containers ── veth ──┐
     host's addresses ── weave ──┬── vxlan-6784    peers with an IPv4 underlay address
-                                ├── vxlan6-6784   peers with an IPv6 one, made when there are any
-                                └── weave-sleeve  peers reached through the sleeve, made when there are any
+                                ├── vxlan6-6784   peers with an IPv6 underlay address (created on demand)
+                                └── weave-sleeve  peers reached through the sleeve (created on demand)
 
 The tunnel ports use port isolation, so the bridge never forwards a frame from one peer to another.
 
 The bridge snoops IGMP and MLD to learn which containers are members of a multicast group. A weave router sends the
 queries; if no router does, the bridge sends them. The host itself receives all multicast. Otherwise it could miss a
-neighbour solicitation for a new address, before the bridge has seen its membership report. The tunnel ports also
+neighbour solicitation for a new address, before the bridge has seen the host's MLD report. The tunnel ports also
 receive all multicast; `forwarding` selects the hosts that get a copy.
 """
 

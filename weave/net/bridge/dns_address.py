@@ -26,8 +26,8 @@ def forwarding_table(addresses: Sequence[IPAddress], servers: Sequence[IPAddress
                      finds_sockets: bool = True) -> Table | None:
     """Return the nftables table that DNATs DNS queries to these servers round-robin; None without servers.
 
-    All queries for the second address are forwarded. With `finds_sockets` (the kernel has nft_socket), container
-    queries for the first address are also forwarded while no router listens. Queries from the host itself need no such
+    All queries for `addresses[1]` are forwarded. With `finds_sockets` (the kernel has nft_socket), container
+    queries for `addresses[0]` are also forwarded while no router listens. Queries from the host itself need no such
     rule: they get an immediate ICMP error, because local ICMP errors are not rate-limited. Forwarded queries are
     masqueraded, so that the replies return through this host.
     """

@@ -6,9 +6,9 @@ therefore listens at `LISTEN_PORT`, and the table `inet weave_dns_port` rewrites
     query to :53 --> conntrack --> NAT --> host firewall, policy --> rewrite to :6753 --> router
     reply from :6753 --> rewrite to :53 --> conntrack --> NAT --> host firewall, policy --> client
 
-Conntrack, firewalls and policies see only port 53. NAT chains are the exception: Docker DNATs a published port 53 on
-every local address, so the first and the last NAT chain hide the port from the chains between them. The table does not
-enable conntrack. While no router listens, queries keep port 53, so that clients get a matching ICMP error.
+Conntrack, firewalls and policies see only port 53. Other NAT chains see port 6753, because Docker DNATs a published
+port 53 on every local address: weave rewrites the port before those chains and restores it after them. The table does
+not enable conntrack. While no router listens, queries keep port 53, so that clients get a matching ICMP error.
 """
 
 from collections.abc import Collection

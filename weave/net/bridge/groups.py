@@ -5,10 +5,11 @@ that have a forwarding entry for its MAC, or to all hosts if there is no entry. 
 groups. Several groups can share a MAC. Their packets go to the members of all these groups, so a host may get packets
 that it does not need, but never misses a packet.
 
-A MAC is never pruned if a link-local group may have it, because members of these groups need not report themselves.
-With IPv4, that is 224.0.0.0/24 and all groups with the same last 23 bits. With IPv6, it is every group with the last 32
-bits of a well-known group in `ff02::/16` (RFC 3307 reserves the small numbers for these) or of a solicited-node address
-(`ff02::1:ff00:0/104`).
+Members of link-local groups need not send reports, so every group that may share a MAC with one is always flooded:
+
+* IPv4: the last 23 bits match a group in 224.0.0.0/24.
+* IPv6: the last 32 bits match a well-known group in `ff02::/16` (the low group IDs, RFC 3307) or a solicited-node
+  address (`ff02::1:ff00:0/104`).
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,7 @@
 """Build IGMP and MLD general queries, to which containers reply with their multicast groups. Pure.
 
 The versions are IGMPv2 (RFC 2236) and MLDv1 (RFC 2710), as in the kernel's bridge. If several hosts send queries, a
-bridge elects the querier with the lowest source address. All weave routers use the same lowest address, so bridges
+bridge elects the querier with the lowest source address. All weave routers use the same source address, so bridges
 accept the queries of every router.
 """
 

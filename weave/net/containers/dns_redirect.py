@@ -1,7 +1,7 @@
 """Redirect a container's DNS queries from the host's name servers to weave DNS with DNAT.
 
-The router no longer uses this module: it answers queries inside the container. `redirect_dns` is a released name and
-stays for other programs.
+The router answers queries inside the container and does not use this module. `redirect_dns` stays because it is public
+API.
 """
 
 from collections.abc import Iterable

@@ -2,10 +2,10 @@
 
     host                        container
     vethwe...  ═══════ veth ═══ eth0
-    tbf: what it receives       tbf: what it sends
+    tbf: to the container       tbf: from the container
 
-A veth device has no queue, so each end gets the kernel's queueing discipline `tbf`. What a container sends is limited
-at its own end. A container that may change its own network (CAP_NET_ADMIN) can therefore remove that limit.
+A veth device has no queue, so each end gets the kernel's queueing discipline `tbf`. The egress limit is inside the
+container, so a container with CAP_NET_ADMIN can remove it.
 """
 
 import errno

@@ -1,7 +1,7 @@
 """The state machine of the encrypted links to all peers: takes events and the time, returns effects. Pure.
 
 The I/O layer must apply all effects in order before it passes in the next event. For example, a security association
-(SA) must be in the kernel before the message is sent that allows the other end to use it. On `ReconcileKernel`, the I/O
+(SA) must be in the kernel before a message allows the peer to use that SA. On `ReconcileKernel`, the I/O
 layer makes the kernel match `desired_wireguard`, `esp_in_use` and `protected`.
 """
 

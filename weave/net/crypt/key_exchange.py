@@ -1,20 +1,18 @@
 """Negotiate tunnel keys between two peers, and rekey before the keys expire. Pure.
 
-    initiator (the lower name)                            responder
-      offer   ------------------------------------------>   installs its inbound keys
-      installs both directions, sends with the new keys  <------------------------------------------  accept
-      confirm ------------------------------------------>   installs its outbound keys, sends with the new keys
-      <---------------------------------------------------  done
-      both remove the old keys after a grace period
+    1 offer     from the initiator (the lower peer name); the responder installs its inbound keys
+    2 accept    from the responder; the initiator installs the keys of both directions, and sends with them
+    3 confirm   from the initiator; the responder installs its outbound keys, and sends with them
+    4 done      from the responder; both ends remove the old keys after a grace period
 
 An end sends with new keys only after the other end has installed them. It removes old keys only when no packet
 encrypted with them can still arrive. So no packet is lost, even if messages are lost, delayed or duplicated. Only one
-end initiates, so exchanges never cross; the other end requests an exchange with a poke. An offer names the sender's
-current epoch, which also confirms that epoch if the confirmation was lost.
+end initiates, so exchanges never cross; the other end requests an exchange with a `poke` message. An offer names the
+sender's current epoch (generation of keys), and so replaces a lost `confirm`.
 
-Offers have increasing incarnations and numbers, which prevents replays. An initiator whose state file was restored from
-a backup starts too low. The responder then replies with the highest pair it has seen, in an authenticated message that
-is bound to the offer, and the initiator continues above that pair.
+Each offer carries an increasing pair (incarnation, number), which prevents replays. If the initiator's state file was
+restored from a backup, its pair is too low. The responder then replies with the highest pair it has seen, in an
+authenticated message that is bound to the offer. The initiator continues above that pair.
 
 Invariants: the keys of an epoch depend on ephemeral keys of both ends, so no key is used in two epochs, processes or
 directions. An association is installed only once, when its epoch begins, so its counter cannot restart.

@@ -10,8 +10,8 @@
 The handshake is `Noise_IKpsk2_25519_AESGCM_SHA256`; its prologue contains the names of both peers. The id of an offer
 is the start of its ephemeral key, and the id of an epoch comes from the handshake's hash. `cur` is the sender's current
 epoch. `spi` is the SPI with which the sender wants to receive, or 0 for no IPsec. `from` and `to` are the addresses
-that the sender uses. The floor is the latest offer that the responder has seen; a new one must exceed it. The first
-byte is not authenticated, so the contents of `accept` and `stale` are different enough not to be confused.
+that the sender uses. `floor` identifies the responder's latest received offer; a new offer must exceed it. The type
+byte is not authenticated, so `accept` and `stale` have distinct payloads that cannot be confused.
 
 The only error that decoders raise is `WireError`.
 """

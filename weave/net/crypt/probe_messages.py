@@ -1,10 +1,10 @@
 """Probes: small datagrams that two routers exchange through a tunnel. Pure.
 
-    kind u8 (1 request, 2 answer) | tunnel u8 | flags u8 | 0 | epoch (8) | token (8) | MAC (16) | padding
+    kind u8 (1 request, 2 answer) | tunnel u8 | flags u8 | 0 | epoch (8) | token (8) | tag (16) | padding
 
-The epoch selects the key of the MAC, which differs for each direction. An answer repeats the token of the probe. Flag 1
-means that the sender has proven this tunnel too. Padding gives a probe the size of the largest packet. A datagram with
-an unknown epoch is dropped after one lookup.
+The epoch selects the key of the authentication tag, one key per direction. An answer repeats the request's token.
+Flag 1 means that the sender has proven this tunnel too. Padding makes a probe as large as the largest packet. A
+datagram with an unknown epoch is dropped after one lookup.
 """
 
 from dataclasses import dataclass

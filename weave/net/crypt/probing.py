@@ -1,14 +1,14 @@
 """Health-check one tunnel with probes: verify the tunnel, detect failure, and retry with backoff. Pure.
 
-                small and large answered                  several lost in a row, or many of the latest
-    proving ------------------------------> proven ------------------------------> failed
-       ^  +------------ timeout ------------------------------------------------->   |
-       +------------------- after a backoff, or on a probe from the peer ------------+
+    proving -> proven    a small and a large probe were answered
+    proving -> failed    timeout
+    proven  -> failed    several probes in a row were lost, or many of the latest probes
+    failed  -> proving   the backoff has ended, or a probe from the peer has arrived
 
 A tunnel is used only while both ends have proven it, which each end flags in its probes. So no packet enters a tunnel
 that might not work, and both ends fail over together. While the peer's router is down (*suspended*), missing answers
-are ignored and a proven tunnel stays in use, because the kernels carry the traffic. When the router returns, its tunnel
-stays in use until the first answer or a timeout, because the router must exchange keys before it can answer.
+are ignored and a proven tunnel stays in use, because the kernels carry the traffic. A restarted router must exchange
+keys before it can answer probes, so the tunnel also stays in use until the first answer or a timeout.
 
 An overloaded host answers late and runs its own timers late. Neither counts as loss: a late answer is accepted, the
 timeout adapts to it, and the time during which the local process stalled is ignored.

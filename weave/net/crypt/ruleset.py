@@ -1,13 +1,13 @@
 """The nftables table `weave_links`, which drops VXLAN packets that bypass the encrypted tunnels. Pure.
 
-    output   weave-wg to an inner address: accept · to an ESP peer, encrypted: accept · to a trusted peer: accept ·
-             any other VXLAN or probe: drop
-    input    inner addresses from other devices: drop · from an ESP peer, not encrypted: drop ·
-             probes outside tunnels: drop · anything but VXLAN and probes from weave-wg: drop
-    forward  from or to weave-wg: drop
+    output   drop VXLAN and probes outside WireGuard and ESP, except VXLAN to a trusted peer
+    input    drop WireGuard's inner addresses on other devices
+             drop unencrypted probes, and unencrypted VXLAN from an ESP peer
+             from weave-wg, accept only VXLAN, probes and ICMPv6
+    forward  drop packets from or to weave-wg
 
-FDB entries and IPsec policies should already prevent all this. The table also protects while they are being changed,
-and after another process has flushed them. The table exists while a password is set, and stays when the router exits.
+FDB entries and IPsec policies normally keep VXLAN in the tunnels. The table prevents leaks while they change, and after
+another process has flushed them. The table exists while a password is set, and stays when the router exits.
 """
 
 from collections.abc import Iterable

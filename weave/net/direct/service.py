@@ -1,7 +1,7 @@
 """Bypass VXLAN for container traffic to hosts on the same LAN, while probes confirm that the direct path works.
 
-The kernel sends directly only while this service renews a lease, so a crashed router leaves no unmonitored path. Direct
-packets are still accepted for a while after this host stops sending, because the peer may stop later.
+This service keeps renewing a lease in nftables. If the router crashes, the lease expires and traffic returns to VXLAN.
+Direct packets are accepted for a while after this host stops sending, because the peer may stop later.
 """
 
 import logging

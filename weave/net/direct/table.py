@@ -1,12 +1,11 @@
 """The nftables table for direct links, which carry container traffic over a LAN without VXLAN. Pure.
 
-    container -> bridge -> VXLAN device -+-> VXLAN
-                           `to_lan`      +-> NIC === LAN === NIC
-                                                             `from_lan` -> weave-lan = weave-direct -> bridge
+    sender     container -> bridge -> VXLAN device, chain `to_lan` -> NIC
+    receiver   NIC, chain `from_lan` -> veth pair weave-lan/weave-direct -> bridge -> container
 
-`to_lan` takes an IP packet if another host has announced its destination MAC and address, and probes have verified the
-path to that host. `from_lan` accepts a packet from the MAC of such a host if its source is a container and its
-destination is a local container. The packet then enters the bridge as it would from VXLAN, so policy, the source guard,
+`to_lan` diverts an IP packet if another host has announced its destination MAC and address, and probes have verified
+the path to that host. `from_lan` accepts a packet from a verified host's MAC if its source is a container and its
+destination is a local container. The packet then enters the bridge as it would from VXLAN, so policy, anti-spoofing,
 services and `weave flows` work unchanged. No packet is routed: the host's firewall, routes, conntrack and reverse path
 filter do not apply, and the TTL stays the same.
 
@@ -62,7 +61,7 @@ class Rules:
 def direct_table(rules: Rules, local: Mapping[Packed, Mac], remote: Iterable[tuple[int, str, str]]) -> Table:
     """Return the nftables table for direct links between these local and remote containers.
 
-    The kernel binds rules and hooks to interface indexes. Comments hold the indexes, so a new device forces a reload.
+    The kernel binds rules and hooks to ifindexes. Rule comments list them, so a recreated device forces a reload.
     """
     sets = [NftSet(LEASE, f"type ether_type; flags timeout; timeout {LEASE_S}s;", updates=Updates.DYNAMIC)]
     targets = {(version, key): element for version, key, element in remote}

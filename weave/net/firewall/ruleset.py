@@ -1,14 +1,14 @@
-"""The nftables tables that filter VXLAN from unknown hosts and that masquerade exposed subnets. Pure.
+"""The nftables tables that filter VXLAN from unknown hosts and masquerade the subnets of `weave expose`. Pure.
 
     table inet weave        set vteps4, vteps6: underlay addresses of the peers that send plain VXLAN
       chain guard           (input) VXLAN from the bridge: drop · from a VTEP: accept · from any other address: drop
-      chain untracked       (prerouting) VXLAN from neither the bridge nor a VTEP: no conntrack, and so no NAT
+      chain untracked       (prerouting) VXLAN from neither the bridge nor a VTEP: notrack, so no NAT
       chain forward         VXLAN from the bridge to another device: drop
                             packets that the host routes from one container subnet to another: drop
 
     table inet weave_nat    set local4, local6: local containers that see the addresses of external clients
       chain keep_source     from a container to a container on another host: no SNAT
-      chain source_nat      to a container in the sets: accept · between a subnet and external hosts: masquerade
+      chain source_nat      to local4, local6: no SNAT · between a subnet and external hosts: masquerade
 
 The second table exists only while a subnet is masqueraded, because a NAT chain enables conntrack for the whole host.
 With br_netfilter, every packet of a container also passes `untracked` and `forward`, so the first rules of these
@@ -86,7 +86,7 @@ def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPA
     those hosts. With `local`, two kinds of packets keep their source:
 
     * Packets from external clients to the `local` containers, whose replies pass this host anyway.
-    * Packets from a container to a container on another host, where network policy depends on the source. These packets
+    * Packets from a container to a container on another host, because network policy checks the source. These packets
       are SNATed to their own source IP. That prevents masquerading by other programs, such as kube-proxy for sources
       outside its `--cluster-cidr`.
     """

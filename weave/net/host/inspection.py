@@ -92,7 +92,7 @@ def links(netlink: Netlink) -> list[NetworkDevice]:
 def addresses(netlink: Netlink, index: int = 0, where: int | None = None) -> list[Address]:
     """Return the IPs of all devices or of one device. `where` is a namespace's nsid; the default is this namespace.
 
-    The VIP lease and the VIPs of an older release are omitted, because they expire.
+    Expiring addresses are omitted: the lease address for VIPs, and VIPs from an older release.
     """
     bodies = netlink.dump(messages.dump_addresses(index, where), "list addresses")
     return [item for item in map(read_address, bodies) if item is not None and not item.is_vip]

@@ -106,9 +106,9 @@ async def run_there_async(descriptor: int | None, job: Callable[[ExitStack], T])
 
 
 async def run_in_each(descriptors: Sequence[int], job: Callable[[int, ExitStack], T]) -> list[T | WeaveError]:
-    """Run a short job in several namespaces in sequence, on one new thread. The job gets each namespace's index.
+    """Run a short job in several namespaces in sequence, on one new thread. Return each result or `WeaveError`.
 
-    Return the result or the `WeaveError` of each run. The job also receives an `ExitStack` for slow cleanup, which runs
+    The job receives the namespace's index in `descriptors`, and an `ExitStack` for slow cleanup. That cleanup runs
     after this function returns.
     """
     def visit_all(later: ExitStack) -> list[T | WeaveError]:

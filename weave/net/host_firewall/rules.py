@@ -4,12 +4,12 @@ Docker, ufw and many operators configure a default drop. With br_netfilter (`net
 that also drops packets between containers on weave's bridge. An accept in one table cannot override a drop in another
 table. So weave's rules go into the table that drops, in a separate chain for each hook:
 
-    FORWARD          foreign rules; jump to WEAVE-FORWARD; then only a rule or the policy that drops the rest
+    FORWARD          other programs' rules, then the jump to WEAVE-FORWARD, then the default drop
     WEAVE-FORWARD    from the bridge to the bridge: accept
-                     to a bridge of other containers: return
-                     from or to an exposed subnet: accept
-    INPUT            likewise; jump to WEAVE-INPUT
-    WEAVE-INPUT      from the bridge: DNS: accept · else: return
+                     to another container network's bridge: return
+                     from or to a subnet of `weave expose`: accept
+    INPUT            the same order, with a jump to WEAVE-INPUT
+    WEAVE-INPUT      from the bridge: accept DNS, otherwise return
                      the ports that peers connect to: accept
 
 The default drop may be in another chain that every packet passes, such as `DOCKER-USER` or `ufw-reject-forward`. The
@@ -217,8 +217,8 @@ def _default_drops(table: FilterTable, chain: str, callers: Mapping[str, int]) -
 def plan(table: FilterTable, hook: Hook, desired: tuple[HostRule, ...], written: Written | None) -> list[Edit]:
     """Return the edits that give a table the desired rules for a hook. Without rules, weave's chain is removed.
 
-    `written` is the router's last write, or None after a start. If another program has changed weave's chain since, for
-    example by restoring a saved file, the rules are replaced, because they may accept too much.
+    `written` is what the router last wrote to the chain, or None after a router start. A chain that differs from
+    `written` is rewritten, because another program may have made it accept too much.
     """
     jumps, drops = table.jumps(hook), entries(table, hook) if desired else {}
     listed = table.weave_chains.get(hook.weave_chain)

@@ -127,8 +127,8 @@ class HostFirewall:
     async def _dropping_tables(self, listing: Json, deciding: set[str]) -> list[TableName]:
         """Return the nftables tables that may drop weave's traffic.
 
-        Other programs' base chains with the policy `accept` are added to `deciding`, so that the caller can watch them
-        for new drop rules.
+        `deciding` is an output: it collects other programs' base chains whose policy is `accept`. The caller watches
+        these chains for new drop rules.
         """
         found = set(nftables.dropping_tables(listing))
         for table_name, chain in nftables.undecided(listing):

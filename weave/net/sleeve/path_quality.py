@@ -1,13 +1,10 @@
 """Choose between the direct path to a peer and the path through a relay. Pure.
 
-           clearly and lastingly worse than through the relay
-    direct --------------------------------------------------> relayed
-       ^ +---- no answer at all: handshakes find the relay ----> |
-       +--------------------------------------------------------- +
-           nearly as good for some time; the wait grows after each return that did not last
+    direct -> relayed   the direct path stays clearly worse, or is down (handshakes then find the relay)
+    relayed -> direct   the direct path is nearly as good for a hold-down time, which grows if the path flaps
 
-Both paths are measured simultaneously by pairs of equal probes, called *trials*. Only a trial that was lost on one path
-alone counts against that path: if both were lost, an end was busy or the whole network failed. Hysteresis between the
+Both paths are measured simultaneously by pairs of equal probes, called *trials*. A trial counts against a path if only
+that path lost its probe. If both probes were lost, a peer was busy or the whole network failed. Hysteresis between the
 thresholds for leaving and for returning keeps a path from flapping. Loss takes precedence over latency. This module
 only evaluates the paths; `trials` determines which end decides.
 """

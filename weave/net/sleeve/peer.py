@@ -6,8 +6,8 @@
 
 Datagrams are encrypted with `current` and decrypted with any of these sessions, so rekeying loses no packets. Several
 sessions can be pending if the RTT is longer than the handshake retry interval; the first datagram shows which one the
-peer uses. A peer's address is the source of its newest authenticated datagram. If it stops answering, every known
-address is tried.
+peer uses. A peer's address is the source of its newest authenticated datagram. If the peer stops answering, all its
+known addresses are tried.
 """
 
 from collections.abc import Iterable

@@ -69,11 +69,11 @@ class Relaying:
         return SendDatagram(RELAY_HEAD.pack(Kind.RELAYED, hops - 1, to, origin) + data[RELAY_BYTES:], where)
 
     def route(self, data: bytes, address: Address, count: int = 1) -> Address | None:
-        """Route a relayed datagram; return the next hop's address, `via(relay)` if it is for this host, or None.
+        """Return the next hop of a relayed datagram, or None to drop it. For this host, return `via(relay)`.
 
-        None means that the datagram is dropped. `data` holds the relay header that all `count` datagrams share, and at
-        least one more byte. The source address must belong to an authenticated peer. A datagram is forwarded only if
-        its relay header names that peer as the origin.
+        `data` holds the relay header that all `count` datagrams share, and at least one more byte. The source address
+        must belong to an authenticated peer. A datagram is forwarded only if its relay header names that peer as the
+        origin.
         """
         sender = self._at.get(address)
         if len(data) <= RELAY_BYTES or sender is None or sender.address != address or data[RELAY_BYTES] == Kind.RELAYED:

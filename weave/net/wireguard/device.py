@@ -1,7 +1,7 @@
 """Configure the device `weave-wg`. Blocking, not a hot path.
 
-The device has this peer's inner address and a route to those of all others. WireGuard itself rejects packets whose
-inner address does not belong to their peer. The keys exist only in the kernel and in this process.
+The device has this host's tunnel address, and a route to the tunnel addresses of all peers. WireGuard drops a packet
+whose source is not the sender's tunnel address. The keys exist only in the kernel and in this process.
 """
 
 import errno

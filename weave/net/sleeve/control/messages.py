@@ -1,10 +1,10 @@
 """The messages between the router and the sleeve process: length-prefixed msgpack maps. Pure.
 
     router -> sleeve   keys     static key, pre-shared keys
-                       peers    the whole list
+                       peers    all peers
                        macs     which MACs are behind which peer
                        quit
-    sleeve -> router   peers, macs   the present configuration, followed by
+    sleeve -> router   peers, macs   the current configuration, sent before `hello`
                        hello    version, process id
                        status   paths and counters
 """

@@ -2,7 +2,7 @@
 
 The library forwards frames to and from directly reachable peers. Each such peer has a *lane*: a cache entry with a
 session, an address and a datagram size. Unknown MACs, handshakes, probes, losses and relayed datagrams go to `Sender`
-and `Receiver`. The first frame that could have used a lane opens it; `_check_lanes` closes stale lanes.
+and `Receiver`. A peer's first eligible frame creates its lane; `_check_lanes` removes stale lanes.
 """
 
 import ctypes

@@ -1,8 +1,8 @@
 """The TAP device: the bridge port through which frames reach the sleeve process.
 
 The device is persistent. It keeps its place in the bridge and its forwarding entries while no sleeve runs, so a
-restarted sleeve continues at once. Frames have a virtio header and can have 64 KiB, without segmentation and checksums.
-Sealing such large frames is what makes the sleeve fast.
+restarted sleeve continues at once. Frames have a virtio header. With segmentation and checksum offload, a frame can be
+64 KiB long. Encrypting large frames makes the sleeve fast.
 """
 
 import errno

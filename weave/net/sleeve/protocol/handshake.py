@@ -100,8 +100,8 @@ def response_receiver(datagram: bytes) -> int:
 def complete(initiation: Initiation, datagram: bytes, now: float) -> SleeveSession:
     """Return the session of a completed handshake; raise `RemoteError` if the response does not authenticate.
 
-    The handshake state is not copied before use. Without the password, a forged response fails the earlier check of its
-    authentication tag, and cannot corrupt the state.
+    A failure corrupts the handshake state. Only a sender with the password can cause that, because the response's
+    authentication tag has already been checked.
     """
     _, remote, _ = RESPONSE_HEAD.unpack_from(datagram)
     at = RESPONSE_HEAD.size

@@ -1,7 +1,7 @@
 """The anti-replay window: like RFC 6479, but with a single large integer as the bitmap. Pure.
 
-Bit i of `_bits` stands for the counter `_marked - i`. Check a counter before opening its datagram, and mark it only
-after the datagram has authenticated, so that an attacker cannot move the window.
+Bit i of `_bits` stands for the counter `_marked - i`. Check a counter before decrypting its datagram. Mark the
+counter only after authentication, so that an attacker cannot move the window.
 """
 
 import ctypes

@@ -6,8 +6,8 @@
     cookie                  0 kind · 4 receiver · 8 nonce (12) · sealed cookie (32)
     relayed                 0 kind · 1 hops left · 2 zeros · 4 to (8) · 12 from (8) · 20 any of the above
 
-Numbers are little-endian, so that most machines can write them without conversion. The first byte inside a sealed
-control datagram is its type; padding at the end is ignored.
+Each field is shown as `offset name (size)`; *sealed* means encrypted and authenticated. Integers are little-endian.
+The plaintext of a control datagram starts with its type; padding at the end is ignored.
 """
 
 import struct
