@@ -3,7 +3,7 @@
 One process owns one database file. Once `Store.commit` returns, the changes survive a crash of the process or of the
 machine. A change set is stored atomically. The package contains no networking code.
 
-Public names are loaded on first use, so a core can import `store.changes` without loading trio and sqlite3.
+Public names are loaded on first use, so a module can import `store.changes` without loading trio and sqlite3.
 """
 
 from importlib import import_module

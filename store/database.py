@@ -56,8 +56,7 @@ class Database:
     def preallocate_log(self) -> None:
         """Preallocate the write-ahead log to its steady-state size.
 
-        Commits then do not grow the file. That avoids syncing file system metadata, which is as slow as syncing the
-        data.
+        A commit that grows the file must also sync file system metadata, which takes as long as the data sync.
         """
         with _translated(self._file):
             files.preallocate(self._file.wal, schema.LOG_BYTES)

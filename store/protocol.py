@@ -17,5 +17,5 @@ class Store(Protocol):
 
         Concurrent commits share one write to the disk. A cancelled commit may still be stored, but never partly.
         Raises `ChangeRefused` if the set exceeds a limit. Raises `StoreFull` if the disk is full. Raises
-        `StoreFailed` if the disk fails, and from then on for every commit.
+        `StoreFailed` if the disk fails; so does every later commit.
         """

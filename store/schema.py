@@ -1,12 +1,12 @@
-"""The schema of the database: configures connections, and creates, checks and upgrades databases.
+"""Define the database schema. Configure connections. Create, check and upgrade databases.
 
 `application_id` marks the file as weave's, and `user_version` is its schema version. A migration is one transaction, so
 a crash leaves either the old schema or the new one. The module works with any SQLite binding, so the tests run the same
 statements on a simulated disk.
 
-The write-ahead log (WAL) uses synchronous=FULL, because NORMAL lost acknowledged commits in simulated power cuts. A
-single exclusive connection lets SQLite keep the WAL index in memory. It also avoids SQLite's WAL-reset bug (fixed in
-3.51.3), which occurs only with two connections. Memory mapping is off, because a stray write to mapped memory would
+The write-ahead log (WAL) uses synchronous=FULL, because NORMAL lost acknowledged commits in simulated power cuts. With
+one exclusive connection, SQLite keeps the WAL index in memory and avoids its WAL-reset bug (fixed in 3.51.3), which
+needs two connections. Memory mapping is off, because a stray write to mapped memory would
 damage the file.
 """
 

@@ -1,9 +1,10 @@
 """The interface between the control API and the router, and the values that they exchange.
 
-The API accesses the router only through `Control`, which `weave.router` implements. The methods of `Control` involve
-several controllers. For all other requests, the API calls one controller through `Control.parts`. A method that only
-reads memory is synchronous; a method that waits for the disk, the kernel or other peers is async. The API sets the
-deadlines: a method waits as long as necessary, and a cancelled call leaves no partial change. To refuse a request, a
+The API accesses the router only through `Control`, which `weave.router` implements. A request that involves several
+controllers has a `Control` method. Other requests call one controller through `Control.parts`.
+
+A method that only reads memory is synchronous; a method that waits for the disk, the kernel or other peers is async.
+Methods have no deadlines; the API sets them. A cancelled call leaves no partial change. To refuse a request, a
 method raises an error of `weave.api.errors`, a plain `LocalError` (the request is invalid, 400) or an
 `EnvironmentFailure` (kernel, disk or peers failed, 503).
 """
@@ -204,7 +205,7 @@ class CniServer(Protocol):
     async def answer(self, plugin: str, body: bytes) -> tuple[int, str]:
         """Handle a request to a CNI plugin; return the exit status and the output of its executable.
 
-        `weave.cni.request` describes the data. An error is also returned as a status and output.
+        `weave.cni.request` describes the formats. Errors are returned too, not raised.
         """
 
 
@@ -360,7 +361,7 @@ class Control(Protocol):
     async def detach(self, spec: DetachSpec) -> Sequence[IPInterface]:
         """Detach a container, or remove some of its addresses; return the removed addresses.
 
-        Extra interfaces that were attached by hand are removed too, unless single addresses are named.
+        If `spec` lists no addresses, manually attached secondary interfaces are removed too.
         """
 
     async def endpoints(self, after: int | None) -> tuple[int, Sequence[EndpointReport]]:
@@ -372,7 +373,7 @@ class Control(Protocol):
     def hosts(self) -> tuple[Sequence[HostAddresses], bool]:
         """Return the IPs of all hosts, and whether that list is complete.
 
-        A change of these IPs also increments the generation number of `endpoints`.
+        A change of these IPs increments the generation that `endpoints` returns.
         """
 
     async def release(self, ident: str, address: IPAddress | None) -> None:

@@ -105,7 +105,7 @@ def label_value(annotation: str) -> str:
 def labelled_addresses(labels: Labels) -> tuple[IPAddress, ...] | None:
     """Return the egress IPs in a container's label; None if the container has no egress label.
 
-    An invalid label yields no egress IP, so the container's outbound traffic is dropped.
+    An invalid label gives an empty tuple, so the container's outbound traffic is dropped.
     """
     if LABEL not in labels:
         return None

@@ -1,11 +1,10 @@
 """The specification of a service, its syntax in commands and labels, and its report as JSON and as a table.
 
-    shop 80:8080 53/udp http:/health near
-    |    |       |      |            options: sticky, near, external-ip=192.168.1.50 or external-ip=any
-    |    |       |      |            check-host=shop.example, check-interval=5, check-timeout=3, prefer-host=h1,h2
-    |    |       |      the health check: tcp, http:/PATH, https:/PATH or none, optionally with a port as in tcp:9000
-    |    |       ports, as PORT[:TARGET_PORT][/udp] or FIRST-LAST[/udp]
-    name
+    syntax  NAME PORT... [CHECK] [OPTION...], as in: shop 80:8080 53/udp http:/health near
+    PORT    PORT[:TARGET_PORT][/udp] or FIRST-LAST[/udp]
+    CHECK   the health check: tcp, http:/PATH, https:/PATH or none, optionally with a port as in tcp:9000
+    OPTION  sticky, near, external-ip=192.168.1.50, external-ip=any,
+            check-host=shop.example, check-interval=5, check-timeout=3, prefer-host=h1,h2
 """
 
 import re

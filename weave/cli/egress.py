@@ -28,8 +28,8 @@ def add(addresses: Sequence[str], members: Sequence[str], prefer_hosts: Sequence
         exclude_hosts: Sequence[str]) -> None:
     """Add or change a rule that SNATs containers to an egress IP.
 
-    ADDRESS is an unused IP of the hosts' LAN. One host owns it, and it fails over to another host. For dual-stack
-    containers, specify one IPv4 and one IPv6 address.
+    ADDRESS is an unused IP of the hosts' LAN. One host owns the IP; if that host fails, another takes over. For
+    dual-stack containers, specify one IPv4 and one IPv6 address.
     """
     lists = {"from": members, "prefer_hosts": prefer_hosts, "exclude_hosts": exclude_hosts}
     body = {key: list(words) for key, words in lists.items() if words}  # older routers know only the first field

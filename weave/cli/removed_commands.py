@@ -117,7 +117,7 @@ def advice_for_command(name: str) -> str | None:
 def advice_for_option(words: Sequence[str], known: Sequence[str]) -> str | None:
     """Return the error message for the first removed option among unrecognised arguments.
 
-    Weave Net also took options with one dash. The message never quotes a value, which may be a password.
+    `-option` also matches, as in Weave Net. The message omits the value, which may be a password.
     """
     for word in words:
         option = word.partition("=")[0]

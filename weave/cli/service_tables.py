@@ -1,6 +1,6 @@
 """Render services, their backends and their VIPs for a terminal. Pure.
 
-Scripts get the released text of `weave.api.services.render_services` instead.
+Scripts get the stable format of `weave.api.services.render_services`.
 """
 
 from collections.abc import Iterator, Sequence

@@ -69,8 +69,8 @@ def input_for(chain: Chain, plugin: Values, capabilities: Values, args: Values, 
     """Build the JSON configuration that one CNI plugin reads from standard input.
 
     `capabilities` holds the requested values, such as IPs or a MAC. A value goes into `runtimeConfig` if the plugin
-    declares that capability. If no plugin declares it, and it is listed in `BY_ARGUMENT`, it goes into `args.cni`,
-    together with `args`.
+    declares that capability. `args.cni` receives `args`, and each `BY_ARGUMENT` capability that no plugin
+    declares.
     """
     conf: dict[str, object] = {**plugin, "name": chain.name}
     if chain.version:

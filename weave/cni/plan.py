@@ -92,8 +92,8 @@ def aliases_of(call: CniCall, host: CniSettings) -> tuple[str, ...]:
 def pod_name_of(call: CniCall, host: CniSettings) -> str | None:
     """Return the DNS name derived from a pod's name. The caller must validate it as a host name.
 
-    Podman passes the container name as the pod name. With nerdctl, the container's host name is used, which is the
-    service name under Compose.
+    Podman passes the container name as the pod name. nerdctl passes the container's host name, which Compose sets to
+    the service name.
     """
     pod, namespace = call.args.get("K8S_POD_NAME"), call.args.get("K8S_POD_NAMESPACE")
     pod = pod or call.args.get("NERDCTL_CNI_DHCP_HOSTNAME")

@@ -142,7 +142,7 @@ def _check_environment(verb: Verb, environment: Mapping[str, str]) -> None:
                        f"letter or digit, and have up to {MAX_CONTAINER_CHARACTERS} letters, digits, '_', '.' and '-'")
     if "CNI_IFNAME" in _NEEDS[verb] and not is_interface_name(interface):
         raise CniError(Code.INVALID_ENVIRONMENT, f"CNI_IFNAME {interface[:32]!r} should be up to 15 characters "
-                       "without space, '/' and ':'")
+                       "with no space, '/' or ':'")
 
 
 def is_interface_name(name: str) -> bool:

@@ -1,7 +1,7 @@
 """The settings of a router: the options of `weave router` and `weave launch`, validated and typed.
 
-This module only parses. It reports every error that can be detected without inspecting the host, in one line, before
-anything starts.
+This module only parses. Before anything starts, it detects all errors that need no inspection of the host. Each
+message is one line.
 """
 
 import argparse
@@ -142,7 +142,7 @@ class Settings:
 def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     """Return the settings for these arguments and this environment; raise `LocalError` if they are invalid.
 
-    A usage error exits the process with status 2 and one line.
+    On a usage error, print one line and exit with status 2.
     """
     given = build_parser().parse_args(argv)
     ranges = _ranges(DEFAULT_RANGE if given.ipalloc_range is None else given.ipalloc_range)
@@ -356,7 +356,7 @@ def _default_subnets(text: str, ranges: Sequence[IPNetwork]) -> tuple[IPNetwork,
         range_ = chosen.get(subnet.version)
         if range_ is None or not subnet.subnet_of(range_):  # type: ignore[arg-type]
             raise LocalError(f"--ipalloc-default-subnet {subnet} does not lie in --ipalloc-range "
-                             f"{range_ or 'because no range of that IP version is configured'}")
+                             f"{range_ or '(none is set for that IP version)'}")
         chosen[subnet.version] = subnet
     return tuple(chosen.values())
 
@@ -437,8 +437,8 @@ def _metrics_address(text: str, option: str) -> tuple[str, int] | None:
 def hide_password(argv: Sequence[str]) -> tuple[list[str], str | None]:
     """Remove `--password` from the arguments, so that the password does not appear in the process list.
 
-    Raise `LocalError` if the password is empty or `--password-file` is also given, because the option parser never sees
-    the removed option. A `--password` without a value is not removed, so that the parser reports the missing value.
+    Raise `LocalError` if the password is empty or `--password-file` is also given; the option parser cannot check
+    a removed option. A `--password` without a value stays, so that the parser reports the missing value.
     """
     kept: list[str] = []
     secret: str | None = None

@@ -1,7 +1,7 @@
 """Read and change the options file, /etc/weave/weave.env. Pure; `files` reads and writes it.
 
-systemd reads `NAME=value` lines from it, with quotes and continued lines (systemd.exec(5)). Only plain lines are
-changed. For other lines, the error message names the line that the user has to edit.
+The file has `NAME=value` lines (systemd.exec(5)). This module does not change a line that has quotes or a line
+continuation: an error asks the user to edit that line.
 """
 
 import re

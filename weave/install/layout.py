@@ -84,7 +84,7 @@ def next_steps(peers: Sequence[str], *, start: str, program: str) -> list[str]:
 def start_command(words: Sequence[str], root: Path, *, has_systemd: bool, program: str) -> str:
     """Return the command that starts the router: `systemctl` with systemd, otherwise `weave launch`.
 
-    If `root` is not `/`, the command only enables the service. `words` are the options and peers of the router.
+    If `root` is not `/`, the command only enables the service. `words` are the arguments of `weave launch`.
     """
     if root != Path("/"):
         return f"systemctl --root={root} enable weave"

@@ -32,8 +32,8 @@ class Membership:
 def find_membership(router: Client | None, database: Path) -> Membership | None:
     """Return this host's network, from the running router or else from the state file; None if there is no network.
 
-    Raise `LocalError` if the router has no peers but has already initialised IPAM, because its addresses could conflict
-    with those of any network that it joins.
+    Raise `LocalError` if the router has no peers but has already initialised IPAM: this host's container IPs could
+    conflict with the network to be joined.
     """
     try:
         report = None if router is None else router.report()

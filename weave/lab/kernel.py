@@ -28,8 +28,8 @@ def run(*words: str, stdin: str | None = None) -> str:
     if done.returncode:
         lines = (done.stderr or done.stdout).strip().splitlines() or [f"exit status {done.returncode}"]
         if "mount --make-rslave /" in lines[-1]:
-            raise EnvironmentFailure("the root directory of this chroot is not a mount point, which a lab needs; leave "
-                                     "the chroot, run `mount --bind DIR DIR` for its directory, and enter it again")
+            raise EnvironmentFailure("a lab needs the chroot's root directory DIR to be a mount point; leave "
+                                     "the chroot, run `mount --bind DIR DIR`, and enter the chroot again")
         raise EnvironmentFailure(f"`{' '.join(words)}` failed: {lines[-1]}")
     return done.stdout
 

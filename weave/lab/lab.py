@@ -402,9 +402,9 @@ class Lab:
 
 @contextmanager
 def temporary(name: str) -> Iterator[Lab]:
-    """Create a lab for the duration of the `with` block. First remove any crashed lab of the same name.
+    """Create a lab for the duration of the `with` block. Remove a leftover lab of its name first.
 
-    If the name is in use, the lab is called name-2, name-3 and so on.
+    If another temporary lab is using `name`, use name-2, name-3 and so on.
     """
     with reserved(name) as word:
         lab = Lab(word)

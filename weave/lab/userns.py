@@ -52,8 +52,8 @@ def enter_temporary() -> None:
 def enter(lab: str, *, keep: Callable[[], bool] | None = None) -> None:
     """If this process is unprivileged, continue in the namespaces of a rootless lab.
 
-    If the callback `keep` is given, the namespaces are created if they do not exist. At exit, they are removed unless
-    `keep` returns true.
+    With the callback `keep`, create the namespaces if they are missing. At exit, remove the namespaces if `keep`
+    returns false.
     """
     if is_privileged():
         return

@@ -4,7 +4,7 @@ The range cannot be changed later. So the router refuses a range that contains t
 peer. It also refuses the default range if a route of this host overlaps it. A host that has already joined a network
 skips these checks, and starts even if a VPN route now overlaps the range.
 
-The initial host count is derived from the configured peers. If that list includes this host, it is counted only once.
+The initial host count is derived from the configured peers. This host counts once, even if it is listed as a peer.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -34,8 +34,7 @@ async def prepare(settings: Settings, store: Store, own: Mapping[IPAddress, str]
                   routes_into: Callable[[IPNetwork], Sequence[ForeignRoute]]) -> Settings:
     """Set the initial peer count; raise `LocalError` if the IPAM range contains the IP address of a host.
 
-    `own` lists this host's addresses, each with its device. The checks are skipped if this host has already joined a
-    network.
+    `own` lists this host's addresses, each with its device. Do nothing if this host has already joined a network.
     """
     for range_ in settings.ipalloc_range:
         _, _, division, _ = table_names(range_.version)

@@ -1,8 +1,8 @@
 """Allow only one router in a network namespace.
 
 Two routers would overwrite each other's bridge, forwarding entries and nftables tables, even on different ports. The
-lock is an abstract Unix socket (unix(7)): its name is scoped to the network namespace, so it also excludes a router in
-a container with host networking, and the kernel releases it when the process exits.
+lock is an abstract Unix socket (unix(7)), which is scoped to the network namespace. So the lock also covers a container
+with host networking. The kernel releases the lock when the process exits.
 """
 
 import errno

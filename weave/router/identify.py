@@ -1,7 +1,7 @@
 """Print the peer name of a state directory; create the state file if it is missing.
 
-The Kubernetes agent needs the name before it starts the router, to register the router in the cluster. This fails while
-a router uses the state file.
+The Kubernetes agent registers this name in the cluster before it starts the router. The module fails while a router
+uses the state file.
 """
 
 import sys

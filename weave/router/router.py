@@ -1,7 +1,7 @@
 """The lifecycle of a router process: open the state file and the datapath, run the components, and clean up.
 
-Start: state file, identity, kernel, mesh, addresses, names, containers, control API; ready when all have started.
-Stop: the control API first, the state file last. What was programmed into the kernel stays, so containers keep their
+Start order: state file, identity, kernel, mesh, IPAM, DNS, containers, control API. The router is then ready.
+The control API stops first, and the state file closes last. Kernel state stays, so containers keep their
 connections while no router runs.
 """
 
@@ -66,7 +66,7 @@ async def wipe(settings: Settings, config: DatapathConfig, datapath: Datapath,
     try:
         await datapath.wipe()
     except FirewallNotCleaned as exc:  # not raised: systemd would restart a router that has left its network
-        log.error("reset left some firewall rules", extra=fields(reason=exc))  # noqa: TRY400 - not a bug
+        log.error("cannot remove all firewall rules", extra=fields(reason=exc))  # noqa: TRY400 - not a bug
         error_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         error_file.write_text(str(exc), encoding="utf-8")
     await wipe_links(config)

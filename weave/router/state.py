@@ -93,7 +93,7 @@ class SelfState:
 async def load_self(store: Store, database: Path | None = None) -> SelfState:
     """Load or create the local identity, increment the incarnation number, and store both.
 
-    With the path of the `database`, also detect whether the file was copied, and record this start in the marker.
+    If `database` is given, also detect whether that file was copied, and record this start in a marker file.
     """
     rows = await store.read(SELF_TABLE)
     seed = rows.get(SEED_KEY) or secrets.token_bytes(SEED_BYTES)
@@ -123,9 +123,9 @@ async def remember_targets(store: Store, added: Iterable[str], dropped: Iterable
                            replace: bool = False) -> None:
     """Persist the peer addresses that a user added or removed. Only one call may run at a time.
 
-    One address can be spelled in several forms, such as with or without the default port. Removing an address removes
-    all its spellings, and adding an address keeps only the latest spelling. `replace` removes every address that is not
-    in `added`.
+    An address has several spellings, such as with or without the default port. Removing an address removes
+    all its spellings. Adding an address keeps only the latest spelling. If `replace` is true, only the addresses
+    in `added` are kept.
     """
     texts = {dial_key(text, port): text.strip() for text in added}
     superseded = {*texts, *(dial_key(text, port) for text in dropped)}

@@ -1,7 +1,7 @@
 """Remove weave's rules from the host's firewall, and the DNAT rules of external IPs, after the router has stopped.
 
 The bridge, the tunnels and the policy rules stay, so running containers keep their connections. `weave-kube
-uninstall-node` runs this module. It fails while a router runs.
+uninstall-node` runs this module, which fails while a router runs.
 """
 
 import sys

@@ -123,7 +123,7 @@ def build_app(control: Control, statistics: Statistics, pages: Sequence[Route] =
 
     With `only_public`, serve only the operations that are allowed on the metrics port. With `only`, serve only the
     operations at that path. With `is_loopback`, the operations check the `Host` header to prevent DNS rebinding. The
-    pages do their own check, because they also accept a token.
+    pages check `Host` themselves, because they also accept a token.
     """
     operations = [operation for operation in all_operations(features)
                   if (operation.is_public or not only_public) and only in ("", operation.path)]

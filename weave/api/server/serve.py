@@ -1,8 +1,8 @@
 """Run the API server: listening sockets, connection limits and graceful shutdown.
 
 `weave.api.server.connection` handles HTTP on each connection. This module makes sure that no connection can stop the
-router, delay its shutdown or use too many resources. Idle connections, and requests whose head does not arrive, are
-closed after `IDLE_DEADLINE_S`.
+router, delay its shutdown or use too many resources. A connection is closed if no complete request headers arrive
+within `IDLE_DEADLINE_S`.
 """
 
 import contextlib
@@ -86,7 +86,7 @@ async def serve_public(
 ) -> None:
     """Serve the read-only status and metrics routes on TCP until cancelled. Port 0 selects a free port.
 
-    If `only` is a path, nothing else is served.
+    If `only` is set, serve only that URL path.
     """
     statistics = statistics or Statistics()
     with listen_tcp(host, port) as listener:

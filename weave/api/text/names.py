@@ -32,8 +32,8 @@ class NameDiagnosis:
 def diagnose_name(report: "Report", word: str, addresses: Sequence[str] = ()) -> NameDiagnosis:
     """Explain the router's DNS answer for a name, or for the reverse lookup of an address.
 
-    `addresses` is the router's lookup result for the name. It is needed because the status report does not list
-    Kubernetes services.
+    `addresses` is the router's lookup result for the name. The status report is not enough: it omits Kubernetes
+    services.
     """
     dns = report["DNS"]
     if dns is None:

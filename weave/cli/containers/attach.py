@@ -152,7 +152,7 @@ def _own_fqdn(router: Client, target: Target) -> str | None:
 def _rewrite(target: Target, done: object, extra_hosts: Sequence[str]) -> None:
     assert isinstance(done, dict)
     if target.hosts_file is None:
-        raise LocalError(f"{target.ident} is attached, but --rewrite-hosts failed: it has no /etc/hosts of its own")
+        raise LocalError(f"{target.ident} is attached, but has no /etc/hosts of its own, so --rewrite-hosts failed")
     addresses = [str(address).partition("/")[0] for address in done["addresses"]]
     rewrite_hosts(target.hosts_file, addresses, [str(name).rstrip(".") for name in done["fqdns"]], extra_hosts)
 

@@ -30,7 +30,7 @@ def trace(source: str, destination: str, port: str | None, npc_socket: str, as_j
     """Inspect the path between two endpoints in both directions, without sending packets.
 
     An endpoint is an address, a DNS name, NAMESPACE/POD, a container (an ID prefix, or anything that `weave attach`
-    accepts), a peer, or `host` for this host. Policy is evaluated for PROTOCOL/PORT (tcp/80). To send probes as well,
+    accepts), a peer, or `host` for this host. Policy is evaluated for PROTOCOL/PORT (default tcp/80). To send probes,
     use `weave check FROM TO`. The exit status is 1 if something is broken.
     """
     from weave.npc.explain.ends import parse_port

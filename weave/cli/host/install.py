@@ -29,7 +29,7 @@ MAX_LINE = 4096
 @click.option("--root", type=click.Path(file_okay=False, exists=True, path_type=Path), default="/", metavar="DIR",
               help="Install below DIR, to build a machine image (/).")
 def install(peers: Sequence[str], host: str | None, undo: bool, root: Path) -> None:
-    """Write the systemd units, options and password of the router. Only --join also starts the service.
+    """Write the systemd units, options and password of the router. The service starts only with --join.
 
     PEERs are other hosts to connect to, which must have the same password. Run this command again after each upgrade of
     weave. Your options and password are kept.

@@ -245,9 +245,9 @@ def _is_running(pid: int) -> bool:
 @click.option("--vxlan-port", metavar="PORT", help="With --force: the VXLAN port that it used.")
 @click.option("--state-dir", metavar="DIR", help="With --force: its state directory.")
 def reset(force: bool, **options: str | None) -> None:
-    """Leave the network permanently: hand over the address space, stop, and remove weave's devices, rules and state.
+    """Leave the network permanently: hand over IP ranges, stop the router, remove weave's devices, rules and state.
 
-    The command also removes weave's Docker networks, and stops if containers still use them.
+    The command also removes weave's Docker networks. It fails if containers still use them.
 
     If the router is not running, use --force, and pass the options with which the router was started.
     """

@@ -30,7 +30,7 @@ def connect(peers: Sequence[str], replace: bool) -> None:
 def invite(as_json: bool) -> None:
     """Print a token with which another host can join the network, and the command to run on that host.
 
-    The token is a secret. It admits one host, within 10 minutes.
+    The token is a secret. It works once, and expires in 10 minutes.
     """
     found = client().value("POST", "invite")
     assert isinstance(found, dict)

@@ -51,7 +51,7 @@ def apply(files: Sequence[Path], watch: str, deny: Sequence[str], policy_dir: Pa
     """Apply the policies in FILEs, and roll them back if they deny a connection that was used in the last hour.
 
     The command lists the traffic that the policies newly allow. The policies are also rolled back if this command
-    exits early. A rollback restores the previous policies exactly, and the exit status is then 1. A FILE may be a
+    exits early. A rollback restores the previous policies exactly, and gives exit status 1. A FILE may be a
     directory, or `-` for standard input.
     """
     from weave.api.flows import involves, parse_duration
@@ -72,7 +72,7 @@ def apply(files: Sequence[Path], watch: str, deny: Sequence[str], policy_dir: Pa
     for gap in record.gaps:
         warn(gap)
     if not record.flows:
-        warn("no connections were recorded in the last hour, so weave cannot detect broken traffic and roll back")
+        warn("no connections were recorded in the last hour, so broken traffic will not trigger a rollback")
     current, after = before_and_after(before, desired)
     require_denied(deny, after, desired, record, namespace)
     opened = openings(current, after)

@@ -39,7 +39,7 @@ def in_directory(directory: Path, data: Mapping[Path, bytes],
             raise LocalError(f"{path} would be parsed differently if saved as {where}; add explicit namespaces, "
                              "and use the same format (YAML or JSON) as the destination file")
         if where.exists() and where.read_bytes() == data[path]:
-            raise LocalError(f"{where} has these policies already; keep new policies outside the policy directory")
+            raise LocalError(f"{where} has these policies already; apply changes from outside the policy directory")
         if str(where) in found:
             raise LocalError(f"several input files would overwrite {where}; merge them into one file")
         found[str(where)] = data[path]

@@ -102,7 +102,7 @@ def changed(cluster: "Cluster", files: Sequence[Path], remove: Sequence[str], na
     before, after = before_and_after(cluster, change, replace=replace)
     after = without(after, remove, namespace)
     for name in unresolved(before, after):
-        warn(f"the addresses of {name} are not known until an applied policy names that domain; its connections may "
+        warn(f"the addresses of {name} are unknown until an applied policy uses that domain; connections to it may "
              "wrongly be listed as denied")
     return before, after
 
@@ -148,7 +148,7 @@ def parsed(path: Path, data: bytes, namespace: str) -> "FileContents":
 def _with_containers(cluster: "Cluster") -> "Cluster":
     """Add the running containers to the cluster state as pods.
 
-    Nothing is added if the manifests define a pod that is not a running container.
+    Do so only if every pod in the manifests is a running container.
     """
     from weave.npc.placement import Mode, Placement
 

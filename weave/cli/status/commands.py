@@ -40,7 +40,7 @@ def status(part: str | None, name: str | None, is_watching: bool, as_json: bool)
     if name is not None:
         if part != "dns" or is_watching:
             raise click.UsageError(f"unexpected argument {name!r}; only `weave status dns` takes a name, "
-                                   "without --watch")
+                                   "and not with --watch")
         _explain(name, as_json=as_json)
         return
     words = ["status", part] if part else ["status"]
