@@ -131,8 +131,7 @@ class LwwMap(PeerTable[K, Versioned[V]]):
     def ties_with_tombstone(self, key: K, peer: PeerName) -> bool:
         """Return whether a peer's value was written concurrently with a deletion, and won the tie-break.
 
-        The peer must then write its value again, because older routers let the deletion win in the gossip channel
-        `egress`.
+        The peer must then republish the value with a higher version: on older routers, a deleted egress rule wins.
         """
         winner = self.winner(key)
         return (winner is not None and winner[0] == peer and winner[1].value is not None

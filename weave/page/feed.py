@@ -1,7 +1,7 @@
 """The data feeds of the web UI, each with its own refresh interval. All viewers share the same data.
 
     report  hosts, containers, addresses and names, as this router knows them
-    hosts   the hosts of the report, sent alone if only their measurements have changed
+    hosts   sent instead of `report` if only the hosts' measurements have changed
     flows   recent connections on all hosts
     pairs   the same connections in the compact form that the web UI reads; sent instead of `flows` on request
     check   the findings of `weave check`

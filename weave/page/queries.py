@@ -1,9 +1,11 @@
 """Answer the requests of the web UI's details panel: check a path, and list the policies of a container.
 
-A check sends probes, and every user of the host can reach the loopback port. These routes therefore allow less than
-`weave check` does. A request needs the same access as the event stream, and a header that a cross-site request cannot
-set without a CORS preflight, which the router never grants. The source must be a container, and the destination a
-container or a service. Requests are rate-limited, and a check does not reconcile the datapath.
+A check sends probes, and every user of the host can reach the loopback port. So requests are restricted:
+
+* A request needs the same access as the event stream.
+* It needs a custom header. A cross-site request cannot set one, because the router grants no CORS preflight.
+* The source must be a container, and the destination a container or a service.
+* Requests are rate-limited. Unlike `weave check`, they do not reconcile the datapath.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence

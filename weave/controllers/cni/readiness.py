@@ -28,8 +28,8 @@ class Readiness:
     def check_policy(self, code: Code) -> None:
         """Raise `CniError` with `code` if network policy is expected but not yet loaded in the kernel.
 
-        Installing weave's CNI configuration only after the policy is loaded would not be enough. Another CNI
-        configuration that calls weave may still be on disk from before a reboot.
+        Delaying the installation of weave's CNI configuration cannot replace this check: a configuration from before
+        a reboot may still call weave.
         """
         if not self._is_guarded():
             raise CniError(code, "the router runs with --expect-npc, but the policy controller has no rules in the "

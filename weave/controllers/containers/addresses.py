@@ -173,7 +173,7 @@ class Addressing:
             return self.bridge
 
     def further_default_routes(self, request: AttachRequest) -> list[Route]:
-        """Return the second default route of a dual-stack container, for the IP version that `request.gateway` lacks.
+        """Return a dual-stack container's second default route: IPv6 if `request.gateway` is IPv4, and vice versa.
 
         The route is returned only if the bridge has an address in the container's subnet.
         """

@@ -1,7 +1,7 @@
 """Announce the endpoints of this host to the other peers: MACs, addresses, containers and labels.
 
-Announcements are debounced. Signing and publishing take a third as long as attaching a container, so the attach request
-returns first. Containers that start together are announced in one batch.
+Announcements are debounced. An attach request does not wait for signing and publishing, which would take a third
+longer. Containers that start together are announced in one batch.
 """
 
 import logging

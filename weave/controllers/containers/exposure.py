@@ -108,8 +108,8 @@ class HostExposure:
     async def claim_unrecorded(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Claim in IPAM the bridge IPs that are missing from the state file. Remove IPs that another host uses.
 
-        This applies only after the state file was lost. If the state file lists any bridge IPs, the router assumes that
-        a user added the unlisted IPs, and leaves them unchanged.
+        This applies only after the state file was lost. If the file lists at least one bridge IP, all other
+        bridge IPs count as added by a user, and stay unchanged.
         """
         task_status.started()
         for address in self._unrecorded:

@@ -87,9 +87,9 @@ class Naming:
         return [Put(TABLE, key, value) for key, value in rows if key not in self._registered]
 
     def removal(self, container: str, addresses: Sequence[IPAddress] | None) -> list[Change]:
-        """Return the row deletions for a container's DNS names with these addresses. None selects all addresses.
+        """Return the state file changes that delete a container's DNS names for `addresses` (None: all addresses).
 
-        The caller stores them and then calls `publish`.
+        The caller stores the changes, then calls `publish`.
         """
         if self._catalogue is None:
             return []

@@ -1,6 +1,6 @@
 """Track the MACs and addresses in use on other hosts, so that this host does not assign them again.
 
-The allocator avoids every announced address, even an address of an unreachable peer (`AnnouncedAddresses`). A request
+The allocator skips every address that a peer announces, even an unreachable peer (`AnnouncedAddresses`). A request
 for a specific address or MAC is refused only if a reachable peer announces it (`RemoteEndpoints`): a container of an
 unreachable peer may have moved, even to this host.
 """

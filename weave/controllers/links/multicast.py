@@ -1,7 +1,7 @@
 """Prune multicast: send a group's traffic only to hosts with members, once the membership has converged.
 
-Each host publishes the MACs of the groups that have members on it (`weave.net.bridge.groups`). A group is pruned, that
-is, not sent to hosts without members, only if no member can be missed:
+Each host publishes the MACs of the groups that have members on it (`weave.net.bridge.groups`). A group's traffic is
+withheld from a host without members only if both conditions hold:
 
 * the group has been known for a while, so that the first members have been published;
 * the host publishes its groups, and has been reachable for a while.

@@ -10,7 +10,7 @@
     slot_ports4, slot_ports6  address . protocol . port . slot : backend port, if the backends' ports differ
     range_*                   slot : backend address, for one port range
 
-The chain `balance` tries each group of slot numbers (`slots`) until a map has the slot. The slot number is passed in
+The chain `balance` computes one slot number per group (see `slots`), until a map matches. The number is passed in
 the packet's priority, because nft before 1.0.3 cannot concatenate a hash or a random number. nft 0.9.8 also cannot
 declare a map whose key and value are both concatenations, hence the separate maps for ports.
 
@@ -18,7 +18,7 @@ If a backend refuses a connection and the pool has other backends, the reset is 
 conntrack entry, so the retransmitted SYN is balanced again, among the backends that have not refused it. The client is
 refused when no such backend is left, or after `RETRY_TIMEOUT`.
 
-Only port ranges and source restrictions add rules. All other changes are set elements (`content`).
+Only port ranges and source restrictions add rules. Other changes only update elements (see `content`).
 """
 
 from collections.abc import Iterator, Mapping
@@ -56,8 +56,8 @@ def range_map(frontend: Frontend) -> str:
 def describe(name: TableName, content: Assignments, *, is_filled: bool = True, is_rootless: bool = False) -> Table:
     """Return the nftables table that load-balances the frontends in `content`.
 
-    If `is_filled` is false, the table has its rules, but no elements. With `is_rootless`, a refused connection may be
-    retried on the same backend, because recent kernels forbid header rewrites in a user namespace.
+    If `is_filled` is false, the table has its rules, but no elements. With `is_rootless`, a retry may pick the backend
+    that refused: skipping it needs a header rewrite, which recent kernels forbid in a user namespace.
     """
     special = {frontend: item for frontend, item in content.items() if has_rules(frontend, item)}
     special = {frontend: special[frontend] for frontend in sorted(special, key=range_map)}

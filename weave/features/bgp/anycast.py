@@ -3,7 +3,7 @@
 key    the address, 4 or 16 bytes
 value  an empty map
 
-A router that stops cannot know whether it will restart. It withdraws the addresses that another host advertises, so
+A stopping router cannot know whether it will restart. It withdraws a route if another host advertises it too, so
 that a shutdown black-holes no client. It keeps all other routes, so that a restart interrupts nothing.
 """
 

@@ -1,10 +1,10 @@
 """Connect Docker containers to the secondary networks listed in the label `weave.network/networks`.
 
-    docker run --label weave.network/networks=cameras@cam0 ...      the network's CNI file is in /etc/weave/networks
+    docker run --label weave.network/networks=cameras@cam0 ...   # the CNI files are in /etc/weave/networks
 
 A container gets a new network namespace at each start, which Docker reports as an event. The container's process may
-already be running when the interface appears. Interfaces that `weave attach --plugin` created are stored, and are
-recreated at each start until they are detached or the container is removed.
+already be running when the interface appears. An interface from `weave attach --plugin` is also recreated at each
+start, until it is detached or the container is removed.
 """
 
 import json

@@ -1,7 +1,7 @@
 """Load the rules that isolate Docker networks from each other (tables `weave_walls`).
 
-The rules for a network are loaded before its first container is connected. The ports of containers are needed only for
-multicast, and are added within a second.
+The rules for a network are loaded before its first container is connected. A container's bridge port is added to the
+rules within a second; only multicast needs it.
 """
 
 import socket

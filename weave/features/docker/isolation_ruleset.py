@@ -1,11 +1,10 @@
 """The two nftables tables that isolate each network with a dedicated subnet from all other networks. Pure.
 
-    table bridge weave_walls        frames that the bridge forwards, also from and to other hosts
-      chain forward                 from an isolated subnet: to its chain · from elsewhere to an isolated subnet: drop
-      chain from_10-40-1-0_24       to the same subnet: accept · multicast to its own ports: accept · else: drop
-    table inet weave_walls          packets that the host routes to the bridge
-      chain forward                 to an isolated subnet: drop · from a Docker bridge: drop · except replies,
-                                    published addresses (DNAT), and subnets in which the host is exposed
+`bridge weave_walls` filters bridged frames, including those from and to other hosts. It drops unicast that enters or
+leaves an isolated subnet. Multicast reaches only the containers of the sender's subnet.
+
+`inet weave_walls` filters packets that the host routes to the bridge. It drops packets to an isolated subnet, and
+packets from a Docker bridge. Exempt are replies, published addresses (DNAT), and subnets opened by `weave expose`.
 
 The host itself can reach its containers, as with Docker's own networks. The tables stay while no router runs.
 """

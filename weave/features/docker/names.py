@@ -1,9 +1,9 @@
 """Register the DNS names of Docker containers, and answer the DNS queries inside each container.
 
-    Join        serve      intercepts the container's queries before its process starts
-    started     started    returns the container's name and aliases, which the driver registers
-    renamed     refresh    replaces the old names with the current names
-    Leave       left       stops the interception, so that only Docker answers queries
+    at `Join`      `serve` intercepts the container's queries before its process starts
+    after start    `started` returns the container's name and aliases, which the driver registers
+    at a rename    `refresh` replaces the old names
+    at `Leave`     `left` stops the interception, so that only Docker answers queries
 
 A container resolves only names in the networks that it is connected to (see `weave.dns.container_view`).
 """

@@ -1,11 +1,11 @@
 """Store this host's Docker networks and their subnets, and gossip them in the channel `networks`.
 
 Networks with the same name form one network across all hosts. They normally have the same subnet, because the subnet is
-derived from the name (`driver.subnets`). Hosts may disagree after a partition. Then `subnets` lists the majority's
-subnet first on every host, and the containers in both subnets keep their addresses.
+derived from the name (`driver.subnets`). Hosts may disagree after a partition. Then all hosts prefer the subnet that
+most hosts use, and the containers in both subnets keep their addresses.
 
-An address outside these subnets belongs to the common network. A network that uses the common subnet has an entry
-without subnets, so that a host can detect that other hosts use a dedicated subnet for that network.
+An address outside all dedicated subnets belongs to the common network. A network on the common subnet is published
+with no subnets, so that hosts detect when they disagree on whether it has a dedicated subnet.
 
 A network with the option `scope=host` is published as `NAME@PEER`, so that it merges with no other network.
 

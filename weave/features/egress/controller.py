@@ -5,7 +5,7 @@
     the owner of each egress IP  --------------------------+
 
 The tables stay in the kernel when the router stops, and a restarted router leaves them unchanged until it has synced.
-A container is added to the tables before it is attached, so not even its first packet has another source IP.
+A container is added to the tables before it is attached, so even its first packet uses the egress IP.
 """
 
 import logging
@@ -304,8 +304,8 @@ class Egress:
     async def _reconcile_routes(self) -> None:
         """Reconcile the routing that egress IPs depend on.
 
-        This host gets an IP in the subnet of each container that it SNATs. Local containers are checked for a default
-        route that bypasses weave.
+        Give the bridge a gateway IP in the subnet of each container that this host SNATs. Detect local containers
+        whose default route bypasses weave.
         """
         found, owned = self._clients() if self._applied else [], self._vips.owned()
         with trio.fail_after(EXPOSE_TIMEOUT_S):

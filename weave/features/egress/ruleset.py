@@ -8,7 +8,7 @@
                                                             check_source: drop marked packets with another source
 
 Each host has an egress MAC that only these tables accept. So a host without the tables drops the frames instead of
-masquerading them. If no host owns the egress IP, the local host is the gateway and drops the packet.
+masquerading them. If no host owns the egress IP, the container's host drops the packet.
 
 Replies to inbound connections are not redirected: the host that did the DNAT has to reverse it.
 

@@ -107,7 +107,7 @@ class FlowCollector:
                  policy_socket: Path, cached: Callable[[], Mapping[FiveTuple, int]] = dict) -> None:
         """Create the collector of this host's flows.
 
-        `endpoints` returns the endpoints of all hosts, and the counter `changes` advances when they change. `cached`
+        `endpoints` returns the endpoints of all hosts, and `changes` counts endpoint changes. `cached`
         returns the bytes that the flow cache has forwarded since the previous call.
         """
         self._cached = cached

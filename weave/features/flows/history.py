@@ -39,7 +39,7 @@ class FlowHistory:
         self.flows = {pair_key(flow.client, flow.server, flow.protocol, flow.port): flow for flow in flows}
 
     def update(self, counted: Iterable[CountedFlow], beyond: float, offset: float) -> None:
-        """Merge the flows whose last activity is later than the monotonic time `beyond` into the history.
+        """Add to the history the flows that were active after the monotonic time `beyond`.
 
         `offset` converts monotonic time to Unix time.
         """

@@ -1,14 +1,14 @@
 """The nftables table that counts the connections of containers, and the decoding of its elements. Pure.
 
-    table bridge weave_flows          key of each set: client . server . protocol . port of the server
+    table bridge weave_flows          key of each set: client . server . protocol . server port
         opened4, opened6              connections that a container of this host opened
-        carried4, carried6            the bytes of these connections, in both directions
+        carried4, carried6            bytes of the opened connections, in both directions
         served4, served6              connections that a container of this host accepted
 
 A TCP connection is counted when it is accepted (SYN and ACK), so attempts to reach a closed port do not count. A UDP
-flow is counted at its first packet. The client's host counts a connection. The server's host counts the connections of
-external clients, which no weave host would count otherwise. New UDP flows are counted at a limited rate, so that a port
-scan does not fill the sets. A full set accepts no new elements; packets are not affected.
+flow is counted at its first packet. The client's host does the counting; for a client outside weave, the server's host
+does. New UDP flows are counted at a limited rate, so that a port scan does not fill the sets. A full set
+accepts no new elements; packets are not affected.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

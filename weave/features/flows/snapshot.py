@@ -1,8 +1,7 @@
 """Serialize a host's flow records, so that the flow counters survive a router restart. Pure.
 
-The kernel keeps counting during the restart. The file also holds the kernel's counters at the time of writing, so the
-difference shows what has been counted since. Times are from the monotonic clock, which a reboot resets together with
-the kernel's table.
+The kernel keeps counting during the restart. The snapshot includes the kernel's counters, so the restarted router
+can compute their increase. Times are monotonic; a reboot resets both that clock and the kernel's counters.
 """
 
 import json

@@ -1,7 +1,7 @@
 """The addresses of all hosts, including hosts that are down, and their encoding. Pure.
 
-A host lists its addresses in the feature `addrs` of its peer record. Routers of earlier releases relay the record
-unchanged; for these routers, only the advertised underlay addresses are known.
+A host lists its addresses in its peer record, under `addrs`. An older router relays that list but publishes none,
+so only its advertised underlay addresses are known.
 
 The mesh forgets a host that is down, but the host may still run other servers. So the directory keeps the host, also in
 the state file, for as long as the host owns address space: until `weave rmpeer` or `weave reset`.

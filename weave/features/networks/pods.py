@@ -83,8 +83,8 @@ class PodInterfaces:
     async def update(self, data: bytes) -> bool:
         """Apply an update from the agent. Return whether a full sync has completed since the router started.
 
-        An update has the keys `changed` (pods), `gone` (names of deleted pods) and the flag `used`. A full sync
-        consists of one or more updates; the first has `begins` and the last has `ends`.
+        An update has `changed` (pods), `gone` (names of deleted pods) and `used` (the agent reports every pod).
+        A full sync is one or more updates; the first has `begins` and the last has `ends`.
         """
         top = decode(data)
         if top.flag("begins"):

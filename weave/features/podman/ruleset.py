@@ -3,9 +3,9 @@
     table inet weave_published
       map bound_tcp4, any_tcp4   [host IP .] host port : container IP . port (likewise for UDP, SCTP and IPv6)
       set targets_tcp4           container IP . port
-      chain published            to a local address: DNAT by the maps
-      chain select_source        from the host or a container: masquerade · from other clients: keep the source
-      chain guard_loopback       from the bridge, with a loopback address: drop
+      chain published            DNAT packets to a local address, using the maps
+      chain select_source        masquerade the host and containers; other clients keep their source IP
+      chain guard_loopback       drop packets from the bridge that have a loopback address
 
 Connections to 127.0.0.1 need `route_localnet` on the bridge. That sysctl would also let containers reach the host's
 loopback services (CVE-2020-8558), which `guard_loopback` prevents.

@@ -1,8 +1,8 @@
 """Reconcile the load balancer tables of all service clients, and terminate connections to removed backends.
 
-Containers and the host's processes are load-balanced in their own namespace. Routed clients, whose router forwards
-packets for a service IP to this host, are load-balanced by the table `weave_inbound`. That table prefers local
-backends: their replies pass this host anyway, so they can see the client's source IP.
+Containers and the host's processes are load-balanced in their own namespace. The table `weave_inbound` load-balances
+external clients that are routed to a service IP through this host. It prefers local backends: their replies pass
+this host anyway, so the client's source IP is preserved.
 
 A pass recomputes only the services that have changed, unless the reachable hosts have changed.
 """

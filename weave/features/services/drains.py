@@ -2,7 +2,7 @@
 
     `weave service drain` on any host  ->  channel `drains`  ->  the backend's host  ->  channel `backends`: draining
 
-Only the backend's host applies a drain, so clients on hosts with older routers stop using the backend too. A drain
+The backend's host publishes the result in `backends`, so older routers also stop using the backend. A drain
 belongs to a container ID: it survives a restart of the container, and does not apply to a replacement.
 """
 

@@ -4,8 +4,8 @@
                                     ^                                    |
                                     '------- two successes in a row -----'
 
-A result that contradicts the state is rechecked early. So a failed backend gets no new connections after one check
-interval, `RECHECK_S` and two check timeouts.
+A result that contradicts the state is rechecked early. So a failed backend is down within one check
+interval + `RECHECK_S` + two check timeouts.
 """
 
 from dataclasses import dataclass

@@ -1,9 +1,9 @@
 """Run a TCP, HTTP or HTTPS health check from inside the backend's network namespace.
 
-So the check needs no route to the container, and no network policy blocks it. The check connects to the backend's
-address, so it fails, as clients would, if the server listens only on another address.
+The check needs no route to the container, and no network policy blocks it. Like a client, the check connects to the
+backend's address, so it fails if the server listens only on another address.
 
-An HTTPS check does not verify the certificate, like the kubelet's probes: the connection never leaves the container.
+Like a kubelet probe, an HTTPS check does not verify the certificate: the connection never leaves the container.
 """
 
 import errno

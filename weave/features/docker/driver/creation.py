@@ -6,7 +6,7 @@ Such a network is therefore deleted right after its creation, and recreated with
     created by compose, or internal     a dedicated subnet, derived from the name
     with a subnet in weave's range      that subnet
     with the option scope=host          a dedicated subnet that no other host uses
-    exists on other hosts               the subnet that it has on those hosts, unless they own it and are unreachable
+    exists on other hosts               the existing subnet, unless only unreachable hosts own its addresses
     all others                          the common subnet, shared with `weave attach`
 """
 

@@ -1,6 +1,7 @@
-"""Name a container's interface. Docker lets a remote driver choose only a prefix, and appends the first free number.
+"""Name a container's interface.
 
-The driver therefore renames the interface in the container's namespace, unless the requested name ends in 0.
+A driver chooses only a prefix, and Docker appends the first free number, starting at 0. If the requested name does not
+end in 0, the driver renames the interface afterwards.
 """
 
 import errno

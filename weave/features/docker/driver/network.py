@@ -9,8 +9,8 @@
 `Join` must work while Docker's API is unresponsive, because Docker starts containers before it serves its API. Such a
 container is attached under a provisional id, and gets its real id, name and labels once Docker responds.
 
-Docker normally provides external connectivity and published ports through `docker_gwbridge`. If the host is exposed in
-its subnet, a container without published ports uses the weave bridge as its gateway, and needs no second interface.
+Docker normally provides external connectivity and published ports through `docker_gwbridge`. A container without
+published ports uses the weave bridge as its gateway instead, if `weave expose` gave the host an IP in its subnet.
 """
 
 import logging

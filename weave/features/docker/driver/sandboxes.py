@@ -1,11 +1,11 @@
 """Complete an attachment after `Join`, in the container's network namespace, which Docker calls its sandbox.
 
-    1. Docker moves the interface into the namespace and configures it. The driver renames it, if the user asked.
-    2. If Docker received a host address (/32 or /128), the driver adds the subnet.
+    1. Docker moves the interface into the namespace and configures it. The driver renames the interface on request.
+    2. If the interface has only a /32 or /128 address, the driver adds the subnet.
     3. If the container was attached under a provisional id, it gets its real id, name and labels.
     4. Once Docker has started the container, the driver registers its names and stores its addresses.
 
-Docker rejects an interface whose subnet overlaps a route of the container, so step 1 runs without such routes.
+Docker rejects an interface whose subnet overlaps a route of the container, so the route is removed during step 1.
 """
 
 import logging

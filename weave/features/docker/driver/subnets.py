@@ -37,8 +37,8 @@ def choose_subnet(name: str, range_: IPNetwork, taken: Collection[IPNetwork],
                   is_usable: Callable[[IPNetwork], bool] = lambda _: True) -> IPNetwork | None:
     """Choose a subnet of `range_` for the Docker network `name`; return None if no subnet is free.
 
-    A candidate is skipped if it overlaps `taken` or contains an address in `used`. The exception is an address that is
-    configured with exactly the candidate subnet: it belongs to the same network, which another host has just created.
+    A candidate is skipped if it overlaps `taken` or contains an address in `used`. An address whose own subnet equals
+    the candidate does not count: another host has just created the same network.
     """
     others = [subnet for subnet in taken if subnet.version == range_.version]
     busy = [(int(address.ip), address.network) for address in used if address.version == range_.version]
