@@ -143,6 +143,30 @@ def test_a_pod_more_changes_elements_alone() -> None:
     assert sorted(element.name for element in change.added) == ["admitted4", "ingress4", "itself4"]
 
 
+def test_a_local_pod_is_compiled_again_when_its_labels_or_addresses_change() -> None:
+    key, compiler = Key("default", "a"), Compiler()
+    chosen = make_selector([Requirement("app", Operator.IN, frozenset({"a"}))])
+    cluster = Cluster({key: pod("a", OUTSIDE[0])}, policies={key: NetworkPolicy("default", "a", chosen, (), None)})
+    relabelled = replace(cluster, pods={key: replace(cluster.pods[key], labels={})})
+    for step, address in ((cluster, OUTSIDE[0]), (cluster, OUTSIDE[1]), (relabelled, OUTSIDE[1]),
+                          (replace(cluster, pods={}), OUTSIDE[1]), (cluster, OUTSIDE[1])):
+        local = LocalPods({key: (address,)})
+        assert compiler.compile(step, local) == Compiler().compile(step, local)
+
+
+@pytest.mark.parametrize(("old", "new"), [("ab", "abc"), ("abc", "ab"), ("ab", "bc"), ("a", "bc"), ("bc", "a")])
+def test_a_diff_has_exactly_the_removed_and_the_added_elements(old: str, new: str) -> None:
+    change = difference(*(PolicyRuleset(admitted={4: frozenset(keys)}) for keys in (old, new)))
+    assert [element.key for element in change.removed] == sorted({*old} - {*new})
+    assert [element.key for element in change.added] == sorted({*new} - {*old})
+
+
+def test_an_address_that_changes_its_profile_is_removed_and_added() -> None:
+    change = difference(*(PolicyRuleset(dispatch={"egress4": {"a": "same", "b": chain}}) for chain in ("old", "new")))
+    assert [(element.key, element.chain) for element in change.removed] == [("b", "old")]
+    assert [(element.key, element.chain) for element in change.added] == [("b", "new")]
+
+
 def test_removed_objects_leave_no_cache_entries() -> None:
     compiler = Compiler()
 

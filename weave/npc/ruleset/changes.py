@@ -74,9 +74,8 @@ def difference(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
         if known is not None and known is not nft_set:
             _compare(POLICY, name, nft_set.kind, known.elements, nft_set.elements, removed, added)
     for family in FAMILIES:
-        before, after = old.policed.get(family, frozenset()), new.policed.get(family, frozenset())
-        _compare(POLICY, itself_name(family), PAIR[family], pairs(before - after), pairs(after - before),
-                 removed, added)
+        before, after = _set_difference(old.policed.get(family, frozenset()), new.policed.get(family, frozenset()))
+        _compare(POLICY, itself_name(family), PAIR[family], pairs(before), pairs(after), removed, added)
         _compare(ADMISSION, admitted_name(family), ADDRESS[family],
                  old.admitted.get(family, frozenset()), new.admitted.get(family, frozenset()), removed, added)
         if new.delays_replies:
@@ -106,17 +105,27 @@ def pairs(addresses: frozenset[str]) -> frozenset[str]:
     return frozenset(f"{address} . {address}" for address in addresses)
 
 
+def _set_difference(old: frozenset[str], new: frozenset[str]) -> tuple[frozenset[str], frozenset[str]]:
+    """Return the removed and the added elements. One pass suffices if elements are only added or only removed."""
+    if len(old) > len(new):
+        added, removed = _set_difference(new, old)
+        return removed, added
+    added = new - old
+    return frozenset() if len(old) + len(added) == len(new) else old - new, added
+
+
 def _compare(table: TableName, name: str, kind: SetType, old: frozenset[str], new: frozenset[str],
              removed: list[SetElement], added: list[SetElement]) -> None:
     if old is new:
         return
-    removed += [SetElement(table, name, kind, key) for key in sorted(old - new)]
-    added += [SetElement(table, name, kind, key) for key in sorted(new - old)]
+    only_old, only_new = _set_difference(old, new)
+    removed += [SetElement(table, name, kind, key) for key in sorted(only_old)]
+    added += [SetElement(table, name, kind, key) for key in sorted(only_new)]
 
 
 def _compare_map(name: str, kind: SetType, old: Mapping[str, str], new: Mapping[str, str],
                  removed: list[SetElement], added: list[SetElement]) -> None:
     if old is new:
         return
-    removed += [SetElement(POLICY, name, kind, *item) for item in sorted(old.items() - new.items())]
-    added += [SetElement(POLICY, name, kind, *item) for item in sorted(new.items() - old.items())]
+    for key, chain in sorted(old.items() ^ new.items()):  # unlike `-`, `^` does not build a tuple for each item
+        (removed if old.get(key) == chain else added).append(SetElement(POLICY, name, kind, key, chain))

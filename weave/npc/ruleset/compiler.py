@@ -3,8 +3,8 @@
 Only policies that apply to a pod of this host become rules. The profile of a pod consists of the tier Admin, then each
 NetworkPolicy that selects it, then a final denial. If no NetworkPolicy selects it, the tier Baseline follows instead.
 
-The compiler caches its results for each policy and selector, by object identity, so that the change of one pod is
-cheap. A new compiler returns the same ruleset for the same cluster.
+The compiler caches its results for each policy, selector and local pod, by object identity, so that the change of one
+pod is cheap. A new compiler returns the same ruleset for the same cluster.
 """
 
 from collections import Counter
@@ -88,6 +88,18 @@ _Identity = tuple[Direction, int, tuple[tuple[int, ...], ...]]
 """The identity of a profile in a direction and a family. It is equal if the profile contains the same objects."""
 
 
+@dataclass(frozen=True, slots=True)
+class _LocalPod:
+    """The compiled form of a local pod. Successive rulesets share its strings, which makes comparing them fast."""
+
+    pod: Pod | None
+    addresses: tuple[IPAddress, ...]
+    texts: tuple[tuple[int, str], ...]
+    """The family and the nft syntax of each address."""
+    governed: tuple[tuple[str, str, _Identity, _Profile], ...]
+    """For each address and each direction that has policies: the address, the name of the map, and the profile."""
+
+
 @dataclass(eq=False, slots=True)
 class _Structure:
     """The part of a ruleset that does not depend on addresses."""
@@ -116,15 +128,16 @@ class Compiler:
         self._indexed: tuple[object, ...] = ()
         self._by_namespace: dict[str, list[NetworkPolicy]] = {}
         self._tiers: dict[Tier, list[ClusterPolicy]] = {}
-        self._profiles: dict[_PodClass, dict[Direction, _Profile]] = {}
-        """The profiles of the pods in the last compilation."""
+        self._local: dict[Key, _LocalPod] = {}
+        """The local pods of the last compilation, sorted."""
 
     def compile(self, cluster: Cluster, local: LocalPods) -> PolicyRuleset:
         """Return the ruleset for this host."""
         self._membership.update(cluster, local.node)
         self._index(cluster)
-        governed = list(self._governed(cluster, local))
-        profiles = {identity: profile for _, identity, profile in governed}
+        self._local = dict(self._local_pods(cluster, local))
+        governed = [entry for pod in self._local.values() for entry in pod.governed]
+        profiles = {identity: profile for _, _, identity, profile in governed}
         if profiles.keys() != self._structure.profiles.keys():
             self._structure = self._build(profiles)
             self._membership.forget(spec for _, _, spec in self._structure.dynamic.values())
@@ -132,34 +145,34 @@ class Compiler:
                                                for family in FAMILIES}
         policed: dict[int, set[str]] = {family: set() for family in FAMILIES}
         resolving: dict[int, set[str]] = {family: set() for _, family, _ in self._structure.resolving}
-        for address, identity, _ in governed:
-            direction, family, _ = identity
+        for address, name, identity, _ in governed:
+            _, family, _ = identity
             if identity in self._structure.resolving:
                 resolving[family].add(address)
-            dispatch[map_name(direction, family)][address] = self._structure.names[identity]
+            dispatch[name][address] = self._structure.names[identity]
             policed[family].add(address)
         self._sets = self._fill()
         return PolicyRuleset(
             self._sets, self._structure.chains, dispatch,
             {family: frozenset(found) for family, found in policed.items()},
-            _admitted(local), self._structure.denial_reasons,
+            _admitted(self._local.values(), local.other_addresses), self._structure.denial_reasons,
             {family: frozenset(found) for family, found in resolving.items()}, self._structure.domain_sets,
         )
 
-    def _governed(self, cluster: Cluster, local: LocalPods) -> Iterator[tuple[str, _Identity, _Profile]]:
-        """Yield the addresses of local pods, with the policies that select each pod for ingress and for egress."""
-        known, self._profiles = self._profiles, {}
-        for key in sorted(local.pods, key=lambda key: (key.namespace, key.name)):
-            pod = cluster.pods.get(key)
-            if pod is None or pod.host_network:
-                continue
-            likeness = (pod.namespace, frozenset(pod.labels.items()))
-            if likeness not in known:
-                known[likeness] = self._profiles_of(pod, cluster)
-            self._profiles[likeness] = known[likeness]
-            for direction, profile in known[likeness].items():
-                for address in local.pods[key]:
-                    yield text_of(address), (direction, address.version, profile.identity), profile
+    def _local_pods(self, cluster: Cluster, local: LocalPods) -> Iterator[tuple[Key, _LocalPod]]:
+        """Yield the local pods in sorted order. Only new and changed pods are compiled."""
+        classes: dict[_PodClass, dict[Direction, _Profile]] = {}
+        for key, addresses in sorted(local.pods.items(), key=lambda item: (item[0].namespace, item[0].name)):
+            pod, known = cluster.pods.get(key), self._local.get(key)
+            if known is not None and known.pod is pod and known.addresses == addresses:
+                yield key, known
+            elif pod is None or pod.host_network:
+                yield key, _local_pod(pod, addresses, {})
+            else:
+                pod_class = (pod.namespace, frozenset(pod.labels.items()))
+                if pod_class not in classes:
+                    classes[pod_class] = self._profiles_of(pod, cluster)
+                yield key, _local_pod(pod, addresses, classes[pod_class])
 
     def _fill(self) -> dict[str, NftSet]:
         """Return the nftables sets with their current elements. Unchanged sets keep their object identity."""
@@ -176,7 +189,7 @@ class Compiler:
         if self._indexed and all(old is new for old, new in zip(self._indexed, state, strict=True)):
             return
         self._indexed = state
-        self._profiles = {}
+        self._local = {}
         self._by_namespace = {}
         for key in sorted(cluster.policies, key=lambda key: (key.namespace, key.name)):
             self._by_namespace.setdefault(key.namespace, []).append(cluster.policies[key])
@@ -290,7 +303,13 @@ def _deny(made: _Structure, policies: Iterable[NetworkPolicy], direction: Direct
     return rules
 
 
-def _admitted(local: LocalPods) -> dict[int, frozenset[str]]:
-    addresses = {*local.other_addresses, *(address for found in local.pods.values() for address in found)}
-    return {family: frozenset(text_of(address) for address in addresses if address.version == family)
-            for family in FAMILIES}
+def _local_pod(pod: Pod | None, addresses: tuple[IPAddress, ...], profiles: Mapping[Direction, _Profile]) -> _LocalPod:
+    texts = tuple((address.version, text_of(address)) for address in addresses)
+    return _LocalPod(pod, addresses, texts, tuple(
+        (text, map_name(direction, family), (direction, family, profile.identity), profile)
+        for direction, profile in profiles.items() for family, text in texts))
+
+
+def _admitted(pods: Iterable[_LocalPod], others: Iterable[IPAddress]) -> dict[int, frozenset[str]]:
+    texts = [*((address.version, text_of(address)) for address in others), *(one for pod in pods for one in pod.texts)]
+    return {family: frozenset(text for version, text in texts if version == family) for family in FAMILIES}

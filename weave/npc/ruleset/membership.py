@@ -240,12 +240,13 @@ def _changed(old: Mapping[Name, Value], new: Mapping[Name, Value]) -> Iterator[N
     """Yield the keys whose values are different objects, in a stable order."""
     if old is new:
         return
+    added = 0
     for name, value in new.items():
         if old.get(name) is not value:
+            added += name not in old
             yield name
-    for name in old:
-        if name not in new:
-            yield name
+    if len(old) + added > len(new):
+        yield from (name for name in old if name not in new)
 
 
 def _remove(index: dict[Name, dict[Entry, Value]], place: Name, entry: Entry) -> None:
