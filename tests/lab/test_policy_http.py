@@ -128,6 +128,18 @@ def test_a_proxied_connection_is_counted_once(running: Controllers, client: str)
     running.world.until(counted, lambda seen: seen == before + 1, "the connection and that of the proxy count as one")
 
 
+def test_only_the_syn_of_the_proxy_crosses_the_bridge_to_a_local_server(running: Controllers) -> None:
+    nft = partial(running.world.inside, "h1", "nft")
+    nft('table bridge counting { chain from_proxy { type filter hook prerouting priority -400; '
+        'iifname != "weave-http" accept; tcp dport 80 tcp flags & syn != 0 counter accept; tcp dport 80 counter; }; }')
+    answers = [ask(running, "near", "GET /open/1", family=family)[0][:3] for family in (4, 6)]
+    syns, others = map(int, re.findall(r"packets (\d+)", nft("list table bridge counting")))
+    nft("delete table bridge counting")
+    assert answers == ["200", "200"]
+    assert syns >= 2
+    assert others == 0
+
+
 def test_a_rule_without_a_path_opens_no_tunnel_and_a_plus_in_a_path_is_not_a_space(running: Controllers) -> None:
     running.set(rules({"method": "GET|CONNECT"}))
     await_filtering(running)

@@ -33,6 +33,8 @@ class RouterEndpoint:
     """The subnets of the interface's addresses."""
     is_secondary: bool = False
     """The interface is a secondary interface of a pod, so the API server does not list its addresses."""
+    interface: str = ""
+    """The name of the interface in its container."""
 
     @property
     def pod(self) -> Key | None:
@@ -104,7 +106,7 @@ def _read(item: object) -> RouterEndpoint:
                          key=lambda address: (address.version, int(address)))),
             bool(item["local"]), str(item["nickname"]), {str(key): str(text) for key, text in labels.items()},
             str(item["peer"]), tuple(sorted({str(ip_interface(str(cidr)).network) for cidr in item["addresses"]})),
-            item["interface"] != MAIN_INTERFACE and POD_NAME in labels)
+            item["interface"] != MAIN_INTERFACE and POD_NAME in labels, str(item["interface"]))
     except (AssertionError, KeyError, TypeError, ValueError) as exc:
         raise RemoteError(f"the router sent an invalid endpoint ({exc!r}); run the same version of the router "
                           "and weave-npc") from exc

@@ -8,11 +8,12 @@ import trio
 import trio.testing
 
 from weave.errors import EnvironmentFailure
+from weave.net.naming import host_interface
 from weave.npc.endpoints import HOST, RouterEndpoint
 from weave.npc.http.config import configuration
 from weave.npc.http.denial_log import DeniedRequest, parse_denial
 from weave.npc.http.host import require_version
-from weave.npc.http.proxy import HttpProxy, host_ips, static_routes
+from weave.npc.http.proxy import HttpProxy, host_ips, server_ports, static_routes
 from weave.npc.ruleset.requests import PortRequests, RequestPlan
 
 PLAN = RequestPlan({(ip_address("10.32.0.1"), 80): PortRequests("x/a", {}, ())}, {})
@@ -59,6 +60,15 @@ def test_masqueraded_clients_get_the_host_address_in_the_subnet_of_the_server() 
     web = RouterEndpoint("02:00:00:00:00:02", "web", (ip_address("10.3.0.9"), ip_address("fd00::9")), is_local=True,
                          host="h1")
     assert host_ips([host, web]) == {"10.3.0.9": "10.3.0.1"}
+
+
+def test_a_server_has_a_bridge_port_only_if_that_port_exists() -> None:
+    web = RouterEndpoint("02:00:00:00:00:02", "web", (ip_address("10.32.0.1"),), is_local=True, host="h1",
+                         interface="eth0")
+    port = host_interface("web", "eth0")
+    assert server_ports(PLAN, [web], {port}) == {"10.32.0.1 . 80": port}
+    assert server_ports(PLAN, [web], {"vxlan-6784"}) == {}
+    assert server_ports(PLAN, [], {port}) == {}
 
 
 def test_an_old_program_is_reported_with_the_minimum_version() -> None:

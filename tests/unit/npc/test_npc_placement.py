@@ -150,7 +150,7 @@ def test_router_endpoints_are_parsed() -> None:
     generation, [found] = read_endpoints({"generation": 3, "endpoints": [raw()]})
     assert generation == 3
     assert found == RouterEndpoint("02:00:00:00:00:01", "c", (ONE,), is_local=True, host="h1", labels={"app": "web"},
-                                   peer="p", networks=("10.32.0.0/12",))
+                                   peer="p", networks=("10.32.0.0/12",), interface="ethwe")
     assert found.key == Key("default", "c")
 
 

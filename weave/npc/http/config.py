@@ -53,7 +53,7 @@ global
     nbthread @THREADS@
     tune.bufsize @MAX_HEADERS@
     tune.http.maxhdr 1000
-    tune.pattern.cache-size 200  # a search among the usual 10,000 results takes longer than matching the rules
+    tune.pattern.cache-size 0  # a cache lookup takes longer than matching the rules
     hard-stop-after 5s
     httpclient.ssl.verify none  # skips loading the CA certificates
 defaults

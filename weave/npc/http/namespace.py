@@ -81,7 +81,7 @@ sh -c "$watch" $$ > /dev/null 2>&1 &
 echo $! > "$directory/{WATCHDOG_PID}"
 exec {DENIAL_LOG_FD}<> "$directory/{DENIAL_LOG}" {FILES_FD}< "$directory/{FILES_DIRECTORY}"
 cd /
-haproxy="haproxy -db -f {FILES}/{CONFIGURATION}"
+haproxy="haproxy -db -dMglobal -f {FILES}/{CONFIGURATION}"
 kept=+net_raw,+sys_chroot
 user="--reuid={USER_ID} --regid={USER_ID} --clear-groups --inh-caps=$kept --ambient-caps=$kept"
 for options in "$user" "--inh-caps=-all,$kept --bounding-set=-all,$kept"; do
@@ -93,6 +93,9 @@ exec $haproxy
 """
 """In a container, /proc/sys is read-only, so SNAT sets the source ports. Before SNAT, the proxy's connection can have
 the same tuple as a client's connection, so the proxy's connections have their own conntrack zone.
+
+`-dMglobal` keeps free buffers in haproxy's shared pool. Otherwise haproxy returns them to the C library, which shrinks
+and grows the heap for each burst of requests.
 
 The last line serves a container from an older manifest, which lacks the capabilities to confine haproxy.
 

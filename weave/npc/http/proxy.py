@@ -12,7 +12,7 @@ import logging
 import os
 import random
 import signal
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -22,6 +22,7 @@ import trio
 from weave.addresses import IPAddress, ip_network
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.net.naming import host_interface
 from weave.nft.hooks import HTTP_PROXY
 from weave.npc.endpoints import RouterEndpoint
 from weave.npc.http.config import CHROOT, CONFIGURATION, CONTROL, HOST_IPS, configuration
@@ -64,6 +65,13 @@ def host_ips(endpoints: Sequence[RouterEndpoint]) -> dict[str, str]:
                for subnet in map(ip_network, one.networks) for address in reversed(one.addresses) if address in subnet}
     return {str(address): host for address in _local_addresses(endpoints)
             for subnet, host in subnets.items() if address in subnet}
+
+
+def server_ports(plan: RequestPlan, endpoints: Sequence[RouterEndpoint], ports: Container[str]) -> dict[str, str]:
+    """Map each local server (`address . port`) to its bridge port. Omit a server whose port is not in `ports`."""
+    names = {address: host_interface(one.container, one.interface) for one in endpoints if one.is_local
+             for address in one.addresses}
+    return {f"{address} . {port}": names[address] for address, port in plan.servers if names.get(address, "") in ports}
 
 
 def _local_addresses(endpoints: Sequence[RouterEndpoint]) -> list[IPAddress]:
@@ -160,7 +168,8 @@ class HttpProxy:
         servers = {f"{address} . {port}": found.free for (address, port), found in plan.servers.items()}
         clients = {f"{address} . {port}": found.proxied for (address, port), found in plan.senders.items()}
         return Steering(self._mac, self._ports, servers, self.bridge, clients, self._gateway,
-                        tuple(sorted(set(map(str, _local_addresses(endpoints))))), sources, plan.tls_ports)
+                        tuple(sorted(set(map(str, _local_addresses(endpoints))))), sources, plan.tls_ports,
+                        server_ports(plan, endpoints, self._ports))
 
     def filtering(self, denied: DeniedRequest) -> tuple[Direction, str]:
         """Return the direction and the names of the policies that denied a request."""

@@ -213,6 +213,8 @@ class Steering:
     """For each local container address, the host's address in the same subnet: the source of masqueraded clients."""
     tls_ports: tuple[int, ...] = ()
     """The server ports on which a rule allows TLS by server name."""
+    server_ports: Mapping[str, str] = field(default_factory=dict)
+    """The bridge port of each local server (`address . port`), where it is known."""
 
     @property
     def container_ports(self) -> list[str]:

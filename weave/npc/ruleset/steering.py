@@ -15,8 +15,9 @@ such a connection only if it has the mark that `leaving` and `calling` set:
       ◄── proxy ◄── `entering` redirects the replies ◄── host ◄── external server
 
 The proxy's connection to a local server bypasses conntrack, because NAT and policy have already handled the client's
-connection. A local server also gets a copy of the client's SYN as a probe. If the server refuses the probe, the client
-gets that RST instead of the proxy's SYN-ACK, so a service can retry another backend.
+connection. After the SYN, the proxy's packets to that server also bypass the bridge, which saves a tenth of the proxy's
+CPU time. A local server gets a copy of the client's SYN as a probe. If the server refuses the probe, the client gets
+that RST instead of the proxy's SYN-ACK, so a service can retry another backend.
 
 Dynamic sets track the proxied connections, so that a rule change does not interrupt them. If the proxy exits, its
 device disappears and the packets are dropped. `steering_support` has the tables of the other nftables families.
@@ -144,6 +145,8 @@ def _collections(new: Steering) -> dict[str, tuple[str, list[str]]]:
         found[f"local{family}"] = address, [one for one in new.local if family_of(one) == family]
         found[f"host_ips{family}"] = f"{address} : {address}", [
             f"{server} : {host}" for server, host in new.host_ips.items() if family_of(server) == family]
+        found[f"server_ports{family}"] = f"{ADDRESS_PORT[family].value} : iface_index", [
+            f'{server} : "{port}"' for server, port in sorted(new.server_ports.items()) if family_of(server) == family]
         for name, prefix, targets in (("servers", "to", new.servers), ("clients", "from", new.clients)):
             names = _names(targets)
             found[f"{name}{family}"] = f"{ADDRESS_PORT[family].value} : verdict", [
@@ -226,7 +229,8 @@ def _proxy_port_chains(new: Steering) -> dict[str, list[str]]:
                          "{reply} @towards{v} accept", "{reply} @outward{v} accept"),
             f"{_SYN_ACK} drop",  # the server has refused the probe
             *_per_family("tcp flags & rst == 0 update @back{v} {{ {reply} }}",
-                         f"{{ip}} daddr @local{{v}} {set_mark(PROXY_TO_LOCAL)}"),
+                         f"{{ip}} daddr @local{{v}} {set_mark(PROXY_TO_LOCAL)} tcp flags & syn == 0 "
+                         "fwd to {ip} daddr . tcp dport map @server_ports{v}"),
             set_mark(FROM_PROXY)],
         "proxy_input": [
             # A server that rejects an upload sends its response, a FIN and an RST. After an RST, haproxy would discard
