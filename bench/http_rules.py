@@ -4,11 +4,13 @@ Containers of one host: a client, and four servers that answer at once. They hav
 different paths, and 1,000 for different hosts. Each request has another path, and matches the rule that is tried last.
 
 The processor time is that of haproxy. It contains the kernel's work for what haproxy sends, up to the socket of the
-client or server, but neither what these two do, nor what they send.
+client or server, but neither what these two do, nor what they send. The processor time depends on the
+machine, so it is also compared with a plain haproxy: a reverse proxy without rules, in a container of the same host.
 """
 
 import argparse
 import json
+import os
 from collections.abc import Sequence
 from contextlib import ExitStack
 
@@ -18,6 +20,7 @@ from bench.report import AT_MOST, Result, Row, Verdict
 from bench.stats import interleaved, median, paired_ratio
 from weave.lab.controllers import start_controllers
 from weave.lab.lab import Lab, temporary
+from weave.npc.http.config import thread_count
 from weave.npc.http.namespace import PID
 
 NAME = "http"
@@ -71,6 +74,30 @@ for line in sys.stdin:
     print(json.dumps(statistics.median(times)), flush=True)
 """
 
+PLAIN = """
+import os, socket, sys
+listener, configuration = socket.create_server(("0.0.0.0", 80), backlog=100), os.memfd_create("haproxy.cfg", 0)
+listener.set_inheritable(True)
+os.write(configuration, f'''
+global
+    nbthread {sys.argv[2]}
+    maxconn 1000
+listen plain
+    mode http
+    http-reuse never
+    bind fd@{listener.fileno()}
+    timeout connect 5s
+    timeout client 1h
+    timeout server 1h
+    server open {sys.argv[1]}:80
+'''.encode())
+print("ready", flush=True)
+input()
+print(os.getpid(), flush=True)
+os.execvp("haproxy", ["haproxy", "-db", "-f", f"/proc/self/fd/{configuration}"])
+"""
+"""Prints its pid after the first line of input, and then executes the plain haproxy."""
+
 
 def main(argv: Sequence[str]) -> int:
     """Run the bench."""
@@ -91,26 +118,32 @@ def measure(given: argparse.Namespace) -> Result:
             _policy(name, count) for name, count in RULES.items() if count]}))
         lab.up(1)
         start_controllers(lab, directory)
-        addresses = {name: _container(lab, name) for name in (*RULES, "client")}
+        addresses = {name: _container(lab, name) for name in (*RULES, "client", "plain")}
         for name in RULES:
             running.enter_context(answering(lab, "h1", name, SERVE))
         ask = running.enter_context(answering(lab, "h1", "client", ASK))
+        threads = str(thread_count(os.cpu_count() or 1))
+        plain = int(running.enter_context(answering(lab, "h1", "plain", PLAIN, addresses["open"], threads))("start"))
 
         def latency(name: str) -> float:
             return MILLI * ask(f"{addresses[name]} 1 {given.requests // 4}")
 
         def cost(name: str) -> float:
             ask(f"{addresses[name]} {CONNECTIONS} {CONNECTIONS}")
-            before = _proxy_seconds(lab)
+            pid = plain if name == "plain" else _proxy_pid(lab)
+            before = cpu_seconds(pid)
             ask(f"{addresses[name]} {CONNECTIONS} {4 * given.requests}")
-            return MICRO * (_proxy_seconds(lab) - before) / (4 * given.requests)
+            return MICRO * (cpu_seconds(pid) - before) / (4 * given.requests)
 
         times = interleaved({name: lambda name=name: latency(name) for name in RULES}, given.rounds)
-        costs = interleaved({name: lambda name=name: cost(name) for name in RULES if RULES[name]}, given.rounds)
+        costs = interleaved({name: lambda name=name: cost(name) for name in ("plain", "few", "many", "hosts")},
+                            given.rounds)
     added = [one - other for one, other in zip(times["few"], times["open"], strict=True)]
     return Result(NAME, [
         *(Row.of(f"request, {title}", times[name], "ms") for name, title in TITLES.items()),
-        *(Row.of(f"processor time of the proxy, {TITLES[name]}", found, "µs") for name, found in costs.items()),
+        Row.of("processor time of a plain haproxy", costs["plain"], "µs"),
+        *(Row.of(f"processor time of the proxy, {TITLES[name]}", costs[name], "µs") for name in RULES if RULES[name]),
+        Row.of("10 rules ÷ plain haproxy", [a / b for a, b in zip(costs["few"], costs["plain"], strict=True)]),
     ], [
         Verdict("added", median(added), 0.15, AT_MOST, "ms"), Verdict("cost", median(costs["few"]), 60, AT_MOST, "µs"),
         Verdict("many rules", paired_ratio(costs["many"], costs["few"]), 1.2, AT_MOST),
@@ -132,6 +165,5 @@ def _container(lab: Lab, name: str) -> str:
     return lab.run("h1", name, arguments=["--label", f"app={name}"])[0].partition("/")[0]
 
 
-def _proxy_seconds(lab: Lab) -> float:
-    """Return the processor time that the proxy of the lab has used."""
-    return cpu_seconds(int((lab.npc_socket("h1").with_suffix(".http") / PID).read_text()))
+def _proxy_pid(lab: Lab) -> int:
+    return int((lab.npc_socket("h1").with_suffix(".http") / PID).read_text())

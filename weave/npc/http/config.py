@@ -203,6 +203,11 @@ _NORMALISED_PATH = (f'path,regsub({ENCODED_DELIMITER},%{ord(PLACEHOLDER):02x},g)
 """The equivalent of `resolve_path`."""
 
 
+def thread_count(processors: int) -> int:
+    """Return the number of haproxy threads for a host with this many CPUs."""
+    return max(1, min(MAX_THREADS, processors // PROCESSORS_PER_THREAD))
+
+
 def configuration(processors: int, *, has_ipv6: bool) -> str:
     """Return haproxy's configuration."""
     http = _filled(_FIND_SUBJECTS + _PREPARE_HTTP + _EVALUATE + _ANSWER_HTTP, {"RULE": "http-request", "KIND": ""})
@@ -218,7 +223,7 @@ def configuration(processors: int, *, has_ipv6: bool) -> str:
                              for family, loopback, wildcard in families)
     return _filled(text, {
         "CHROOT": CHROOT, "CONTROL": CONTROL, "LOG_FD": DENIAL_LOG_FD, "COUNTS": COUNTS, "HOST_IPS": HOST_IPS,
-        "THREADS": max(1, min(MAX_THREADS, processors // PROCESSORS_PER_THREAD)), "MAX_HEADERS": MAX_HEADERS_BYTES,
+        "THREADS": thread_count(processors), "MAX_HEADERS": MAX_HEADERS_BYTES,
         "MAX_CONNECTIONS": MAX_CONNECTIONS, "MAX_PER_CLIENT": MAX_CONNECTIONS_PER_CLIENT,
         "PLAIN": PLAIN, "AMBIGUOUS": AMBIGUOUS, "NORMALISED_PATH": _NORMALISED_PATH, "FILES": FILES,
         "INGRESS": f"%[var(txn.server),field(1,|)] %[var(sess.client),map_ip({FILES}/clients.map)]",
