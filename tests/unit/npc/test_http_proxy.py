@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from weave.errors import EnvironmentFailure
-from weave.net.naming import host_interface
+from weave.net.naming import alias
 from weave.npc.endpoints import HOST, RouterEndpoint
 from weave.npc.http.config import configuration
 from weave.npc.http.denial_log import DeniedRequest, parse_denial
@@ -65,10 +65,10 @@ def test_masqueraded_clients_get_the_host_address_in_the_subnet_of_the_server() 
 def test_a_server_has_a_bridge_port_only_if_that_port_exists() -> None:
     web = RouterEndpoint("02:00:00:00:00:02", "web", (ip_address("10.32.0.1"),), is_local=True, host="h1",
                          interface="eth0")
-    port = host_interface("web", "eth0")
-    assert server_ports(PLAN, [web], {port}) == {"10.32.0.1 . 80": port}
-    assert server_ports(PLAN, [web], {"vxlan-6784"}) == {}
-    assert server_ports(PLAN, [], {port}) == {}
+    port, tunnel = {"ifname": "vethwe1", "ifalias": alias("web", "eth0")}, {"ifname": "vxlan-6784"}
+    assert server_ports(PLAN, [web], [port, tunnel]) == {"10.32.0.1 . 80": "vethwe1"}
+    assert server_ports(PLAN, [web], [tunnel]) == {}
+    assert server_ports(PLAN, [], [port]) == {}
 
 
 def test_an_old_program_is_reported_with_the_minimum_version() -> None:

@@ -12,17 +12,17 @@ import logging
 import os
 import random
 import signal
-from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 import trio
 
 from weave.addresses import IPAddress, ip_network
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
-from weave.net.naming import host_interface
 from weave.nft.hooks import HTTP_PROXY
 from weave.npc.endpoints import RouterEndpoint
 from weave.npc.http.config import CHROOT, CONFIGURATION, CONTROL, HOST_IPS, configuration
@@ -67,11 +67,20 @@ def host_ips(endpoints: Sequence[RouterEndpoint]) -> dict[str, str]:
             for subnet, host in subnets.items() if address in subnet}
 
 
-def server_ports(plan: RequestPlan, endpoints: Sequence[RouterEndpoint], ports: Container[str]) -> dict[str, str]:
-    """Map each local server (`address . port`) to its bridge port. Omit a server whose port is not in `ports`."""
-    names = {address: host_interface(one.container, one.interface) for one in endpoints if one.is_local
-             for address in one.addresses}
-    return {f"{address} . {port}": names[address] for address, port in plan.servers if names.get(address, "") in ports}
+def server_ports(plan: RequestPlan, endpoints: Sequence[RouterEndpoint],
+                 links: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+    """Map each local server (`address . port`) to its bridge port; omit a server whose port is not in `links`.
+
+    The router sets the alias of a bridge port to the names of the container and of its interface.
+    """
+    by_alias = {link.get("ifalias"): link["ifname"] for link in links}
+    names = {address: name for one in endpoints if one.is_local
+             if (name := by_alias.get(f"{one.container} {one.interface}")) for address in one.addresses}
+    return {f"{address} . {port}": names[address] for address, port in plan.servers if address in names}
+
+
+def _ifindexes(links: Sequence[Mapping[str, Any]]) -> dict[str, int]:
+    return {link["ifname"]: link["ifindex"] for link in links}
 
 
 def _local_addresses(endpoints: Sequence[RouterEndpoint]) -> list[IPAddress]:
@@ -159,7 +168,8 @@ class HttpProxy:
                 await self._control.replace(HOST_IPS, tuple(sources.items()))
                 self._host_ips = sources
             await self._set_routes(static_routes(endpoints))
-            self._ports = await self._other_ports()
+            links = await self._other_ports()
+            self._ports = _ifindexes(links)
         except (EnvironmentFailure, OSError) as exc:  # the plan may be half loaded; a new proxy loads all of it
             log.error("restarting the HTTP proxy", extra=fields(reason=exc))  # noqa: TRY400
             self._is_ready, self._failure = False, str(exc)
@@ -169,7 +179,7 @@ class HttpProxy:
         clients = {f"{address} . {port}": found.proxied for (address, port), found in plan.senders.items()}
         return Steering(self._mac, self._ports, servers, self.bridge, clients, self._gateway,
                         tuple(sorted(set(map(str, _local_addresses(endpoints))))), sources, plan.tls_ports,
-                        server_ports(plan, endpoints, self._ports))
+                        server_ports(plan, endpoints, links))
 
     def filtering(self, denied: DeniedRequest) -> tuple[Direction, str]:
         """Return the direction and the names of the policies that denied a request."""
@@ -216,7 +226,7 @@ class HttpProxy:
             if (self._control.directory / CONFIGURATION).read_text() != self._configuration():
                 await self._end()
                 return
-            self._ports = await self._other_ports()
+            self._ports = _ifindexes(await self._other_ports())
             maps = await self._control.maps()
         except (EnvironmentFailure, OSError, ValueError):  # normally no proxy is running
             await self._end()
@@ -321,15 +331,15 @@ class HttpProxy:
         """
         while True:
             await trio.sleep(POLL_INTERVAL_S)
-            if self._is_ready and await self._other_ports() != self._ports:
+            if self._is_ready and _ifindexes(await self._other_ports()) != self._ports:
                 self.changed()
 
-    async def _other_ports(self) -> dict[str, int]:
-        """Return the ifindex of each bridge port except the proxy's."""
-        ports = {link["ifname"]: link["ifindex"] for link in await list_links("master", self.bridge)}
+    async def _other_ports(self) -> list[Mapping[str, Any]]:
+        """Return the links of all bridge ports except the proxy's."""
+        ports = {link["ifname"]: link for link in await list_links("master", self.bridge)}
         if ports.pop(HTTP_PROXY, None) is None:
             raise EnvironmentFailure(f"the HTTP proxy is no longer attached to the bridge {self.bridge}; restarting it")
-        return ports
+        return list(ports.values())
 
     async def _read_denials(self) -> None:
         await read_denials(self.directory / DENIAL_LOG, self.denied)
