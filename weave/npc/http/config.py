@@ -54,6 +54,10 @@ global
     tune.bufsize @MAX_HEADERS@
     tune.http.maxhdr 1000
     tune.pattern.cache-size 0  # a cache lookup takes longer than matching the rules
+.if version_atleast(2.9)
+    # With zero-copy forwarding, haproxy 3.0 stops reading an upload that the server has rejected, and the client hangs.
+    tune.disable-zero-copy-forwarding
+.endif
     hard-stop-after 5s
     httpclient.ssl.verify none  # skips loading the CA certificates
 defaults
