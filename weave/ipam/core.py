@@ -322,8 +322,7 @@ class IpamCore(IpamStatus):
     def _is_about_rings(self, peer: PeerName, entry: AnyEntry, now: float) -> bool:
         """Return whether a gossip entry may reveal a competing IPAM ring.
 
-        If the entry shows that its peer has more free addresses than before, also retry the pending requests to that
-        peer.
+        If the entry shows that `peer` has gained free addresses, also retry the pending space requests to `peer`.
         """
         if not isinstance(entry, HintEntry):
             return isinstance(entry, InitialAllocationEntry | JoiningEntry)

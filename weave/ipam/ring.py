@@ -8,9 +8,9 @@ address belongs to the owner of the smallest block that contains it, as in a rou
     10.35.0.0/16   c gave to b, version 1  . . . . . b . .
     result                                 a a a a c b a a b b b b b b b b
 
-Weave Net used tokens instead, each of which reached up to the next one. But changes arrive one by one, so a peer may
-not know some of them yet. The size of a token would then depend on unknown tokens, and two peers could own the same
-address. A block is complete in itself. Two rules make every partial view safe:
+Weave Net used tokens: start addresses of ranges that end at the next token. But changes arrive one by one. A peer that
+lacks a token would overestimate the preceding range, and two peers could own the same address. A block states its own
+size. Two rules make every partial view safe:
 
 * Only the owner of a whole block may write it: either the same block with a higher version, or a smaller block inside
   it that contains no written block. So each new record of an address takes precedence over all earlier records.
@@ -168,8 +168,8 @@ class Ring:
     def _sweep(self) -> Iterator[Segment]:
         """Yield all segments of the ring in address order.
 
-        `stack` holds the nested blocks that contain the current address. Each block is paired with the number of
-        takeovers of that block and of the blocks around it.
+        `stack` holds the nested blocks that contain the current address. Each block is paired with its takeover count,
+        which includes the enclosing blocks.
         """
         everything = [range_ for by_start in self._by_size.values() for range_ in by_start.values()]
         everything.sort(key=lambda range_: (range_.block.start, -range_.block.size))

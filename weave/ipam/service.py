@@ -333,8 +333,7 @@ class IpamService:
     def _roll_back(self, rows: Sequence[Change], failure: CannotStore) -> None:
         """Fail the requests whose results are not committed to disk, and roll back their allocations.
 
-        The failed rows stay queued. When the disk recovers, they are stored, followed by rows that release the IPs
-        again.
+        The uncommitted rows stay queued. When the disk recovers, they are stored, and further rows release their IPs.
         """
         for request in [request for request, call in self._calls.items() if call.is_decided]:
             self._end(request, failure)

@@ -16,7 +16,7 @@ The previous owner of taken-over space may keep allocating from it, even after t
 third peer. So each takeover flips the direction in which all later owners allocate. *Reversed* space is allocated from
 the opposite end, and after the rest of the local space.
 
-Containers keep addresses that this peer no longer owns, or that lie outside the range.
+A container keeps its address even if this peer no longer owns it, or it is outside the allocation range.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -120,17 +120,20 @@ class Space:
     def next_free(self, low: int, high: int, skip: Skip = nothing, *, from_top: bool = False) -> int | None:
         """Return the lowest free address between `low` and `high` (the highest with `from_top`), or None.
 
-        In ranges whose allocation direction was reversed by a takeover, the search runs last and from the opposite end.
-        Ranges that another host may also allocate from are skipped; see `last_resort`.
+        Ranges that a takeover reversed are searched last, and from the opposite end. Ranges that another host may also
+        allocate from are skipped; see `last_resort`.
         """
         return self._choose(low, high, lambda each: skip(each) or self._shared_around(each), from_top=from_top)
 
     def last_resort(self, low: int, high: int, skip: Skip = nothing, *, from_top: bool = False) -> int | None:
         """Return a fallback address between `low` and `high`, for use when no peer has free addresses; or None.
 
-        The candidates, in order of preference, are ranges taken over from a dead peer, ranges shared with a clone
-        (searched from the opposite end), the released address that has been on hold longest, and addresses reserved for
-        a dead peer's containers.
+        In order of preference:
+
+        1. Ranges taken over from a dead peer.
+        2. Ranges shared with a clone, searched from the opposite end.
+        3. The released address that has been on hold longest.
+        4. Addresses reserved for a dead peer's containers.
         """
         found = self._choose(low, high, lambda each: skip(each) or self._copied.around(each), from_top=from_top)
         if found is None:

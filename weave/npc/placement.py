@@ -1,9 +1,9 @@
 """Combine the policy source's pods with the router's endpoints, to find the local pods and their IPs. Pure.
 
 The router learns a pod's addresses earlier and more reliably than the API server, so a local pod has the addresses of
-its endpoints. It also keeps the source's addresses that no other pod uses, because it may have moved to another host
-while its old sandbox terminates here. The source does not list secondary weave interfaces, so a remote pod also gets
-the addresses of those endpoints.
+its endpoints. The pod also keeps its addresses from the source, unless another pod uses them: the pod may have moved to
+another host while its old sandbox terminates here. A remote pod also gets the addresses of its secondary weave
+interfaces, which only the router lists.
 
 A pod is admitted only when the source has reported it and its namespace. Otherwise, policies that select namespaces by
 labels would not apply to it. The API server keeps a namespace until all its pods are removed.

@@ -169,7 +169,7 @@ class Bootstrap:
         """Return a ring's precedence. If rings compete, only the ring with the highest precedence may allocate.
 
         The ring with more reachable members wins, so that one misconfigured host cannot stop allocation in a whole
-        network. In a tie, a ring loses if one of its members was configured to connect to the other ring. All connected
+        network. In a tie, a ring loses if one of its members has a configured peer in the other ring. All connected
         peers compute the same result.
         """
         members = self.ring_peers(ring.ring_id)

@@ -6,9 +6,9 @@ one gossip entry, which all others see:
     promised  the highest ballot it has seen; it accepts none below (phase 1)
     accepted  the last ballot it accepted, with its value (phase 2)
 
-A proposer promises a new ballot of its own, and the others promise it too when they see it. When a quorum has promised
-it, the proposer accepts the value of the highest ballot accepted in that quorum, or its own value if there is none. The
-others accept it too when they see it. A ballot that a quorum accepted is the decision. Lost gossip only delays this,
+A proposer promises a new ballot, and the other electors follow. When a quorum has promised the ballot, the proposer
+accepts it with a value: that of the highest ballot accepted in the quorum, or else the proposer's own. The other
+electors follow again. A ballot that a quorum accepted is the decision. Lost gossip only delays the decision,
 because states only grow, and the latest state of an acceptor includes its earlier ones.
 
 Safety requires the caller to make a state durable before publishing it. After a state file was restored from a backup,

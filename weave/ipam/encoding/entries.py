@@ -3,7 +3,7 @@
     t <address> <prefix length>   a range of the ring         [ring id, owner, version, writer]
     seed<family>                  the initial allocation      [range, names]
     paxos<family>                 the state of an elector     [range, expected, wants, promised, accepted, value]
-    wish<family>                  a waiting observer          [range]
+    wish<family>                  a non-voter requests a ring [range]
     free<family>                  a peer's free space         [ring id, bits]
     joining<family>               a peer dials another ring   []
 

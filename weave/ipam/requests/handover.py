@@ -1,8 +1,8 @@
 """Hands this peer's address ranges over to a successor when this peer leaves the network permanently.
 
-Several peers may leave at the same time, before gossip reports it. So this peer first queries the peers that own the
+Several peers may leave at once, unaware of each other. So this peer first queries the peers that own the
 fewest addresses, and chooses a successor among those that accept. A peer that is also leaving denies the query. This
-peer retransmits the handover until the successor gossips the ranges, because no peer could retransmit it afterwards.
+peer retransmits the handover until the successor gossips the ranges, because no other peer could retransmit it.
 """
 
 from collections.abc import Iterable

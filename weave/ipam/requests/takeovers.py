@@ -2,9 +2,9 @@
 
 The addresses of the dead peer's containers stay reserved, because the peer may return with those containers. A takeover
 first waits until the local view of the ring is up to date (`startup_sync`). Then it requests the view of all reachable
-peers, because the dead peer may have granted ranges shortly before it died. The request also reveals a concurrent
-takeover of the same ranges, and one of the two peers aborts. The space that was taken over is quarantined. So even if
-the two peers could not communicate, gossip settles the ownership before an address is allocated twice.
+peers, because the dead peer may have granted ranges shortly before it died. If two peers take over the same ranges, the
+request reveals the conflict, and one peer aborts. In case the request is lost, taken-over space is quarantined, so that
+gossip settles the ownership before an address is allocated twice.
 """
 
 from collections.abc import Callable, Iterable

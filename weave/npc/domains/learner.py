@@ -1,6 +1,6 @@
 """Delay DNS replies until the kernel allows connections to the addresses in them.
 
-    name server ──► kernel: chain `delay` ──► here: read, add the addresses to the sets ──► kernel ──► pod
+    DNS server ──► chain `delay` ──► this module adds the addresses to nftables sets ──► kernel ──► pod
 
 The rules divert only replies to pods with domain name rules, and only from the host's and the cluster's DNS servers.
 Every reply is forwarded, so name resolution always works. If this process exits, the kernel stops diverting replies

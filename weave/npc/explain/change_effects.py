@@ -39,9 +39,9 @@ def still_allowed(after: Cluster, change: Cluster, ends: Collection[ConnectionEn
     `words` are the names given for the endpoint to deny, and `ends` are its pods or addresses. `after` has all policies
     after the change, and `change` has only the policies being applied.
 
-    Two kinds of connection must be denied: those from the endpoint to any pod whose ingress `change` restricts, and the
-    endpoint's recorded flows with pods that `change` selects. If neither kind exists, all recorded flows of the
-    endpoint must be denied. DNS queries are ignored.
+    The endpoint must not reach any pod whose ingress `change` restricts. Its recorded flows with pods that `change`
+    selects must also be denied. If there are no such pods or flows, all recorded flows of the endpoint must be denied.
+    DNS queries are ignored.
     """
     policies, applied = Policies(after), Policies(change)
     recorded = [one.connection for one in locate(policies, [flow for flow in flows if involves(flow, words)],

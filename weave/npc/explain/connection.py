@@ -1,9 +1,9 @@
 """Explain why one connection is allowed or denied, as text and as JSON. Pure.
 
-JSON: `{"source", "destination", "protocol", "port", "allowed", "egress": D, "ingress": D}`, and `request` if one was
-asked about; an end is `{"pod", "address"}`, and has `domain` if it is a name; D is `{"allowed", "findings": [{"stage",
-"verdict", "policies", "rule", "rule_name", "reason"}], "problems": [{"policy", "problem"}]}`. `verdict` is accept, deny
-or next, `rule` counts from 0 as in the manifest of a NetworkPolicy.
+JSON: `{"source", "destination", "protocol", "port", "allowed", "egress": D, "ingress": D}`, plus `request` for an HTTP
+request. Source and destination are `{"pod", "address"}`, plus `domain` for a domain name. D is `{"allowed", "findings":
+[{"stage", "verdict", "policies", "rule", "rule_name", "reason"}], "problems": [{"policy", "problem"}]}`. `verdict` is
+accept, deny or next. `rule` is the rule's index from 0, as in the manifest of a NetworkPolicy.
 """
 
 from collections.abc import Iterator, Sequence

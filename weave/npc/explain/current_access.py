@@ -1,6 +1,6 @@
 """Decide whether an allow rule for two workloads would open traffic that the current policies deny. Pure.
 
-A recorded flow does not prove that its rule is safe: HTTP rules may have filtered the flow, the policies may have
+A rule that allows a recorded flow is not always safe: HTTP rules may have filtered the flow, the policies may have
 changed since, and other pods of the workload may be denied.
 """
 

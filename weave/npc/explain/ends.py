@@ -40,8 +40,8 @@ def find_connections(policies: Policies, source: str, destination: str, port: Po
 
     Without `port`, a service is reached on its only port, and any other destination on tcp/80.
 
-    Each argument is `NAMESPACE/POD`, a pod in the default namespace, an address or a service; the destination may also
-    be a domain name. If containers on several hosts share a name, the local container is meant (see `placement`).
+    `source` is `NAMESPACE/POD`, the name of a pod in `namespace`, or an address. `destination` may also be a service or
+    a domain name. If containers on several hosts share a name, the local container is meant (see `placement`).
     """
     sender, receiver = (find(policies, query, namespace) for query in (source, destination))
     if isinstance(sender, PolicyService):

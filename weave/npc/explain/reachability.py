@@ -1,7 +1,7 @@
 """Compute the reachability table of a cluster, and how a policy change alters it, as text and JSON. Pure.
 
-JSON of a table: `{"family", "ends": [{"name", "kind", "members"}], "reach": [{"from", "to", "ports"}]}`: `from` is the
-name of an end, `to` are names of ends, and `ports` is `["all"]`, or what is open, or empty.
+JSON of a table: `{"family", "ends": [{"name", "kind", "members"}], "reach": [{"from", "to", "ports"}]}`. `ends` are
+endpoint groups. `from` names one group, and `to` lists groups. `ports` lists the open ports, or is `["all"]`.
 JSON of a difference: `{"family", "ends", "changes": [{"from", "to", "opens", "closes"}]}`.
 """
 

@@ -2,8 +2,8 @@
 
 JSON: `{"cuts": [F], "opens": [F], "limits": [F], "gone": [F], "judged"}`; F is `{"from", "to", "protocol", "port",
 "connections", "seconds_ago", "direction", "policies"}`. `limits` are flows that would become subject to HTTP rules; the
-record contains no individual requests. `gone` are flows that cannot be evaluated, and `judged` counts the other allowed
-flows.
+record contains no individual requests. Of the flows recorded as allowed, `gone` lists those that cannot be evaluated,
+and `judged` counts the rest.
 """
 
 from collections.abc import Iterable, Iterator, Sequence, Set
@@ -114,7 +114,7 @@ def refused_by_change(before: Cluster, record: Iterable[FlowReport], denied: Seq
                       owners: Owners) -> list[FlowReport]:
     """Return the recorded flows that were allowed before the policy change and are denied now.
 
-    A denied UDP flow needs no earlier record as an allowed flow, because the flow records show only its denial.
+    A flow must have been recorded as allowed, except for UDP: the record of a denied UDP flow shows only the denial.
     """
     used = {_pair(flow) for flow in record if flow["Verdict"] != DENIED or flow["Protocol"] == "udp"}
     policies = Policies(before)

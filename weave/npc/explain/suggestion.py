@@ -101,7 +101,7 @@ def suggest(cluster: Cluster, flows: Sequence[FlowReport], owners: Owners, query
     """Return a policy for each workload in these flows, or only for the workloads that `query` selects.
 
     `query` is `NAMESPACE/POD`, a pod in the namespace, labels such as `app=web`, or any filter that `weave flows`
-    accepts. The `unwanted` flows get no rule, but their workloads get a policy, because only a policy can deny them.
+    accepts. An `unwanted` flow gets no rule, but its workloads get a policy, because only a policy can deny the flow.
     """
     policies = Policies(cluster)
     recorded = locate(policies, flows, owners)
@@ -148,7 +148,7 @@ def _by_peer(workload: Workload, direction: Direction, connections: Sequence[tup
              access: CurrentAccess, restricted: list[FlowReport]) -> Mapping[_Peer, _Seen]:
     """Aggregate a workload's recorded connections by peer.
 
-    A flow is appended to `restricted` instead if a rule for it would allow more than the current policies do.
+    If a rule for a flow would allow more than the current policies do, skip the flow and append it to `restricted`.
     """
     peers: dict[_Peer, _Seen] = {}
     for peer, one in connections:

@@ -6,8 +6,8 @@ one string, and searches `rules` for a matching line:
     SERVER ,CLIENT, METHOD host /path?query\\r\\nname: value\\r\\n...
     TLS SERVER ,CLIENT, name
 
-`servers` lists the local servers (`ADDRESS:PORT`), and `clients` their clients. For egress rules the roles are
-swapped: `servers` lists the client and port (`ADDRESS>PORT`), and `outside` lists the server.
+For ingress rules, the map `servers` lists the local servers (`ADDRESS:PORT`), and `clients` lists the clients. For
+egress rules, `servers` lists the local clients (`ADDRESS>SERVER_PORT`), and `outside` lists the servers.
 
 No field can contain its own separator: patterns are confined to their field, and a request with a misplaced space is
 rejected. An ambiguous path is replaced by a carriage return, which only the rules for all paths match.

@@ -1,8 +1,8 @@
 """Start haproxy, unprivileged, in a separate network namespace that is attached to the bridge.
 
 haproxy runs as its own user in an empty chroot. It keeps CAP_NET_RAW, to connect from a client's address. It also keeps
-CAP_SYS_CHROOT, because haproxy 2.6 cannot drop one capability and keep another. Leaving a chroot with that capability
-takes a second directory, which haproxy can neither enter nor create.
+CAP_SYS_CHROOT, because haproxy 2.6 cannot drop one capability and keep another. A chroot escape with CAP_SYS_CHROOT
+needs a second directory, and haproxy cannot enter or create any.
 
 In a user namespace with a single uid, haproxy keeps that uid and drops the other capabilities.
 """

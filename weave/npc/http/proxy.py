@@ -69,7 +69,7 @@ def host_ips(endpoints: Sequence[RouterEndpoint]) -> dict[str, str]:
 
 def server_ports(plan: RequestPlan, endpoints: Sequence[RouterEndpoint],
                  links: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """Map each local server (`address . port`) to its bridge port; omit a server whose port is not in `links`.
+    """Map each local server (`address . port`) to its bridge port; omit bridge ports that are not in `links`.
 
     The router sets the alias of a bridge port to the names of the container and of its interface.
     """

@@ -1,10 +1,10 @@
 """Run haproxy in a separate container, so that it survives a restart of the policy controller's container.
 
-That container listens on a named pipe in a shared directory. To start haproxy, the controller writes a script and a
-line of arguments, so the two containers may run different versions. The listener is a shell, which needs less memory
+The sidecar listens on a named pipe in a shared directory. The controller supplies haproxy's start script and its
+arguments, so the two containers may run different versions. The listener is a shell, which needs less memory
 than Python. Both containers need the host's network and PID namespaces, and the same capabilities.
 
-Several such containers may run on a host. The first takes a lock, and the next takes over when the first exits.
+Several sidecars may run on a host. The first takes a lock, and the next takes over when the first exits.
 """
 
 import errno

@@ -199,7 +199,7 @@ def prepare_bridge(root: Path = Path("/proc/sys/net/bridge"), probe: Callable[[]
                 log.info("enabled netfilter for bridged packets", extra=fields(sysctl=f"net.bridge.{name}"))
         except OSError as exc:
             raise EnvironmentFailure(f"cannot set net.bridge.{name}: {exc.strerror}; load the module br_netfilter and "
-                                     "run as root, or policies cannot filter traffic within a host") from exc
+                                     "run as root; otherwise policies cannot filter traffic within a host") from exc
 
 
 def _load_module() -> None:

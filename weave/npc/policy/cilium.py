@@ -3,11 +3,12 @@
 A Cilium policy can allow connections, deny connections, and isolate the pods that it selects. Each effect is translated
 to a policy type that the evaluator supports, so one object can become several policies:
 
-    CiliumNetworkPolicy allows and isolates      NetworkPolicy
-    either kind allows without isolating         tier Admin, last, accepts
-    CiliumClusterwideNetworkPolicy allows        tier Admin, last, accepts
-    CiliumClusterwideNetworkPolicy isolates      tier Baseline, first, denies
-    either kind denies                           tier Admin, first, denies
+    scope         effect                  becomes
+    namespaced    allows and isolates     NetworkPolicy
+    any           allows, no isolation    Accept, last in tier Admin
+    cluster-wide  allows                  Accept, last in tier Admin
+    cluster-wide  isolates                Deny, first in tier Baseline
+    any           denies                  Deny, first in tier Admin
 
 A policy with an unknown field fails closed: it isolates the pods that it selects, and allows nothing.
 """

@@ -90,7 +90,7 @@ def parse_peers(read: Fields, where: str, direction: str, problems: list[str]) -
 def _as_sources(peers: Sequence[Peer]) -> tuple[Peer, ...]:
     """Translate the peers of a Cilium ingress rule to weave's source peers.
 
-    Hosts masquerade external clients, so the entity `world` and CIDR peers also match the hosts' own addresses. The
+    Hosts SNAT external clients to a host address, so CIDR peers and the entity `world` also match host addresses. The
     entity `host` is omitted, because a node always reaches its own pods.
     """
     return tuple(replace(peer, matches_mesh_addresses=True) if isinstance(peer, OutsidePeer)

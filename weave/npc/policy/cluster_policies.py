@@ -1,7 +1,7 @@
 """Parse ClusterNetworkPolicy, and its predecessors AdminNetworkPolicy and BaselineAdminNetworkPolicy.
 
-The API defines how these policies fail closed: an invalid rule matches nothing if it accepts, and denies everything if
-it denies or passes. So an invalid `TierRule` has an `Invalid` as its only peer, no ports, and an action other than
+The API defines how these policies fail closed: an invalid Accept rule matches nothing, and an invalid Deny or Pass rule
+denies everything. So an invalid `TierRule` has an `Invalid` as its only peer, no ports, and an action other than
 `PASS`. If the subject, tier or priority is invalid, the policy applies to every pod, its accept rules match nothing,
 and its pass rules deny.
 

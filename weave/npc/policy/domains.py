@@ -4,8 +4,8 @@ Names are compared in lower case, without the trailing dot. As in ClusterNetwork
 labels: `*.example.org` matches `a.example.org` and `b.a.example.org`, but not `example.org`.
 
 CiliumNetworkPolicy writes that wildcard as `**.example.org`, and its `*.example.org` matches exactly one label. The
-internal form of the one-label wildcard is `?.example.org`. In `toFQDNs`, a `*` may stand anywhere in a name, for any
-characters except a dot; its internal form is also `?`, as in `api-?.example.org`. A lone `*` matches every name.
+internal form of the one-label wildcard is `?.example.org`. In `toFQDNs`, a `*` anywhere in a name matches any
+characters except a dot. Its internal form is also `?`, as in `api-?.example.org`. A lone `*` matches every name.
 """
 
 import re

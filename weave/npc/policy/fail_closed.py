@@ -32,8 +32,8 @@ Substitute = Callable[[Peer, bool], Sequence[Peer]]
 def _without_hosts(peer: Peer, allows: bool) -> Sequence[Peer]:
     """Return the fail-closed replacement for a rule's peer while the IPs of hosts are unknown.
 
-    Any external IP may then belong to a host. So an allow rule loses its peers that exclude hosts, and a deny rule for
-    hosts also denies all external IPs.
+    Any external IP may then belong to a host. So in an allow rule, a peer that matches only external IPs is removed. In
+    a deny rule, a host peer also matches all external IPs.
     """
     if allows:
         return () if isinstance(peer, OutsidePeer) and not peer.matches_mesh_addresses else (peer,)

@@ -1,9 +1,9 @@
 """Parse the manifests of all kinds that policies depend on into model values. Pure.
 
-`parse` raises `ManifestError` for an invalid object. A policy with a name never raises: its invalid parts fail closed
-and are listed in its `problems`, because omitting a policy would allow traffic that it denies. For the same reason
-`reader_of` rejects anything that could be a policy but is not supported: a misspelt kind, another API version, or
-another product's policy.
+`parse` raises `ManifestError` for an invalid object. It never raises for a policy that has a name: the invalid parts
+fail closed and are listed in `problems`, because omitting a policy would allow traffic that it denies. For the same
+reason `reader_of` rejects anything that could be a policy but is not supported: a misspelt kind, another API version,
+or another product's policy.
 """
 
 import unicodedata

@@ -1,8 +1,8 @@
 """Compute the reachability between all endpoint groups on all port groups at once. Pure.
 
 The evaluator handles one connection. This module applies the same rules to all connections, using integers as bit sets
-of groups: for each group and direction, the set of peers that it allows. Tests check that both agree. The matrix omits
-traffic from a node to its local pods, which is always allowed.
+of groups: for each group and direction, the set of peers that it allows. Tests compare matrix and evaluator. The matrix
+omits traffic from a node to its local pods, which is always allowed.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -60,7 +60,7 @@ class Matrix:
                       direction: Direction) -> tuple[Bits, Sequence[tuple[str, ContentPattern, Bits]]]:
         """Return the peer groups whose traffic with the pod group `index` on a TCP port is subject to HTTP rules.
 
-        The second return value lists each request pattern, with its policy and the peer groups for which it is allowed.
+        The second return value lists tuples: (policy name, request pattern, peer groups to which the pattern applies).
         Call this only if a NetworkPolicy selects the pod group in this direction.
         """
         pod, ports = self.groups[index].end.pod, PortGroup(Protocol.TCP, ((port, port),))

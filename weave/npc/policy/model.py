@@ -250,8 +250,8 @@ class OutsidePeer:
 class Invalid:
     """An invalid or unsupported part of a policy, which fails closed.
 
-    As a peer or port of an allow rule, it matches nothing. A tier rule that contains one matches nothing if it accepts,
-    and denies everything if it denies or passes.
+    As a peer or port of an allow rule, it matches nothing. In a tier, an Accept rule with an invalid part matches
+    nothing, and a Deny or Pass rule with an invalid part denies everything.
     """
 
     reason: str

@@ -86,8 +86,8 @@ def identity_fields(read: Fields) -> tuple[str, str, Mapping[str, str]]:
 def namespace_of(metadata: Fields) -> str:
     """Return the namespace of an object, or the default namespace.
 
-    Raise `ManifestError` unless the name is a valid label value. Unlike in Kubernetes, upper case and underscores are
-    accepted, because the namespaces of standalone containers may contain them.
+    Raise `ManifestError` unless the namespace is a valid label value. Unlike in Kubernetes, upper case and underscores
+    are accepted, because the namespaces of standalone containers may contain them.
     """
     declared = metadata.get("namespace")
     if declared is None or declared == "":

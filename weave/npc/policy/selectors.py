@@ -73,7 +73,7 @@ def _parse_requirement(value: object, where: str) -> Requirement:
     values = frozenset(_possible_value(text(inner, f"{where}.values", MAX_LABEL_VALUE_CHARACTERS), f"{where}.values")
                        for inner in items(read.get("values"), f"{where}.values"))
     if bool(values) != (operator in _WITH_VALUES):
-        raise ManifestError(f"{where}.values should be {'empty' if values else 'given'} "
+        raise ManifestError(f"{where}.values should be {'empty' if values else 'non-empty'} "
                             f"when the operator is {operator.value}")
     return Requirement(key, operator, values)
 

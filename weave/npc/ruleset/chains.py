@@ -1,8 +1,8 @@
 """Compile one policy, or one tier of cluster policies, to a chain. Pure.
 
 A NetworkPolicy's chain accepts a packet or returns without a verdict. In a tier, the first matching rule decides:
-accept, deny, or return, which continues after the tier. Invalid parts of a policy fail closed: a NetworkPolicy ignores
-an invalid peer or port, and a tier rule with an invalid part accepts nothing or denies everything.
+it accepts, denies, or skips the rest of the tier. Invalid parts fail closed. A NetworkPolicy ignores an invalid peer or
+port. An invalid Accept rule matches nothing, and an invalid Deny or Pass rule denies everything.
 """
 
 from collections.abc import Iterator, Sequence

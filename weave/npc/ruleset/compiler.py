@@ -231,7 +231,7 @@ class Compiler:
                  shared: Container[int]) -> str:
         """Create the nftables chain for the policies that select a pod, and return the chain's name.
 
-        A policy's rules are inlined unless several such chains share the policy. Fewer chains make updates faster,
+        A policy's rules are inlined unless several profiles share the policy. Fewer chains make updates faster,
         because the kernel checks all chains of the table for loops whenever a map element with a jump is added.
         """
         rules = [NftRule((), Jump(self._tier(made, profile.admin, direction, family)))] if profile.admin else []

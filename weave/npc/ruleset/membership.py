@@ -1,8 +1,8 @@
 """Keep each nftables set in sync with the IP addresses that its selector matches.
 
-`SetContents` describes the elements of one set. Policies with equal selectors share a set. A changed pod is compared
-only with the sets that could contain it, because sets and pods are indexed by namespace and by one label with its
-value. Clusters are compared by object identity, because sources replace only changed objects.
+`SetContents` describes the elements of one set. Policies with equal selectors share a set. Sets and pods are indexed by
+namespace and by one `key=value` label, so a changed pod is compared only with the sets that could contain it. Changes
+are detected by object identity, because sources replace only changed objects.
 """
 
 from collections import Counter

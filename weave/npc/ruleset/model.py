@@ -1,9 +1,9 @@
 """The rules for this host as data, which can be compared, printed and simulated.
 
-    table inet weave-npc
-      base chains            a packet's connection is looked up in the map of its source (egress), then of its
-        egress4/6 ──┐        destination (ingress); an address that is in neither map is unrestricted
-        ingress4/6 ─┴─► profile ──► tier Admin ──► policies ──► deny, or tier Baseline
+The base chains of the table `inet weave-npc` look up a connection's source in the map `egress4/6`, then its destination
+in the map `ingress4/6`. An address in neither map is unrestricted.
+
+    map ──► profile ──► tier Admin ──► policies ──► deny, or tier Baseline
 
 A profile is the ordered set of policies for a pod in one direction. Pods with the same policies share it. The names of
 chains and sets below the maps contain a hash of their contents. So equal names mean equal contents, and a changed chain

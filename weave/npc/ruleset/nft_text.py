@@ -1,9 +1,8 @@
 """Write a ruleset in the syntax of nft. Pure.
 
-    table inet weave-npc      hook forward  stage egress   the source's profile  ─┐ either may drop; accept
-                                            stage ingress  the destination's     ─┘ continues with the next stage
-                              hook input    like egress, for a pod that connects to its host
-    table bridge weave-npc    which addresses may send and receive on container ports at all (`admission`)
+In the table `inet weave-npc`, the forward hook applies the source's egress policies, then the destination's ingress
+policies. Both must accept the packet. The input hook applies egress policies to a pod that connects to its host. The
+table `bridge weave-npc` limits which addresses may send and receive on container ports (`admission`).
 
 Every packet is filtered, not only the first of a connection, and always by its conntrack entry: `ct original` is the
 initiator, and `ct reply ... saddr` is the real destination after DNAT. So replies get the verdict of their connection,
@@ -174,8 +173,9 @@ def _name_replies(ruleset: PolicyRuleset, *, is_learning: bool) -> Iterator[str]
     bypasses conntrack, so it is not diverted again. If the controller stops, the elements of the set `delaying` expire,
     which ends the diversion.
 
-    The bridge drops the TCP segments of a local server. A drop in an IP hook would return an error to the server's TCP
-    stack, which would then treat the segment as unsent, ignore the client's ACK, and never send the next segment.
+    The original of a diverted reply is dropped. TCP replies from a DNS server on this host are dropped in the bridge: a
+    drop in an IP hook would return an error to the server's TCP stack, which would treat the segment as unsent, ignore
+    the client's ACK, and never send the next segment.
     """
     at = POLICY
     yield f"add set {at} {DELAYING} {{ type inet_proto; flags timeout; }}"

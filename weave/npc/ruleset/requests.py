@@ -1,8 +1,8 @@
 """Find the local pods' ports that have HTTP rules, and the requests that each peer may send. Pure.
 
 Ingress rules apply to the clients of a pod, and egress rules to its servers. Peers that all policies treat alike form
-one group. A group is allowed either all traffic or only certain requests. If a policy allows nothing, the kernel drops
-the traffic without the proxy.
+one group. A group is allowed either all traffic or only certain requests. The kernel drops the traffic of a group with
+no access, without the proxy.
 """
 
 from collections.abc import Mapping, Sequence

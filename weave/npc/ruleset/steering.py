@@ -3,7 +3,7 @@
 Connections between pods, and from external clients, are redirected where they leave the bridge. DNAT and the policy
 rules have then been applied:
 
-    client ──► bridge ──► policy ──► port of the server, or tunnel ──┐ `entering` redirects the frame to the proxy
+    client ──► bridge ──► policy ──► server's bridge port or tunnel ─┐ `entering` redirects the frame to the proxy
                                                                      ▼
     server ◄── bridge ◄── `calling` ◄────────────────────────────── proxy, which connects from the client's address
       └──────► `leaving` addresses the replies to the proxy's MAC
@@ -20,7 +20,7 @@ CPU time. A local server gets a copy of the client's SYN as a probe. If the serv
 that RST instead of the proxy's SYN-ACK, so a service can retry another backend.
 
 Dynamic sets track the proxied connections, so that a rule change does not interrupt them. If the proxy exits, its
-device disappears and the packets are dropped. `steering_support` has the tables of the other nftables families.
+device disappears and the packets are dropped. `steering_support` generates the `inet` and `bridge` tables.
 """
 
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,8 @@ The redirect rules (module `steering`) have no access to conntrack, so the `inet
 as packet marks.
 
 The proxy must evaluate a masqueraded client by its original address, as the policy rules do. So the `inet` table
-restores that address after SNAT. The redirect rules and the proxy then translate back to the host's address, both
-towards the server and in the replies.
+restores that address after SNAT. The redirect rules and the proxy then repeat the SNAT towards the server, and reverse
+it in the replies.
 """
 
 from collections.abc import Iterable, Iterator

@@ -44,7 +44,7 @@ def place_for(files: Mapping[str, Set[ObjectKey]], name: str, objects: Set[Objec
     matches = sorted(place for place, contained in files.items() if contained & objects)
     if len(matches) > 1:
         raise LocalError(f"{name} redefines objects that are now in several files ({', '.join(matches)}); split "
-                         "it into one file for each of them")
+                         f"{name} to match those files")
     place = matches[0] if matches else name
     lost = sorted(map(str, files.get(place, frozenset()) - objects))
     if lost:
