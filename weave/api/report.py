@@ -7,6 +7,7 @@ and adds new keys. Lists are sorted. A section is `None` if its feature is disab
 from collections.abc import Mapping
 from typing import NotRequired, TypedDict
 
+from weave.api.clusters import ClusterReport
 from weave.api.egress import EgressReport
 from weave.api.services import ServiceReport
 from weave.api.vip import VipReport
@@ -295,3 +296,5 @@ class Report(TypedDict):
     Egress: NotRequired[list[EgressReport]]
     Drained: NotRequired[list[str]]
     """The nicknames of the hosts that are drained by `weave drain`."""
+    Clusters: NotRequired[list[ClusterReport]]
+    """The local cluster, then the other clusters; empty without `--cluster-name`."""

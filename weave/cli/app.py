@@ -33,6 +33,7 @@ COMMANDS = {
     "ps": ("status.commands", "ps", "List the containers attached on this host."),
     "networks": ("status.networks", "networks", "List the Docker networks of all hosts."),
     "invite": ("host.peers", "invite", "Create a token with which another host can join."),
+    "cluster": ("cluster", "cluster", "Join clusters and sites into one network."),
     "connect": ("host.peers", "connect", "Add peers to connect to."),
     "forget": ("host.peers", "forget", "Stop connecting to peers."),
     "rmpeer": ("host.peers", "rmpeer", "Take over the address space of permanently dead peers."),

@@ -13,8 +13,9 @@ DEFAULT_RANGE = "10.32.0.0/12"
 DEFAULT_DNS_DOMAIN = "weave.local."
 DEFAULT_STATE_DIR = "/var/lib/weave"
 DEFAULT_FLOW_CACHE = "off"
-SHARED_OPTIONS = ("--ipalloc-range", "--ipalloc-default-subnet", "--dns-domain", "--dns-address", "--vxlan-port")
-"""The options that must be the same on all hosts of a network."""
+SHARED_OPTIONS = ("--ipalloc-range", "--ipalloc-default-subnet", "--dns-domain", "--dns-address", "--vxlan-port",
+                  "--cluster-name", "--network-range", "--cluster-peer")
+"""The options that are the same on all hosts of a cluster."""
 DEFAULT_BGP_AS = 64513
 """The default local AS: the second private AS number (RFC 6996), because LAN routers often use the first."""
 DEFAULT_CONNECTION_LIMIT = 30
@@ -51,6 +52,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument("--version", action="version", version=f"weave {__version__}")
     _add_mesh_options(parser.add_argument_group("mesh"))
     _add_address_options(parser.add_argument_group("addresses"))
+    _add_cluster_options(parser.add_argument_group("joined clusters"))
     _add_dns_options(parser.add_argument_group("names"))
     _add_host_options(parser.add_argument_group("this host"))
     _add_outside_options(parser.add_argument_group("other networks"))
@@ -85,6 +87,15 @@ def _add_address_options(group: argparse._ArgumentGroup) -> None:
     add("--ipalloc-default-subnet", action=_ExtendList, metavar="CIDR[,CIDR]",
         help="subnet of a range to allocate from by default (default: all of it)")
     add("--ipalloc-init", metavar="MODE", help="consensus[=N] (default), seed=PEERNAME,... or observer")
+
+
+def _add_cluster_options(group: argparse._ArgumentGroup) -> None:
+    add = group.add_argument
+    add("--cluster-name", metavar="NAME", help="name of this host's cluster, so that it can join other clusters")
+    add("--network-range", action=_ExtendList, metavar="CIDR[,CIDR]",
+        help="range that contains the --ipalloc-range of all joined clusters, and no host address")
+    add("--cluster-peer", action=_ExtendList, metavar="PEER,...", default="",
+        help="hosts of other clusters to connect to: name or address, optionally :port")
 
 
 def _add_dns_options(group: argparse._ArgumentGroup) -> None:

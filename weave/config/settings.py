@@ -14,7 +14,9 @@ from typing import TypeVar
 
 from weave.address_ranges import AddressRanges, parse_ranges
 from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
+from weave.clusters import Cluster
 from weave.config.bgp import ConfiguredRouter, parse_asn, parse_router
+from weave.config.clusters import parse_cluster, parse_cluster_peers
 from weave.config.options import (
     DEFAULT_FLOW_CACHE,
     DEFAULT_METRICS_ADDRESS,
@@ -80,6 +82,11 @@ class Settings:
     """Whether the operator set the IPAM range. An explicit range may overlap host routes; the default range may not."""
     ipalloc_default_subnet: tuple[IPNetwork, ...]
     """One subnet for each range, in the same order. The default is the whole range."""
+    cluster: Cluster | None
+    """The local cluster; None without `--cluster-name`."""
+    network_range: tuple[IPNetwork, ...]
+    """The ranges that contain the IPAM ranges of all joined clusters."""
+    cluster_peer: tuple[str, ...]
     no_dns: bool
     dns_domain: str
     dns_cluster_domain: str
@@ -129,6 +136,12 @@ class Settings:
     """Do not run: remove the state of a previous router process."""
 
     @property
+    def container_ranges(self) -> tuple[IPNetwork, ...]:
+        """Return the ranges of the containers of all clusters, one for each address family of the local cluster."""
+        whole = {network.version: network for network in self.network_range}
+        return tuple(whole.get(range_.version, range_) for range_ in self.ipalloc_range)
+
+    @property
     def database(self) -> Path:
         """Return the path of the state file."""
         return self.state_dir / "weave.db"
@@ -146,6 +159,8 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     """
     given = build_parser().parse_args(argv)
     ranges = _ranges(DEFAULT_RANGE if given.ipalloc_range is None else given.ipalloc_range)
+    network = () if given.network_range is None else _ranges(given.network_range, "--network-range")
+    cluster = parse_cluster(given.cluster_name, ranges, network)
     return Settings(
         peers=tuple(dict.fromkeys(given.peers)),
         nickname=_nickname(given.nickname or socket.gethostname()),
@@ -163,9 +178,11 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         ipalloc_range=ranges,
         range_is_chosen=given.ipalloc_range is not None,
         ipalloc_default_subnet=_default_subnets(given.ipalloc_default_subnet or "", ranges),
+        cluster=cluster, network_range=network,
+        cluster_peer=parse_cluster_peers(given.cluster_peer, cluster, given.port),
         no_dns=given.no_dns,
         dns_domain=given.dns_domain if given.dns_domain.endswith(".") else given.dns_domain + ".",
-        dns_addresses=_dns_addresses(given, ranges),
+        dns_addresses=_dns_addresses(given, (*ranges, *network)),
         dns_cluster_domain=_cluster_domain(given),
         dns_ttl=_from_to(given.dns_ttl, 0, MAX_TTL_S, "--dns-ttl"),
         resolv_conf=Path(given.resolv_conf),
@@ -331,20 +348,20 @@ def _networks(text: str) -> list[IPNetwork]:
     return [parse_network(item.strip()) for item in text.split(",") if item.strip()]
 
 
-def _ranges(text: str) -> tuple[IPNetwork, ...]:
-    """Parse `--ipalloc-range` into at most one range per address family, IPv4 first."""
+def _ranges(text: str, option: str = "--ipalloc-range") -> tuple[IPNetwork, ...]:
+    """Parse the value of an option into at most one range per address family, IPv4 first."""
     ranges = [] if text == "none" else _networks(text)
     if not ranges and text != "none":
-        raise LocalError(f"--ipalloc-range {text!r} contains no CIDR range; write one like {DEFAULT_RANGE}, or 'none'")
+        raise LocalError(f"{option} {text!r} contains no CIDR range; write one like {DEFAULT_RANGE}, or 'none'")
     for range_ in ranges:
         if range_.num_addresses < MIN_RANGE_ADDRESSES:
-            raise LocalError(f"--ipalloc-range {range_} is too small: the minimum size is {MIN_RANGE_ADDRESSES}")
+            raise LocalError(f"{option} {range_} is too small: the minimum size is {MIN_RANGE_ADDRESSES}")
         for network, purpose in NOT_FOR_CONTAINERS:
             if network.overlaps(range_):  # networks of two families do not
-                raise LocalError(f"--ipalloc-range {range_} has addresses that no container can have: {network} is for "
+                raise LocalError(f"{option} {range_} has addresses that no container can have: {network} is for "
                                  f"{purpose}; choose a range like {DEFAULT_RANGE} or fd00:32::/64")
     if len({range_.version for range_ in ranges}) != len(ranges):
-        raise LocalError(f"--ipalloc-range {text} has two ranges of one family; specify at most one IPv4 range and one "
+        raise LocalError(f"{option} {text} has two ranges of one family; specify at most one IPv4 range and one "
                          "IPv6 range")
     return tuple(sorted(ranges, key=lambda range_: range_.version))
 

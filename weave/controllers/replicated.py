@@ -91,13 +91,14 @@ class ReplicatedMap(GossipTable[K, Versioned[V]]):
         self._store, self._values = store, values
         self._lock = trio.Lock()
 
-    async def put(self, key: K, value: V | None) -> None:
+    async def put(self, key: K, value: V | None, *, above: int = 0) -> None:
         """Set a key on all hosts, or delete it with None. Return once the change is stored locally.
 
-        Raise `LocalError` if the value is invalid, or `CannotStore` if the write fails. Nothing has changed then.
+        The write also supersedes entries up to the version `above` that this peer has not received yet. Raise
+        `LocalError` if the value is invalid, or `CannotStore` if the write fails. Nothing has changed then.
         """
         async with self._lock:
-            await self._write(key, value)
+            await self._write(key, value, above)
 
     async def compact(self) -> None:
         """Withdraw this peer's obsolete entries. Republish local values that another peer deleted concurrently."""
@@ -108,8 +109,8 @@ class ReplicatedMap(GossipTable[K, Versioned[V]]):
                 elif self._values.ties_with_tombstone(key, self._me):
                     await self._write(key, self._values.get(key))
 
-    async def _write(self, key: K, value: V | None) -> None:
-        entry = Versioned(self._values.next_version(key), value)
+    async def _write(self, key: K, value: V | None, above: int = 0) -> None:
+        entry = Versioned(max(self._values.next_version(key), above + 1), value)
         self.validate(key, entry)
         rows = self._mesh.core.write_ahead_rows(self._codec.channel, *self._encode(key, entry))
         with trio.CancelScope(shield=True):  # a stored entry that is not published would take effect at the next start

@@ -17,6 +17,8 @@ to the DNS server resolve only names outside the isolated networks.
 
 If a service and containers in the same network share a name, the name resolves only to the service IP.
 
+`db.east` resolves within the cluster `east`. A name that the local cluster lacks is looked up in the joined clusters.
+
 `generation` increases with every change that may change an answer.
 """
 
@@ -31,6 +33,7 @@ from weave.dns import rtypes
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.entry import NameEntry, check_registration, decode_name_entry, encode_name_entry
 from weave.dns.finding import FOREIGN, LookupOutcome, LookupResult
+from weave.dns.joined import JoinedNames
 from weave.dns.labels import (
     Labels,
     is_registrable,
@@ -81,7 +84,8 @@ class Found:
 class Catalogue:
     """Stores the DNS records of all peers."""
 
-    def __init__(self, *, me: PeerName, domain: str = "weave.local.", ranges: Sequence[IPNetwork] = (), ttl: int = 1):
+    def __init__(self, *, me: PeerName, domain: str = "weave.local.", ranges: Sequence[IPNetwork] = (), ttl: int = 1,
+                 cluster_name: str = ""):
         """Create an empty DNS record store; raise `LocalError` if `domain` is not a valid domain."""
         self.domain = domain.lower().rstrip(".") + "."
         if not is_registrable(self.domain):
@@ -97,6 +101,10 @@ class Catalogue:
         """The zone of the Kubernetes services, if this server serves it. Call `cluster_changed` after a change."""
         self.network_of: Callable[[IPAddress], str] = lambda _address: COMMON
         """Returns the name of an address's network. Call `networks_changed` when its results change."""
+        self.joined = JoinedNames(self.domain)
+        """The names of the joined clusters. Call `joined_changed` after a change."""
+        self._qualified_apex: Labels = (cluster_name.encode(), *self.apex)
+        """The suffix of the local cluster's qualified names. Without a cluster name, no name has this suffix."""
         self._me = me
         self._ranges = tuple(sorted(ranges, key=lambda net: (net.version, net)))
         self._serving: tuple[IPAddress, ...] = ()
@@ -147,6 +155,10 @@ class Catalogue:
 
     def cluster_changed(self) -> None:
         """Invalidate cached replies, because the Kubernetes services have changed."""
+        self.generation += 1
+
+    def joined_changed(self) -> None:
+        """Invalidate cached replies, because the names of the joined clusters have changed."""
         self.generation += 1
 
     def serve_name(self, name: str, addresses: Sequence[IPAddress]) -> None:
@@ -247,19 +259,21 @@ class Catalogue:
             found = [self.cluster.lookup(labels_of(full), rtype) for rtype in (rtypes.A, rtypes.AAAA)]
             if found[0].outcome is not LookupOutcome.FOREIGN:
                 return [ip_address(rdata) for each in found if each.rtype in _LOOPBACK for rdata in each.rdatas]
+        if self._qualified_apex[0] and not f"{fqdn.strip().lower().rstrip('.')}.".endswith(f".{self.domain}"):
+            fqdn = f"{fqdn.strip().rstrip('.')}.{self.domain}"  # `db.east`: the domain is optional
         try:
             name = labels_of(registered_name(fqdn, self.domain))
         except LocalError:
             return []
         live = {address for _, address in self._preferred(self._live(name))} or {
-            found.address for found in self.in_networks(name, ())}
+            found.address for found in self.in_networks(name, (COMMON,))}
         return sorted(live, key=lambda a: (a.version, a))
 
     def in_networks(self, name: Labels, networks: Collection[str], named: Collection[str] | None = None) -> list[Found]:
         """Resolve a name in the weave domain to its reachable addresses within these networks.
 
         If no address is found, try the name as NAME.NETWORK, such as `db.shop_back`. `named` lists the networks that
-        may be used in that form; None allows all networks.
+        may be used in that form; None allows all networks, and also the names of joined clusters.
         """
         found = self._preferred(
             [(owner, address) for owner, address in self._live(name) if self.network_of(address) in networks])
@@ -270,7 +284,21 @@ class Catalogue:
                      if (full := self.network_of(address)).lower() == network and (named is None or full in named)]
             if found:
                 break
+        if not found and named is None and COMMON in networks and not self._has_node(name):
+            found = self._in_clusters(name)
         return [Found(address, owner == self._me) for owner, address in found]
+
+    def _in_clusters(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
+        """Resolve a name that is qualified with the local cluster, or that belongs to a joined cluster."""
+        plain = self._unqualified(name)
+        if plain is None:
+            return [] if name == self.name_server else self.joined.addresses(name)
+        return self._preferred([item for item in self._live(plain) if self.network_of(item[1]) == COMMON])
+
+    def _unqualified(self, name: Labels) -> Labels | None:
+        """Return a name without the label of the local cluster; None if the name does not have that label."""
+        length = len(self._qualified_apex)
+        return name[:-length] + self.apex if name[-length:] == self._qualified_apex else None
 
     def names(self, address: IPAddress) -> list[str]:
         """Return the sorted DNS names that resolve to an address."""
@@ -289,7 +317,7 @@ class Catalogue:
         served = self._range_of(network) if network is not None else None
         if served is not None:
             return self._at(name, name[-reverse_apex_depth(served) :], qtype)
-        if name in self._nodes and qtype in (rtypes.PTR, rtypes.ANY):
+        if (name in self._nodes or self.joined.names(name)) and qtype in (rtypes.PTR, rtypes.ANY):
             return self._at(name, name, qtype)
         return self._below_reverse_name(name, qtype)
 
@@ -316,7 +344,8 @@ class Catalogue:
             qtype = next((rtype for rtype, rdatas in sets.items() if rdatas), qtype)  # one is enough (RFC 8482)
         if sets.get(qtype):
             return LookupResult(LookupOutcome.RECORDS, zone, qtype, sets[qtype])
-        exists = name == zone or self._has_node(name) or name in self._below or bool(sets)
+        exists = name == zone or bool(sets) or self.joined.exists(name) or any(
+            self._has_node(each) or each in self._below for each in (name, self._unqualified(name)) if each)
         return LookupResult(LookupOutcome.NODATA if exists else LookupOutcome.NXDOMAIN, zone)
 
     def _has_node(self, name: Labels) -> bool:
@@ -346,7 +375,7 @@ class Catalogue:
         return self._soa_names + _SOA_TIMERS.pack(self.generation & 0xFFFFFFFF, 3600, 600, 86400, self.ttl)
 
     def _live_names(self, reverse: Labels) -> set[str]:
-        return {entry.fqdn for _, entry in self._live_entries(reverse)}
+        return {entry.fqdn for _, entry in self._live_entries(reverse)} or self.joined.names(reverse)
 
     def _preferred(self, found: list[tuple[PeerName, IPAddress]]) -> list[tuple[PeerName, IPAddress]]:
         """Return the service IPs among these addresses. If there are none, return all addresses."""

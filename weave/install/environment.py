@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from weave.config.options import SHARED_OPTIONS
 from weave.errors import LocalError
-from weave.install.layout import ENVIRONMENT, PASSWORD
+from weave.install.layout import ENVIRONMENT, PASSWORD, PREVIOUS_PASSWORD
 
 if TYPE_CHECKING:
     from weave.mesh.invitations import JoinSettings
@@ -19,8 +19,10 @@ if TYPE_CHECKING:
 PEERS = "WEAVE_PEERS"
 OPTIONS = "WEAVE_OPTIONS"
 PASSWORD_OPTION = f"--password-file={PASSWORD}"
+PREVIOUS_PASSWORD_OPTION = f"--accept-password-file={PREVIOUS_PASSWORD}"
 RESET_OPTIONS = ("--bridge", "--vxlan-port", "--state-dir")
 """The options that `weave reset --force` needs if no router runs."""
+LIST_OPTIONS = ("--ipalloc-range", "--ipalloc-default-subnet", "--network-range", "--cluster-peer")
 _SPECIAL = re.compile(r"""['"\\]""")
 
 
@@ -74,6 +76,24 @@ def with_network(text: str, network: "JoinSettings") -> str:
     return text if words == words_of(text, OPTIONS) else with_words(text, OPTIONS, words)
 
 
+def with_option(text: str, word: str) -> str:
+    """Return the options file with one more option, unless the file has that option already."""
+    words = words_of(text, OPTIONS)
+    return text if word in words else with_words(text, OPTIONS, [*words, word])
+
+
+def option_values(text: str, names: Container[str]) -> dict[str, str]:
+    """Return the values of these options. Repeating a list option extends the list; otherwise the last value wins."""
+    found: dict[str, list[str]] = {}
+    words = iter(words_of(text, OPTIONS))
+    for word in words:
+        name, has_value, value = word.partition("=")
+        if name in names:
+            found.setdefault(name, []).append(value if has_value else next(words, ""))
+    return {name: ",".join(dict.fromkeys(values)) if name in LIST_OPTIONS else values[-1]
+            for name, values in found.items()}
+
+
 def _without(words: Iterable[str], names: Container[str]) -> Iterator[str]:
     """Yield the arguments, omitting the given options in both forms: `--name=value` and `--name value`."""
     rest = iter(words)
@@ -88,15 +108,9 @@ def _without(words: Iterable[str], names: Container[str]) -> Iterator[str]:
 def options_for_reset(text: str) -> dict[str, str]:
     """Return the router options in the options file that `weave reset --force` needs; empty on a parse error."""
     try:
-        words = iter(words_of(text, OPTIONS))
+        return option_values(text, RESET_OPTIONS)
     except LocalError:
         return {}
-    found = {}
-    for word in words:
-        name, has_value, value = word.partition("=")
-        if name in RESET_OPTIONS:
-            found[name] = value if has_value else next(words, "")
-    return found
 
 
 def is_unedited(text: str, template: str) -> bool:
@@ -106,7 +120,8 @@ def is_unedited(text: str, template: str) -> bool:
 
 def _user_settings(text: str) -> tuple[list[str], list[str]]:
     try:
-        options = list(_without(words_of(text, OPTIONS), {*SHARED_OPTIONS, "--password-file"}))
+        options = [word for word in _without(words_of(text, OPTIONS), {*SHARED_OPTIONS, "--password-file"})
+                   if word != PREVIOUS_PASSWORD_OPTION]
     except LocalError:
         options = [text]
     return options, [line for line in text.splitlines() if not line.startswith((f"{PEERS}=", f"{OPTIONS}="))]

@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from weave.config.options import SHARED_OPTIONS
 from weave.errors import EnvironmentFailure
 from weave.install import environment
 from weave.install.layout import (
@@ -21,6 +22,7 @@ from weave.install.layout import (
     LOCAL,
     PASSWORD,
     POLICY,
+    PREVIOUS_PASSWORD,
     RUNTIME,
     STATE,
     UNIT_DIRECTORY,
@@ -32,7 +34,7 @@ from weave.install.layout import (
 )
 from weave.install.requirements import check_selinux
 from weave.system import router_command as starting
-from weave.system.text_files import replace_file
+from weave.system.text_files import decode_text, replace_file
 
 if TYPE_CHECKING:
     from weave.mesh.invitations import JoinSettings
@@ -62,11 +64,38 @@ def install(package: Package, root: Path, peers: Sequence[str], network: "JoinSe
     with _explained("write"):
         options = _changed_options(root, peers, network, keep_peers=keep_peers)  # first, because it may raise an error
         _below(root, POLICY).mkdir(mode=0o755, parents=True, exist_ok=True)
+        if keep_peers and (previous := _replaced_cluster_password(root, network)):
+            _replace(_below(root, PREVIOUS_PASSWORD), password_text(previous), 0o600)
+            options = environment.with_option(options, environment.PREVIOUS_PASSWORD_OPTION)
+            yield f"wrote {PREVIOUS_PASSWORD}, which this host accepts from hosts that have not switched yet"
         yield _write_options(_below(root, ENVIRONMENT), options)
         yield from _write_password(_below(root, PASSWORD), network, may_create=not peers)
         for item in _package_items(package):
             yield _write_item(item, _below(root, item.path))
     _reload(root)
+
+
+def _replaced_cluster_password(root: Path, network: "JoinSettings | None") -> str:
+    """Return the current password if a joined cluster's password replaces it, otherwise an empty string."""
+    path = _below(root, PASSWORD)
+    if network is None or not network.password or "--cluster-name" not in network.options or not path.exists():
+        return ""
+    current = decode_text(path.read_bytes()).partition("\n")[0].strip()
+    return "" if current == network.password else current
+
+
+def shared_options(root: Path) -> dict[str, str]:
+    """Return the service's values of the options that are the same on all hosts of a cluster."""
+    return environment.option_values(_options(root), SHARED_OPTIONS)
+
+
+def can_change_service(root: Path, *, is_running: bool) -> bool:
+    """Return whether `install` can replace the options and the password that this host's router uses."""
+    path = _below(root, ENVIRONMENT)
+    if not path.exists():
+        return not is_running and os.access(next(parent for parent in path.parents if parent.exists()), os.W_OK)
+    passwords = environment.option_values(_options(root), ("--password", "--password-file"))
+    return os.access(path, os.W_OK) and passwords in ({}, {"--password-file": str(PASSWORD)})
 
 
 def check_host(package: Package) -> None:
@@ -107,11 +136,11 @@ def undo(package: Package, root: Path) -> Iterator[str]:
             if os.path.lexists(path):
                 yield _remove(item.path, path, is_unmodified=_is_unmodified(item, path))
                 _remove_empty(path.parent, root)
-        for place in (ENVIRONMENT, PASSWORD):
+        for place in (ENVIRONMENT, PASSWORD, PREVIOUS_PASSWORD):
             path = _below(root, place)
             if path.exists():
                 text = path.read_text(encoding="utf-8")
-                yield _remove(place, path, is_unmodified=GENERATED_MARKER in text if place == PASSWORD else
+                yield _remove(place, path, is_unmodified=GENERATED_MARKER in text if place != ENVIRONMENT else
                               environment.is_unedited(text, _source("weave.env")))
         if not (_below(root, STATE) / "weave.db").exists():
             (_below(root, STATE) / "router.log").unlink(missing_ok=True)

@@ -6,11 +6,13 @@ supply settings, and learns nothing that helps to guess the token.
 
 import secrets
 import socket
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 import trio
 
 from weave.addresses import host_of, join_host_port
+from weave.clusters import JOIN_VERSION
 from weave.config.options import DEFAULT_CONTROL_PORT
 from weave.errors import LocalError, RemoteError
 from weave.mesh.dialing.dial_address import dial_key, split_key
@@ -22,11 +24,13 @@ from weave.mesh.identity import SEED_BYTES, Identity
 from weave.mesh.invitations import MAX_SETTINGS_BYTES, JoinSettings, find_token, token_psk
 from weave.mesh.link import LinkClosed, run_handshake
 from weave.mesh.sockets import connect
+from weave.wire import Plain
 
 __all__ = ["check_host", "fetch_settings", "find_token"]
 
 RESPONSE_TIMEOUT_S = 10.0
 _UNKNOWN_TOKEN = frozenset({Reason.WRONG_PASSWORD, Reason.PASSWORD_MISSING_HERE, Reason.PASSWORD_MISSING_THERE})
+Check = Callable[[Hello], Reason | None]
 
 
 def check_host(host: str) -> None:
@@ -34,19 +38,23 @@ def check_host(host: str) -> None:
     dial_key(host, DEFAULT_CONTROL_PORT)
 
 
-def fetch_settings(host: str, token: str) -> JoinSettings:
+def fetch_settings(host: str, token: str, features: Mapping[str, Plain] | None = None,
+                   check: Check | None = None) -> JoinSettings:
     """Return the settings of the mesh that `host` belongs to; raise `LocalError` if the request fails.
 
-    If this host was in the mesh before, its own address is removed from the list of peers.
+    If this host was in the mesh before, its own address is removed from the list of peers. `features` are added to
+    the hello, and `check` may refuse the inviting host before the token is used.
     """
-    return trio.run(_fetch, host, token)
+    return trio.run(_fetch, host, token, features, check)
 
 
-async def _fetch(host: str, token: str) -> JoinSettings:
+async def _fetch(host: str, token: str, features: Mapping[str, Plain] | None = None,
+                 check: Check | None = None) -> JoinSettings:
+    invite = "weave cluster invite" if JOIN_VERSION in (features or {}) else "weave invite"
     key = dial_key(host, DEFAULT_CONTROL_PORT)
     try:
         async with await connect(key) as stream:
-            established = await run_handshake(stream, _handshake(token))
+            established = await run_handshake(stream, _handshake(token, features or {}, check))
             message = await _receive(stream, established)
             own = host_of(join_host_port(*stream.socket.getsockname()[:2]))
         settings = JoinSettings.decode(message)
@@ -55,21 +63,21 @@ async def _fetch(host: str, token: str) -> JoinSettings:
     except HandshakeRefused as exc:
         if exc.reason in _UNKNOWN_TOKEN:
             raise LocalError(f"{host} does not accept this token: the token is mistyped, used or expired; run "
-                             "`weave invite` on that host again") from exc
+                             f"`{invite}` on that host again") from exc
         raise LocalError(f"cannot join through {host}: {exc}") from exc
     except (LinkClosed, RemoteError) as exc:
         raise LocalError(f"cannot join through {host}: {exc}; check that its router is running and reachable, and "
                          f"that firewalls allow TCP port {split_key(key)[1]} to {split_key(key)[0]}") from exc
 
 
-def _handshake(token: str) -> Handshake:
+def _handshake(token: str, features: Mapping[str, Plain], check: Check | None) -> Handshake:
     """Return a handshake with ephemeral keys, because the host has no identity key until its router first starts."""
     identity = Identity.from_seed(secrets.token_bytes(SEED_BYTES))
     hello = Hello(identity=identity.public, nickname=socket.gethostname()[:MAX_NICKNAME_CHARACTERS],
                   uid=secrets.randbits(63), protocol_min=PROTOCOL_MIN, protocol_max=PROTOCOL_MAX, control_port=0,
-                  trusts_remote=False)
+                  trusts_remote=False, features=features)
     return Handshake(identity=identity, hello=hello, psks=[token_psk(token)], initiator=True,
-                     ephemeral=secrets.token_bytes(32))
+                     ephemeral=secrets.token_bytes(32), authorize=check or (lambda _hello: None))
 
 
 async def _receive(stream: trio.SocketStream, established: Established) -> bytes:

@@ -17,6 +17,8 @@ from weave.system.router_command import SERVICE_OPTIONS
 CONFIGURATION = Path("/etc/weave")
 ENVIRONMENT = Path(SERVICE_OPTIONS)
 PASSWORD = CONFIGURATION / "password"
+PREVIOUS_PASSWORD = CONFIGURATION / "password.previous"
+"""The password that a cluster had before it joined another cluster."""
 POLICY = CONFIGURATION / "policy"
 STATE = Path("/var/lib/weave")
 RUNTIME = Path("/run/weave")

@@ -34,7 +34,7 @@ MAX_JOIN_PEERS = 8
 _CONTEXT = b"weave invitation 1\0"
 _TOKEN = re.compile(r"(?<![a-z0-9])[a-z2-7]{32}(?![a-z0-9])", re.IGNORECASE)
 _PEER = re.compile(r"[0-9A-Za-z.:_\[\]-]{1,260}")
-_VALUE = re.compile(r"[0-9A-Za-z.:,/_-]{1,200}")
+_VALUE = re.compile(r"[0-9A-Za-z.:,/_\[\]-]{1,4200}")
 """The characters allowed in peer addresses and option values. Their file treats spaces, quotes and `$` as syntax."""
 
 
@@ -123,7 +123,8 @@ class JoinSettings:
             raise WireError("the received password has leading or trailing spaces or control characters")
         peers = [expect_str(peer, "a peer") for peer in expect_list(received.get("peers"), "peers")]
         options = expect_map(received.get("options"), "options")
-        shared = {name: expect_str(options[name], name) for name in SHARED_OPTIONS if name in options}
+        shared = {name: expect_str(options[name], name, most=MAX_SETTINGS_BYTES)
+                  for name in SHARED_OPTIONS if name in options}
         if not all(map(_PEER.fullmatch, peers)) or not all(map(_VALUE.fullmatch, shared.values())):
             raise WireError("a peer address or option in the join settings contains invalid characters")
         return cls(password, tuple(peers[:MAX_JOIN_PEERS]), shared)

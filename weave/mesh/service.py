@@ -8,7 +8,7 @@ service's nursery.
 import logging
 import secrets
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from math import floor
@@ -42,7 +42,7 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.handshake.exchange import Established, Handshake, HandshakeRefused, Hello
 from weave.mesh.handshake.framing import Session
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
-from weave.mesh.handshake.reasons import Reason
+from weave.mesh.handshake.reasons import Reason, Refusal
 from weave.mesh.identity import Identity
 from weave.mesh.invitations import Invitations
 from weave.mesh.link import HANDSHAKE_DEADLINE_S, Link, LinkClosed, run_handshake
@@ -68,6 +68,10 @@ TRUSTS_LOCAL = "trusts_us"
 """A feature of a connected peer: its --trusted-subnets contain this host's source address."""
 OBSERVED_ADDRESS = "sees"
 """A feature of a connected peer: this host's source address as the peer sees it. A non-local address means NAT."""
+INTER_CLUSTER = "inter_cluster"
+"""The key in an initiator's hello that assigns the connection to the inter-cluster mesh."""
+_NOT_OWN_MESH = (Reason.CLUSTER_CONFLICT, Reason.CLUSTER_LEFT, Reason.SELF_CONNECTION)
+"""Refusals of inter-cluster connections. They are logged and counted, but are no fault of the cluster's own mesh."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +95,11 @@ class InboundRefusal:
     at: float
 
 
+def _refuse_inter_cluster(hello: Hello) -> Refusal | None:
+    """Check a peer on a router that has no inter-cluster mesh."""
+    return (Reason.NO_CLUSTER, "") if INTER_CLUSTER in hello.features else None
+
+
 class MeshService:
     """Owns the control connections of this peer, and runs the mesh state machine."""
 
@@ -106,6 +115,15 @@ class MeshService:
         self.join_settings: Callable[[], bytes] = lambda: b""
         """Returns the encoded `JoinSettings` for a host that presents an invitation token."""
         self.on_local_event: Callable[[LocalEvent], None] = lambda _event: None
+        self.on_published: Callable[[str], None] = lambda _channel: None
+        self.on_connections_changed: Callable[[], None] = lambda: None
+        self.on_invited: Callable[[Hello], Awaitable[None]] | None = None
+        """Awaited after a token is redeemed and before the join settings are sent; may raise `LinkClosed`."""
+        self.hello_features: Mapping[str, Plain] = {}
+        self.check_peer: Callable[[Hello], Refusal | None] = _refuse_inter_cluster
+        """Returns the reason to refuse a peer in the handshake."""
+        self.inter_cluster: MeshService | None = None
+        """The mesh that spans the joined clusters (`weave.mesh.inter_cluster`); None without `--cluster-name`."""
         self.inbound_refusals: deque[InboundRefusal] = deque(maxlen=MAX_INBOUND_REFUSALS)
         self._identity = identity
         self._config = config
@@ -123,8 +141,7 @@ class MeshService:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run until cancelled; report as started when other peers can connect."""
         async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
-            opened = open_listeners(self._config.listen, self._config.port)
-            listeners = [await stack.enter_async_context(listener) for listener in opened]
+            listeners = [await stack.enter_async_context(listener) for listener in self._open_listeners()]
             self._nursery = nursery
             for listener in listeners:
                 nursery.start_soon(self._accept, listener)
@@ -133,6 +150,9 @@ class MeshService:
             self._apply(self.core.start(trio.current_time()))
             task_status.started()
 
+    def _open_listeners(self) -> Sequence[trio.SocketListener]:
+        return open_listeners(self._config.listen, self._config.port)
+
     def check(self, channel: str, key: bytes, value: bytes | None) -> None:
         """Raise `LocalError` if this gossip entry cannot be published now, for example because it is too large."""
         self.core.check(channel, key, value)
@@ -140,6 +160,7 @@ class MeshService:
     def publish(self, channel: str, key: bytes, value: bytes | None) -> None:
         """Set an entry of this peer, or withdraw it with None; gossip propagates the change."""
         self._apply(self.core.publish(channel, key, value, trio.current_time()))
+        self.on_published(channel)
 
     def send(self, destination: PeerName, kind: str, payload: bytes) -> None:
         """Send a best-effort unicast message, relayed by other peers if necessary."""
@@ -153,6 +174,12 @@ class MeshService:
         """Remove dial targets; existing connections stay up."""
         self._apply(self.core.forget(addresses, trio.current_time()))
 
+    def disconnect(self, peer: PeerName, reason: str) -> None:
+        """Close the control connections to a peer."""
+        for view in self.core.connections():
+            if view.peer == peer and view.conn in self._links:
+                self._links[view.conn].close(reason)
+
     def advertise(self, addresses: Sequence[str]) -> None:
         """Publish the underlay addresses of this peer."""
         self._apply(self.core.advertise(tuple(addresses), trio.current_time()))
@@ -164,6 +191,8 @@ class MeshService:
     async def retire(self) -> None:
         """Withdraw this peer's gossip entries when it leaves permanently; return once the withdrawals are sent."""
         self._apply(self.core.retire(trio.current_time()))
+        if self.inter_cluster is not None:
+            self.inter_cluster._apply(self.inter_cluster.core.retire(trio.current_time()))
         await trio.sleep(WITHDRAWAL_S)
 
     def link(self, conn: int) -> Link | None:
@@ -270,23 +299,28 @@ class MeshService:
                 if token >= 0:
                     await self._admit(stream, established, tokens[token], address)
                     return
-                await self._serve(stream, established.hello, established.session, established.leftover,
+                mesh = (INTER_CLUSTER in established.hello.features and self.inter_cluster) or self
+                await mesh._serve(stream, established.hello, established.session, established.leftover,
                                   address=address, target=None)
         except (HandshakeRefused, LinkClosed) as exc:
             self._log_rejection(exc, address)
             if (isinstance(exc, HandshakeRefused) and exc.reason is Reason.WRONG_PASSWORD
                     and self.invitations.refused(trio.current_time())):
                 log.warning("too many wrong tokens or passwords; all invitations are revoked")
-            self.inbound_refusals.append(InboundRefusal(address, str(exc), trio.current_time()))
+            if self.inter_cluster is None or not (isinstance(exc, HandshakeRefused) and exc.reason in _NOT_OWN_MESH):
+                self.inbound_refusals.append(InboundRefusal(address, str(exc), trio.current_time()))
 
     async def _admit(self, stream: trio.SocketStream, established: Established, token: bytes, address: str) -> None:
         """Redeem an invitation token, and send the join settings to the invited host."""
         if not self.invitations.redeem(token, trio.current_time()):
             return
         log.info("invitation used", extra=fields(nickname=established.hello.nickname, address=address))
+        settings = self.join_settings()  # before any await, so that the settings are those of the token's lifetime
         with trio.move_on_after(HANDSHAKE_DEADLINE_S):
+            if self.on_invited is not None:
+                await self.on_invited(established.hello)
             try:
-                await stream.send_all(established.session.seal(self.join_settings()))
+                await stream.send_all(established.session.seal(settings))
             except trio.BrokenResourceError as exc:
                 raise LinkClosed("the new host closed the connection before it received the join settings") from exc
 
@@ -295,7 +329,7 @@ class MeshService:
         try:
             stream = await connect(target)
             async with stream:
-                established = await run_handshake(stream, self._handshake(stream, initiator=True))
+                established = await run_handshake(stream, self._dial_handshake(stream))
                 await self._serve(stream, established.hello, established.session, established.leftover,
                                   address=remote_address(stream), target=target)
         except (HandshakeRefused, LinkClosed, EnvironmentFailure) as exc:
@@ -317,6 +351,7 @@ class MeshService:
         try:
             self._apply(self.core.connection_up(conn, remote, address=address, outbound=target is not None,
                                                 target=target, now=trio.current_time()))
+            self.on_connections_changed()
             reason = await link.run(leftover, self._message)
         finally:
             del self._links[conn]
@@ -324,6 +359,7 @@ class MeshService:
             log.info("connection down", extra=fields(peer=remote.name, nickname=hello.nickname, address=address,
                                                      reason=reason))
             self._apply(self.core.connection_down(conn, reason, trio.current_time()))
+            self.on_connections_changed()
 
     def _message(self, conn: int, message: Message) -> None:
         self._apply(self.core.message(conn, message, trio.current_time()))
@@ -345,15 +381,23 @@ class MeshService:
 
     # -- handshake ----------------------------------------------------------------------------------------------
 
-    def _handshake(self, stream: trio.SocketStream, *, initiator: bool, tokens: Sequence[bytes] = ()) -> Handshake:
+    def _dial_handshake(self, stream: trio.SocketStream) -> Handshake:
+        return self._handshake(stream, initiator=True)
+
+    def _handshake(self, stream: trio.SocketStream, *, initiator: bool, tokens: Sequence[bytes] = (),
+                   features: Mapping[str, Plain] | None = None,
+                   check: Callable[[Hello], Refusal | None] | None = None) -> Handshake:
+        """Prepare a handshake. `features` are added to the hello, and `check` replaces `check_peer`."""
         remote = remote_host(stream)
         hello = Hello(
             identity=self._identity.public, nickname=self._config.nickname, uid=self._config.uid,
             protocol_min=PROTOCOL_MIN, protocol_max=PROTOCOL_MAX, control_port=self._config.port,
-            trusts_remote=self.trusts(remote), features={OBSERVED_ADDRESS: remote.packed},
+            trusts_remote=self.trusts(remote),
+            features={OBSERVED_ADDRESS: remote.packed, **self.hello_features, **(features or {})},
         )
         return Handshake(identity=self._identity, hello=hello, psks=(*self._config.psks, *tokens),
-                         initiator=initiator, ephemeral=secrets.token_bytes(32), authorize=self._authorize)
+                         initiator=initiator, ephemeral=secrets.token_bytes(32),
+                         authorize=lambda remote: self._authorize(remote) or (check or self.check_peer)(remote))
 
     def trusts(self, address: IPAddress) -> bool:
         """Return whether container traffic may travel unencrypted to this underlay address."""

@@ -7,6 +7,7 @@ from weave.mesh.clones import Clones
 from weave.mesh.connections import Connections
 from weave.mesh.dialing.attempts import TargetView
 from weave.mesh.dialing.planner import Planner
+from weave.mesh.gossip.channel import live_keys
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.gossip.replication import Gossip
 from weave.mesh.gossip.sender import GossipSender
@@ -58,6 +59,12 @@ class MeshStatus:
     def entries(self, channel: str) -> list[ChannelChange]:
         """Return all live entries of a channel; raise `LocalError` if there is no such channel."""
         return list(self._gossip.channel(channel).changes())
+
+    def entries_of(self, channel: str, owner: PeerName) -> list[ChannelChange]:
+        """Return the live entries of one peer in a channel, sorted by key."""
+        held = self._gossip.channel(channel).held(owner)
+        return [] if held is None else [ChannelChange(owner, key, held.entries[key].value)
+                                        for key in sorted(live_keys(held))]
 
     def check(self, channel: str, key: bytes, value: bytes | None) -> None:
         """Raise `LocalError` if this gossip entry cannot be published now, for example because it is too large."""

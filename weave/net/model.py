@@ -56,6 +56,8 @@ class DatapathConfig:
 
     ipv6: bool = False
     """Containers get IPv6 addresses. The bridge then has IPv6 whatever the host's settings, and a sufficient MTU."""
+    joined_ranges: tuple[tuple[IPNetwork, IPNetwork], ...] = ()
+    """Pairs of `--network-range` and the local cluster's range. Traffic from the other clusters is not masqueraded."""
     route_subnets: bool = False
     """Let the host route packets between the subnets in which it has addresses."""
     guard_sources: bool = True

@@ -10,6 +10,7 @@ import trio
 
 from store import Store
 from weave import __version__
+from weave.api.control import ContainerAttachment
 from weave.api.flows import FlowQuery, FlowReport
 from weave.api.report import Report
 from weave.api.server.operations import Operation
@@ -19,6 +20,8 @@ from weave.controllers.containers import endpoints
 from weave.controllers.links.link_manager import PROVES
 from weave.controllers.part import Part, Parts
 from weave.defaults import NPC_SOCKET_NAME
+from weave.dns.labels import reverse_of
+from weave.features.clusters import routes as cluster_routes
 from weave.features.diagnosis.controller import Diagnosis
 from weave.features.docker import routes as docker_routes
 from weave.features.docker.isolation import NetworkIsolation
@@ -48,6 +51,7 @@ from weave.names import PeerName
 from weave.net import Datapath, VxlanProver, use_gateways
 from weave.net.containers.secondary_links import SecondaryLinks
 from weave.router import report
+from weave.router.clusters import JoinedClusters
 from weave.router.controllers import Controllers
 from weave.router.metrics import kernel_metrics, sleeve_metrics
 from weave.router.report_rows import NameRows
@@ -81,7 +85,8 @@ class RouterComponents(Controllers):
             announcer=self.announcer, exposure=self.exposure, containers=self.containers,
             remote_endpoints=self.link_manager.endpoints, vips=self.vips.controller)
         self.addressing.reserved_idents[EGRESS_IDENT] = "is the egress gateway; use `weave egress`"
-        self.containers.on_attaching, self.containers.on_attached = self.egress.prepare, self.balancer.prepare
+        self.clusters = JoinedClusters(self, state, self.networks)
+        self.containers.on_attaching, self.containers.on_attached = self.egress.prepare, self._prepare_container
         self.bgp = self._bgp_speaker() if settings.bgp else None
         self.vips.drain.services = self.balancer.reports
         self.vips.drain.on_changed += [self.balancer.drain_host, *([] if self.bgp is None else [self.bgp.drain])]
@@ -106,6 +111,10 @@ class RouterComponents(Controllers):
                            on_changed=self.endpoint_watch.advance)
         self._name_rows = NameRows()
         self.ready = False
+
+    async def _prepare_container(self, attachment: ContainerAttachment) -> None:
+        await self.clusters.prepare(attachment)
+        await self.balancer.prepare(attachment)
 
     def _bgp_speaker(self) -> "BgpSpeaker":
         from weave.features.bgp.anycast import Anycast  # imported late: few hosts use BGP
@@ -148,6 +157,8 @@ class RouterComponents(Controllers):
                              None if catalogue is None else catalogue.names)
         if catalogue is not None:
             catalogue.on_named = ends.renamed
+            if settings.cluster is not None:
+                ends.joined_names = lambda address: sorted(catalogue.joined.names(reverse_of(address)))
         return FlowCollector(ends=ends,
                         endpoints=self.all_endpoints,
                         changes=self.endpoint_watch, nickname=settings.nickname, file=flows_file(settings.socket),
@@ -178,6 +189,7 @@ class RouterComponents(Controllers):
             self.pods.part,
             self.ports.part,
             self.podman.part,
+            *self.clusters.parts,
             self.link_manager.part,
             Part(name="proof of plain VXLAN", tasks=(self.prover.run,), features={PROVES: True}),
             self._direct_part(),
@@ -195,7 +207,7 @@ class RouterComponents(Controllers):
 
     async def start(self, nursery: trio.Nursery, host_lock: Part) -> None:
         """Recover the stored state and start every component."""
-        base_parts, other_parts = [host_lock, *self._base_parts()], self._other_parts()
+        base_parts, other_parts = [host_lock, *self.clusters.base_parts, *self._base_parts()], self._other_parts()
         self.all_parts = Parts([*base_parts, *other_parts])
         self._connect()
         await _start_tasks(nursery, base_parts)
@@ -235,6 +247,7 @@ class RouterComponents(Controllers):
             "Outside": self.vips.controller.reports(),
             "Egress": self.egress.reports(),
             "Drained": self.vips.controller.drained_hosts(),
+            "Clusters": self.clusters.reports(),
         }
 
     def _connect(self) -> None:
@@ -261,7 +274,7 @@ def feature_operations(parts: RouterComponents) -> Sequence[Operation]:
     return [*flow_routes.operations(parts.flows), *policy_routes.operations(parts.policy_changes),
             *service_routes.operations(parts.balancer),
             *vip_routes.operations(parts.vips.load_balancers, parts.vips.drain),
-            *egress_routes.operations(parts.egress),
+            *egress_routes.operations(parts.egress), *cluster_routes.operations(parts.clusters.controller),
             *docker_routes.operations(parts.networks.reports, parts.remove_networks)]
 
 

@@ -14,6 +14,7 @@ from weave.controllers.names.name_servers import ANSWERS_NAMES
 from weave.features.flows.controller import COUNTS_FLOWS, KEEPS_FLOW_HISTORY
 from weave.mesh.core import MeshCore
 from weave.mesh.identity import KeyVerifier
+from weave.mesh.inter_cluster import REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
 from weave.mesh.limits import MAX_ADDRESSES
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.net import Datapath, DatapathConfig, Keys, SleeveConfig, features_of, has_tap, sleeve_psk
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 import secrets
 from collections import Counter
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -49,8 +51,10 @@ from weave.controllers.containers.names import Naming
 from weave.controllers.containers.range_watch import RangeWatch
 from weave.controllers.containers.remote_endpoints import Announced, AnnouncedAddresses, RemoteEndpoints, addresses_in
 from weave.controllers.disk import Disk, Persister
-from weave.controllers.links.link_manager import LinkManager
-from weave.controllers.links.multicast import Multicast
+from weave.controllers.links.link_manager import PROVES, LinkManager
+from weave.controllers.links.linked_peers import LinkedPeers
+from weave.controllers.links.multicast import PUBLISHES_GROUPS, Multicast
+from weave.controllers.links.relays import KIND as STANDBY_KIND
 from weave.controllers.names.name_servers import NameServers
 from weave.controllers.names.service_names import ServiceNames
 from weave.controllers.part import Part, Parts
@@ -100,9 +104,12 @@ def ability(settings: Settings) -> Ability:
 
 
 def mesh_core(settings: Settings, state: SelfState, uid: int, datapath: Datapath,
-              secure: "SecureLinks | None") -> MeshCore:
-    """Return the mesh state machine, configured with the local peer's record."""
+              secure: "SecureLinks | None", *, is_inter_cluster: bool = False) -> MeshCore:
+    """Return the state machine of the cluster's own mesh or of the inter-cluster mesh, with the local peer's record."""
     public = state.identity.public
+    config = MeshConfig(discovery=not settings.no_discovery, conn_limit=settings.conn_limit, default_port=settings.port)
+    if is_inter_cluster:
+        config = replace(config, channels=(REGISTRY_CHANNEL, *SHARED_CHANNELS), durable=frozenset({REGISTRY_CHANNEL}))
     addresses = settings.advertise_address or datapath.underlay_addresses()[:MAX_ADDRESSES]
     return MeshCore(
         me=LocalPeer(
@@ -114,10 +121,8 @@ def mesh_core(settings: Settings, state: SelfState, uid: int, datapath: Datapath
                       COUNTS_FLOWS: not settings.no_flows, KEEPS_FLOW_HISTORY: not settings.no_flows,
                       **({} if secure is None else features_of(secure.claim))},
             trusted_subnets=tuple(str(subnet) for subnet in settings.trusted_subnets)),
-        signer=state.identity, verifier=KeyVerifier(),
-        config=MeshConfig(discovery=not settings.no_discovery, conn_limit=settings.conn_limit,
-                          default_port=settings.port),
-        rng=random.SystemRandom(), now=trio.current_time(), restored=state.mesh_rows)
+        signer=state.identity, verifier=KeyVerifier(), config=config, rng=random.SystemRandom(),
+        now=trio.current_time(), restored=state.inter_cluster_rows if is_inter_cluster else state.mesh_rows)
 
 
 class Controllers:
@@ -135,20 +140,25 @@ class Controllers:
         self.mesh = MeshService(state.identity, mesh_core(settings, state, uid, datapath, secure), ServiceConfig(
             listen=settings.host, port=settings.port, psks=psks, nickname=settings.nickname, uid=uid,
             trusted_subnets=settings.trusted_subnets))
+        self.inter_cluster = None if settings.cluster is None else InterClusterService(
+            self.mesh, mesh_core(settings, state, uid, datapath, secure, is_inter_cluster=True))
+        self.linked = LinkedPeers(self.mesh)
         ranges = settings.ipalloc_range
         self.ipam = None if not ranges else Allocators.for_ranges(
             dict(zip(ranges, settings.ipalloc_default_subnet, strict=True)), me=me, init=settings.ipalloc_init,
             store=store, publish=partial(self.mesh.publish, IPAM_CHANNEL), send=self._send_ipam,
             is_copied=state.is_copied, before_request=self.mesh.check_suspension)
         self.catalogue = None if settings.no_dns else Catalogue(
-            me=me, domain=settings.dns_domain, ranges=ranges, ttl=settings.dns_ttl)
+            me=me, domain=settings.dns_domain, ranges=ranges, ttl=settings.dns_ttl,
+            cluster_name="" if settings.cluster is None else settings.cluster.name)
         self.sleeve = SleeveClient(sleeve_config(settings, state, datapath, psks))
         self.multicast = Multicast(me, self.mesh, datapath)
-        self.link_manager = LinkManager(settings, self.mesh, datapath, self.sleeve, ability(settings), self.multicast,
-                                        prover, secure, self._direct_paths())
+        self.link_manager = LinkManager(settings, self.linked, datapath, self.sleeve, ability(settings),
+                                        self.multicast, prover, secure, self._direct_paths())
         remote_endpoints = RemoteEndpoints(self.link_manager.living_endpoints, self.mesh.core.nicknames)
         self.announced = AnnouncedAddresses(self.announced_addresses_changed)
-        self.addressing = Addressing(self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints)
+        self.addressing = Addressing(self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints,
+                                     settings.network_range)
         self.naming = Naming(store=store, mesh=self.mesh, catalogue=self.catalogue, me=me)
         self.announcer = Announcer(self.mesh, me)
         self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
@@ -241,6 +251,9 @@ class Controllers:
         self.mesh.on_persist = self.persister.enqueue
         self.mesh.join_settings = lambda: join_settings(self.settings, self.mesh.core.peers()).encode()
         self.mesh.on_local_event = self._on_local_event
+        if self.inter_cluster is not None:
+            self.inter_cluster.core.add_features({PROVES: True, PUBLISHES_GROUPS: True})
+            self.inter_cluster.on_deliver = self._inter_cluster_message
         if self.secure is not None:
             self.secure.on_send = self._send_keys
             self.secure.on_changed = self.link_manager.peers_changed
@@ -298,7 +311,12 @@ class Controllers:
             self.ipam.others_use(announced)
 
     def _send_keys(self, peer: PeerName, payload: bytes) -> None:
-        self.mesh.send(peer, KEYS_KIND, payload)
+        self.linked.send(peer, KEYS_KIND, payload)
+
+    def _inter_cluster_message(self, kind: str, source: PeerName, payload: bytes) -> None:
+        """Deliver the messages that set up data links. Other clusters cannot send any other kind of message."""
+        if kind in (KEYS_KIND, STANDBY_KIND) and source in self.linked.joined:
+            self.all_parts.message(kind, source, payload)
 
     def _send_ipam(self, peer: PeerName, payload: bytes) -> None:
         self.mesh.send(peer, IPAM_KIND, payload)

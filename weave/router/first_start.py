@@ -71,6 +71,18 @@ def refuse_taken(ranges: Sequence[IPNetwork], own: Mapping[IPAddress, str], foun
                                  "overlaps no host network, and use it on all hosts")
 
 
+def refuse_network_range(networks: Sequence[IPNetwork], own: Mapping[IPAddress, str]) -> None:
+    """Raise `LocalError` if `--network-range` contains an IP address of this host.
+
+    Masquerading, egress rules and VIPs treat every address in that range as a container.
+    """
+    for network in networks:
+        for address, device in own.items():
+            if address in network:
+                raise LocalError(f"--network-range {network} contains {address}, an address of this host ({device}); "
+                                 "choose a range that overlaps no host network, and use it in all clusters")
+
+
 def count_hosts(settings: Settings, own: Mapping[IPAddress, str], found: Found) -> Settings:
     """Default the IPAM consensus size to the number of configured peers plus this host."""
     if not settings.counts_peers:

@@ -33,6 +33,9 @@ def shared_options(settings: Settings) -> dict[str, str]:
         "--dns-domain": settings.dns_domain if settings.dns_domain != DEFAULT_DNS_DOMAIN else "",
         "--dns-address": ",".join(map(str, settings.dns_addresses)),
         "--vxlan-port": str(settings.vxlan_port) if settings.vxlan_port != DEFAULT_VXLAN_PORT else "",
+        "--cluster-name": "" if settings.cluster is None else settings.cluster.name,
+        "--network-range": ",".join(map(str, settings.network_range)),
+        "--cluster-peer": ",".join(settings.cluster_peer),
     }
     return {name: value for name, value in chosen.items() if value}
 

@@ -154,6 +154,9 @@ class Router:
     def _datapath_config(self, me: PeerName, ability: "KernelAbility | None" = None) -> DatapathConfig:
         return DatapathConfig(peer=me, bridge=self._settings.bridge, mtu=self._settings.mtu,
                               port=self._settings.vxlan_port, guard_sources=not self._settings.no_source_guard,
+                              joined_ranges=tuple((whole, own) for whole, own in zip(
+                                  self._settings.container_ranges, self._settings.ipalloc_range, strict=True)
+                                  if whole != own),
                               route_subnets=self._settings.route_subnets, advertise=self._settings.advertise_address,
                               ipv6=any(range_.version == 6 for range_ in self._settings.ipalloc_range),
                               host_firewall=not self._settings.no_host_firewall, services=open_ports(self._settings),
@@ -174,6 +177,8 @@ class Router:
         config = self._datapath_config(me, ability)
         async with AsyncExitStack() as stack:
             datapath = await stack.enter_async_context(Datapath.open(config, grants=await grants_of(store)))
+            if not any(state.inter_cluster_rows.values()):
+                first_start.refuse_network_range(self._settings.network_range, datapath.host_addresses())
             settings = await first_start.prepare(self._settings, store, datapath.host_addresses(), datapath.routes_into)
             if ability is None:
                 await wipe_links(config)

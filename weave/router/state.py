@@ -6,7 +6,7 @@
 import logging
 import secrets
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from store import Store
@@ -17,6 +17,7 @@ from weave.logs import fields
 from weave.mesh.core import TABLES
 from weave.mesh.dialing.dial_address import dial_key
 from weave.mesh.identity import Identity
+from weave.mesh.inter_cluster import InterClusterStore
 from weave.names import PeerName
 from weave.system.text_files import replace_file
 
@@ -88,6 +89,8 @@ class SelfState:
     """The stored entries of the durable channels."""
     is_copied: bool = False
     """Whether the state file was restored or copied. It may be outdated, or from another machine."""
+    inter_cluster_rows: Mapping[str, Mapping[bytes, bytes]] = field(default_factory=dict)
+    """The stored entries of the inter-cluster mesh; empty unless the last router process had a `--cluster-name`."""
 
 
 async def load_self(store: Store, database: Path | None = None) -> SelfState:
@@ -111,7 +114,7 @@ async def load_self(store: Store, database: Path | None = None) -> SelfState:
         await store.commit([Put(SELF_TABLE, NOTED_KEY, b"")])  # only after the marker is durable
     targets = tuple(sorted(key.decode() for key in await store.read(TARGETS_TABLE)))
     mesh_rows = {table: await store.read(table) for table in TABLES}
-    return SelfState(identity, incarnation, targets, mesh_rows, was_copied)
+    return SelfState(identity, incarnation, targets, mesh_rows, was_copied, await InterClusterStore(store).read_all())
 
 
 def incarnation_row(incarnation: int) -> Put:

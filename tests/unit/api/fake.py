@@ -6,6 +6,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from ipaddress import ip_address, ip_interface, ip_network
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Literal
 
 import trio
@@ -243,6 +244,7 @@ class FakeControl:
     policy_changes: FakePolicyChanges = field(default_factory=FakePolicyChanges)
     balancer: FakeBalancer = field(default_factory=FakeBalancer)
     egress: FakeEgress = field(default_factory=FakeEgress)
+    clusters: SimpleNamespace = field(default_factory=lambda: SimpleNamespace(controller=None))
     drain: FakeDrain = field(default_factory=FakeDrain)
     extras: FakeExtras = field(default_factory=FakeExtras)
     pods: FakePods = field(default_factory=FakePods)

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
+from weave.api.clusters import summarise_clusters
 from weave.api.flows import age, aligned
 from weave.api.report import (
     BridgeReport,
@@ -70,6 +71,7 @@ def _router_block(report: Report) -> list[tuple[str, str]]:
         ("Peers", f"{len(router['Peers'])}{_counts(directed, '(with {} connections)')}"),
         ("TrustedSubnets", ", ".join(router["TrustedSubnets"]) or "none"),
         *([("Drained", ", ".join(drained))] if (drained := report.get("Drained")) else []),
+        *([("Clusters", summarise_clusters(clusters))] if (clusters := report.get("Clusters")) else []),
     ]
 
 

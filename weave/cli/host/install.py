@@ -49,7 +49,7 @@ def _install(peers: Sequence[str], root: Path) -> None:
     from weave.install.layout import next_steps, start_command
 
     package = files.installed_package()
-    _check_peers(peers)
+    check_peers(peers)
     if root == Path("/"):
         files.check_host(package)
     done = list(files.install(package, root, peers))
@@ -88,13 +88,13 @@ def _join(host: str, peers: Sequence[str], root: Path) -> None:
     from weave.install.membership import find_membership
 
     all_peers = [host, *peers]
-    _check_peers(all_peers)
+    check_peers(all_peers)
     package = files.installed_package()
     files.check_options(root, all_peers)
     if root == Path("/"):
         files.check_host(package)
     membership = find_membership(Client() if root == Path("/") else None, files.database(root))
-    network = joining.fetch_settings(host, _read_token(host))
+    network = joining.fetch_settings(host, read_token(host))
     if membership is not None:
         membership.require_peer(network.inviter, host)
     click.echo("\n".join(files.install(package, root, [*all_peers, *network.peers], network,
@@ -110,28 +110,28 @@ def _join(host: str, peers: Sequence[str], root: Path) -> None:
         _print_next_steps([f"Start it: {start}"])
 
 
-def _check_peers(peers: Sequence[str]) -> None:
+def check_peers(peers: Sequence[str], invite: str = "weave invite") -> None:
     """Raise `LocalError` if HOST is invalid or is an invitation token; tokens must stay out of the shell history."""
     from weave.install import joining
 
     for peer in peers:
         if joining.find_token(peer) is not None:
             raise LocalError("a token on the command line is visible to other users in the process list and the shell "
-                             "history: run `weave invite` again, and enter the new token at the prompt")
+                             f"history: run `{invite}` again, and enter the new token at the prompt")
         joining.check_host(peer)
 
 
-def _read_token(host: str) -> str:
-    """Read the token from standard input. The whole line that `weave invite` prints is accepted."""
+def read_token(host: str, invite: str = "weave invite") -> str:
+    """Read the token from standard input. The whole line that the command `invite` prints is accepted."""
     from weave.install import joining
 
     if sys.stdin.isatty():
-        lines = [getpass(f"Token that `weave invite` prints on {host}: ")]
+        lines = [getpass(f"Token that `{invite}` prints on {host}: ")]
     else:
         lines = list(islice(iter(lambda: sys.stdin.readline(MAX_LINE), ""), MAX_LINES))
     token = next(filter(None, map(joining.find_token, lines)), None)
     if token is None:
-        raise LocalError(f"that is not a token of 32 letters and digits; run `weave invite` on {host} to create one")
+        raise LocalError(f"that is not a token of 32 letters and digits; run `{invite}` on {host} to create one")
     return token
 
 

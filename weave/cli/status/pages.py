@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from weave.addresses import host_of
 from weave.api.check import LABELS, FindingReport
+from weave.api.clusters import summarise_clusters
 from weave.api.report import MODE_NONE, ConnectionReport, LinkReport, Report
 from weave.api.text.hosts import EXPOSE, HostRow, host_rows, is_encrypted, quality
 from weave.api.text.ids import short_id
@@ -50,6 +51,8 @@ def _overview(report: Report, screen: Screen) -> Iterable[str]:
         yield from screen.paragraph("Faster encryption needs a kernel module that this host lacks: "
                                     f"{' or '.join(modules)}")
     yield from screen.paragraph(_network(report))
+    if clusters := report.get("Clusters"):
+        yield from screen.paragraph(f"Clusters: {summarise_clusters(clusters)}.")
     if cache := report.get("FlowCache"):
         yield from screen.paragraph(f"Flow cache: {flow_cache_state(cache)}.")
     if drained := report.get("Drained"):

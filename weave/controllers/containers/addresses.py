@@ -29,7 +29,8 @@ class Addressing:
     """Allocates, claims and releases the IP addresses of containers and of the bridge."""
 
     def __init__(self, ipam: Allocators | None, datapath: Datapath, default_subnets: Sequence[IPNetwork],
-                 remote_endpoints: RemoteEndpoints) -> None:
+                 remote_endpoints: RemoteEndpoints, network_ranges: Sequence[IPNetwork] = ()) -> None:
+        self._network_ranges = network_ranges
         self.default_subnets = tuple(default_subnets)
         self.default_subnet = default_subnets[0] if default_subnets else None
         """The default subnet for a request of a single address."""
@@ -123,6 +124,9 @@ class Addressing:
         """
         if interface not in self.lookup(ident, None):
             _refuse_broadcast(interface)
+            if any(interface.ip in network for network in self._network_ranges) and not self.is_in_range(interface.ip):
+                raise Conflict(f"{interface.ip} is in the part of --network-range that is reserved for other clusters; "
+                               "choose an address in --ipalloc-range")
             container = "" if ident == EXPOSE_IDENT else ident.partition("/")[0]
             self._remote_endpoints.refuse_address(container, interface.ip)
 

@@ -72,6 +72,10 @@ class EndpointTable:
         """Return the remote endpoint with this MAC; None if no peer announces the MAC."""
         return self._chosen.get(mac)
 
+    def overlaps(self, endpoint: Endpoint) -> bool:
+        """Return whether a selected endpoint has the MAC or an address of the given endpoint."""
+        return endpoint.mac in self._chosen or any(self.at(address.ip) for address in endpoint.addresses)
+
     def _index(self, peer: PeerName, mac: str, previous: Endpoint | None, endpoint: Endpoint | None) -> None:
         macs = self._macs.setdefault(peer, set())
         if endpoint is not None:

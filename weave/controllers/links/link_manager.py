@@ -21,6 +21,7 @@ from weave.config.settings import Settings
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import CHANNEL, decode_endpoint, mac_of
 from weave.controllers.links.adopted_entries import AdoptedEntries
+from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.links.multicast import Multicast
 from weave.controllers.links.relays import KIND as STANDBY_KIND
 from weave.controllers.links.relays import Standby, unreached
@@ -41,7 +42,7 @@ from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import static_key_of
 from weave.mesh.limits import MAX_ADDRESSES
-from weave.mesh.service import OBSERVED_ADDRESS, TRUSTS_LOCAL, MeshService
+from weave.mesh.service import OBSERVED_ADDRESS, TRUSTS_LOCAL
 from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.net import (
@@ -84,7 +85,7 @@ DRIFT_RESYNC_S = 30.0
 class LinkManager:
     """Reconciles the kernel's forwarding entries and devices with the remote endpoints and the links to peers."""
 
-    def __init__(self, settings: Settings, mesh: MeshService, datapath: Datapath, sleeve: SleeveClient,
+    def __init__(self, settings: Settings, mesh: LinkedPeers, datapath: Datapath, sleeve: SleeveClient,
                  ability: Ability, multicast: Multicast, prover: VxlanProver,
                  secure: "SecureLinks | None" = None, direct: "DirectPaths | None" = None) -> None:
         self.refused: Counter[str] = Counter()
@@ -119,6 +120,8 @@ class LinkManager:
         self._sleeve_peers: dict[PeerName, PeerConfig] = {}
         """Key and addresses of each peer, for the sleeve."""
         self.table = EndpointTable()
+        self.joined_table = EndpointTable()
+        """The endpoints of joined clusters. They are only programmed into the kernel, and `endpoints` omits them."""
         self._reconciler = Reconciler("links", self._program, impact="cannot program the links to other hosts",
                                       debounce_s=DEBOUNCE_S, max_backoff_s=MAX_BACKOFF_S)
         self._drift_reconciler = Reconciler("datapath", self._repair_drift, impact="cannot repair the datapath",
@@ -149,12 +152,12 @@ class LinkManager:
 
     def endpoints(self) -> Sequence[Endpoint]:
         """Return the remote endpoints, one for each MAC, sorted by MAC. Reachable peers take precedence."""
-        self.table.reachable(self._mesh.core.reachable())
+        self.table.reachable(self._mesh.reachable())
         return self.table.endpoints()
 
     def living_endpoints(self) -> list[Endpoint]:
         """Return the remote endpoints of reachable peers."""
-        reachable = self._mesh.core.reachable()
+        reachable = self._mesh.reachable()
         return [endpoint for endpoint in self.endpoints() if endpoint.peer in reachable]
 
     def endpoints_changed(self, changes: Sequence[ChannelChange]) -> None:
@@ -220,20 +223,20 @@ class LinkManager:
         open_links = {link.peer: link.vtep for link in self.links if link.mode != MODE_NONE}
         named = [Remote(peer, address) for peer, address in sorted(open_links.items())]
         remotes = self._adopted.remotes(named)
-        endpoints = self.endpoints()
+        endpoints = self._with_joined(self.endpoints())
         if self._adopted:
             endpoints = (*endpoints, *self._adopted.endpoints(named, self._is_announced))
         try:
             accepted = await self._apply_gate(remotes) | frozenset(self._degraded.values())
             await self._update_mtu()
             await self._datapath.set_receivers(self._multicast.receivers(
-                [remote.peer for remote in remotes if remote.vtep is not None]))
+                [remote.peer for remote in remotes if remote.vtep is not None], self._mesh.peers()))
             await self._datapath.set_remotes(remotes, accepted)
             await self._datapath.set_endpoints(endpoints)
             self._configure_sleeve(remotes, endpoints)
             self._prover.set_paths(self._to_prove, self._datapath.mtu)
             if self.direct is not None:
-                self.direct.decide(self._mesh.core.peers(), self.links, endpoints, self._datapath.mtu)
+                self.direct.decide(self._mesh.peers(), self.links, endpoints, self._datapath.mtu)
         except EnvironmentFailure as exc:
             self.failure = str(exc)
             raise
@@ -243,14 +246,19 @@ class LinkManager:
         if self._datapath.device_error is not None:
             raise EnvironmentFailure(self._datapath.device_error)
 
+    def _with_joined(self, endpoints: Sequence[Endpoint]) -> Sequence[Endpoint]:
+        """Add the endpoints of joined clusters. If a MAC or an address is in use in both, the local cluster wins."""
+        self.joined_table.reachable(self._mesh.reachable())
+        joined = [endpoint for endpoint in self.joined_table.endpoints() if not self.table.overlaps(endpoint)]
+        return (*endpoints, *joined) if joined else endpoints
+
     def _is_announced(self, endpoint: Endpoint) -> bool:
         """Return whether any peer announces the MAC or an address of an endpoint."""
-        return (self.table.behind(endpoint.mac) is not None
-                or any(self.table.at(address.ip) for address in endpoint.addresses))
+        return self.table.overlaps(endpoint) or self.joined_table.overlaps(endpoint)
 
     async def _update_mtu(self) -> None:
         """Set the MTU to the largest value that every reachable host supports."""
-        claims = {peer.name: read_claim(peer.features.get(CARRIES)) for peer in self._mesh.core.peers()
+        claims = {peer.name: read_claim(peer.features.get(CARRIES)) for peer in self._mesh.peers()
                 if peer.reachable and not peer.is_self}
         mtu = self.mtu.update({peer: claim for peer, claim in claims.items() if claim is not None}, trio.current_time())
         if mtu != self._datapath.mtu:
@@ -281,15 +289,15 @@ class LinkManager:
         """Return the peers that need a standby relay session, and request sessions from newly chosen relays."""
         now = trio.current_time()
         by_sleeve = {link.peer for link in self.links
-                     if link.mode == MODE_SLEEVE and self._mesh.core.is_reachable(link.peer)}
+                     if link.mode == MODE_SLEEVE and self._mesh.is_reachable(link.peer)}
         lost = unreached(by_sleeve, self._sleeve.statuses)
         able = {peer for peer in self._sleeve_capable
-                if self._mesh.core.is_reachable(peer) and peer not in lost and peer not in self._degraded}
+                if self._mesh.is_reachable(peer) and peer not in lost and peer not in self._degraded}
         # If all peers use the sleeve, sessions with all possible relays exist already.
         needing_relay = lost if able <= by_sleeve else by_sleeve
-        connected = {view.peer for view in self._mesh.core.connections() if view.established}
+        connected = {view.peer for view in self._mesh.connections() if view.established}
         cut_off = {peer.name: frozenset(link.peer for link in peer.links if link.established and link.peer in connected)
-                   for peer in self._mesh.core.peers() if peer.name in needing_relay}
+                   for peer in self._mesh.peers() if peer.name in needing_relay}
         for helper in self._standby.choose(cut_off, able, now):
             self._mesh.send(helper, STANDBY_KIND, b"")
         return self._standby.peers(now)
@@ -335,7 +343,7 @@ class LinkManager:
 
     def _record_starts(self, links: Sequence[LinkDecision]) -> None:
         """Record the time at which each reachable peer's link entered its current mode."""
-        reachable, now = self._mesh.core.reachable(), trio.current_time()
+        reachable, now = self._mesh.reachable(), trio.current_time()
         modes = {link.peer: link.mode for link in links if link.peer in reachable}
         kept = {peer: start for peer, start in self._since.items() if modes.get(peer) == start[0]}
         self._since = {peer: kept.get(peer, (mode, now)) for peer, mode in modes.items()}
@@ -345,7 +353,7 @@ class LinkManager:
         if self._settings.advertise_address:
             return self._settings.advertise_address
         reported = (
-            _seen(view.features.get(OBSERVED_ADDRESS)) for view in self._mesh.core.connections() if view.established
+            _seen(view.features.get(OBSERVED_ADDRESS)) for view in self._mesh.connections() if view.established
         )
         seen = self._confirmed.union(address for address in reported if address is not None)
         found = self._datapath.underlay_addresses(seen)
@@ -354,12 +362,12 @@ class LinkManager:
 
     def _connected_peers(self) -> dict[PeerName, str]:
         """Return the addresses of the connected peers. The caller polls this method to detect new connections."""
-        return {view.peer: view.address for view in self._mesh.core.connections() if view.established}
+        return {view.peer: view.address for view in self._mesh.connections() if view.established}
 
     def _advertise(self) -> None:
         """Publish the underlay addresses of this host if they have changed."""
         addresses = tuple(map(str, self._underlay[:MAX_ADDRESSES]))
-        if addresses != self._mesh.core.addresses():
+        if addresses != self._mesh.addresses():
             log.info("underlay addresses", extra=fields(addresses=",".join(addresses)))
             self._mesh.advertise(addresses)
 
@@ -368,10 +376,10 @@ class LinkManager:
         """Select a fallback mode for links whose plain VXLAN probes fail, and record which paths to probe."""
         self._sleeve_capable = {peer.name for peer in peers if peer.sleeve and self._ability.sleeve}
         provers = {peer.name for peer in peers if peer.proves}
-        rtts = {view.peer: view.rtt_s for view in self._mesh.core.connections() if view.established}
+        rtts = {view.peer: view.rtt_s for view in self._mesh.connections() if view.established}
         # Expect answers no faster than this: a peer answers only after it has programmed its kernel for this host.
         slow_s = max(self._programming_s, min((rtt_s for rtt_s in rtts.values() if rtt_s is not None), default=0.0))
-        to_prove = {link.peer: VxlanWay(link.address, self._mesh.core.is_reachable(link.peer), link.peer in rtts,
+        to_prove = {link.peer: VxlanWay(link.address, self._mesh.is_reachable(link.peer), link.peer in rtts,
                                     max(slow_s, rtts.get(link.peer) or 0.0))
                 for link in links if link.mode == MODE_VXLAN and link.address is not None
                 and link.peer in self._sleeve_capable & provers}
@@ -397,12 +405,12 @@ class LinkManager:
         """Describe a peer as a remote tunnel endpoint; None if the peer's key or route is unknown."""
         from weave.net import Counterpart
 
-        identity = self._mesh.core.identity_of(peer.name)
+        identity = self._mesh.identity_of(peer.name)
         way = None if link.address is None or self._secure is None else self._secure.address_pair(link.address)
         if identity is None or way is None:
             return None
         return Counterpart(peer.name, static_key_of(identity), self._claims.get(peer.name, Claim()), way,
-                           is_translated(peer, self._underlay), self._mesh.core.is_reachable(peer.name))
+                           is_translated(peer, self._underlay), self._mesh.is_reachable(peer.name))
 
     def _record_claim(self, peer: PeerView) -> None:
         """Record which encrypted tunnels a peer supports."""
@@ -413,9 +421,9 @@ class LinkManager:
             log.warning("cannot parse the feature list of a peer", extra=fields(peer=peer.name, reason=exc))
 
     def _peers(self) -> list[PeerUnderlay]:
-        connections = {view.peer: view for view in self._mesh.core.connections() if view.established}
+        connections = {view.peer: view for view in self._mesh.connections() if view.established}
         result = []
-        for peer in self._mesh.core.peers():
+        for peer in self._mesh.peers():
             if peer.is_self:
                 continue
             connection = connections.get(peer.name)
@@ -437,7 +445,7 @@ class LinkManager:
 
     def _record_sleeve_peer(self, peer: PeerView, host: IPAddress | None, advertised: Sequence[IPAddress]) -> None:
         """Record a peer's key and addresses for the sleeve process, once the key is known."""
-        identity = self._mesh.core.identity_of(peer.name)
+        identity = self._mesh.identity_of(peer.name)
         if identity is None:
             return
         hosts = dict.fromkeys([*([] if host is None else [host]), *advertised])

@@ -27,6 +27,7 @@ from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
+from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.net import Datapath, Mac, Membership, Receivers, is_pruned
 from weave.system.reconciler import Reconciler
@@ -118,11 +119,11 @@ class Multicast:
             self.refused += not self.groups.claim(change.owner, change.key, holds=change.value is not None)
         self.on_changed()
 
-    def receivers(self, remotes: Collection[PeerName]) -> Receivers:
+    def receivers(self, remotes: Collection[PeerName], peers: Sequence[PeerView]) -> Receivers:
         """Map each pruned multicast group to the peers that must receive the group's traffic."""
         now = trio.current_time()
-        self.groups.set_reporting([peer.name for peer in self._mesh.core.peers()
-                             if peer.reachable and peer.features.get(PUBLISHES_GROUPS) is True], now)
+        self.groups.set_reporting([peer.name for peer in peers
+                                   if peer.reachable and peer.features.get(PUBLISHES_GROUPS) is True], now)
         return self.groups.receivers(remotes, now)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

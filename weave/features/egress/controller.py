@@ -109,7 +109,7 @@ class Egress:
                  remote_endpoints: Callable[[], Iterable[Endpoint]], vips: VipController) -> None:
         self._mesh, self._me, self._synced, self._datapath, self._vips = mesh, me, synced, datapath, vips
         self._announcer, self._exposure, self._containers = announcer, exposure, containers
-        self._remote_endpoints, self._ranges = remote_endpoints, settings.ipalloc_range
+        self._remote_endpoints, self._ranges = remote_endpoints, settings.container_ranges
         self._has_bgp = bool(settings.bgp)
         self._bridge = Bridge(settings.bridge, datapath.bridge_mac, peer_mac(_MAC_PURPOSE, me))
         self._rules = LwwMap[IPAddress, EgressRule]()

@@ -25,6 +25,8 @@ class EndpointNames:
     def __init__(self, ranges: Sequence[IPNetwork], domain: str,
                  names: Callable[[IPAddress], Sequence[str]] | None) -> None:
         """`names` returns the registered names of an address; None if this router runs without DNS."""
+        self.joined_names: Callable[[IPAddress], Sequence[str]] = lambda _address: ()
+        """Returns the qualified names of an address in a joined cluster."""
         self._ranges = ranges
         self._domain = f".{domain}"
         self._names = names
@@ -86,8 +88,11 @@ class EndpointNames:
 
     def at(self, address: IPAddress) -> FlowEndReport:
         """Return the endpoint that owns an address, or else the address's most recent owner."""
-        return self._ends.get(address) or {"Name": str(address), "Address": str(address), "NickName": "",
-                                           "ContainerID": ""}
+        known = self._ends.get(address)
+        if known is not None:
+            return known
+        name = min(self.joined_names(address), default=str(address)).removesuffix(self._domain)
+        return {"Name": name, "Address": str(address), "NickName": "", "ContainerID": ""}
 
     def is_elsewhere(self, address: IPAddress) -> bool:
         """Return whether an address belongs to a remote container or a remote host on the weave network."""

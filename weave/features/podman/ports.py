@@ -43,7 +43,7 @@ class PublishedPorts:
         self._store = store
         self._announcer = announcer
         self._datapath = datapath
-        self._ranges = settings.ipalloc_range
+        self._ranges = settings.container_ranges
         self._bridge = settings.bridge
         self._mappings: dict[bytes, Sequence[PortMapping]] = {}
         """The mappings by row key, the latest last."""

@@ -77,7 +77,7 @@ class Services:
         self._definitions = ReplicatedMap(mesh, me, store, DEFINITIONS, self._state.definitions,
                                           self._definitions_changed)
         self._backends = GossipTable(mesh, me, BACKENDS, self._state.backend_table, self._services_changed)
-        self._external_ips = ExternalIps(self._state, vips, settings.external_range, settings.ipalloc_range)
+        self._external_ips = ExternalIps(self._state, vips, settings.external_range, settings.container_ranges)
         self._registry = Registry(self._state, self._definitions, me, addressing, reserve, self._external_ips)
         self._balancer = ClientBalancer(self._state, lambda: clients_of(containers.attachments()),
                                         self._container_addresses)

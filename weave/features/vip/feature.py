@@ -23,7 +23,7 @@ class Vips:
     def __init__(self, settings: Settings, mesh: MeshService, me: PeerName, store: Store,
                  exposure: HostExposure, synced: Synced, endpoints: Callable[[], Iterable[Endpoint]]) -> None:
         self.controller = VipController(settings, mesh, me, exposure, synced)
-        self.dnat = DnatController(settings.ipalloc_range, settings.bridge, mesh, me, self.controller, endpoints)
+        self.dnat = DnatController(settings.container_ranges, settings.bridge, mesh, me, self.controller, endpoints)
         reply_routes = ReplyRoutes(settings.bridge, [peer.address for peer in settings.bgp])
         self.dnat.on_vips = reply_routes.set_vips
         self.load_balancers = LoadBalancers(store, self.controller, self.dnat, settings.nickname,

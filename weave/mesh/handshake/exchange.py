@@ -27,6 +27,7 @@ from weave.mesh.handshake.reasons import (
     MAX_REFUSAL_BYTES,
     HandshakeRefused,
     Reason,
+    Refusal,
     decode_refusal,
     encode_refusal,
     printable,
@@ -93,7 +94,7 @@ class Handshake:
         psks: Sequence[bytes],
         initiator: bool,
         ephemeral: bytes,
-        authorize: Callable[[Hello], Reason | None] = lambda _: None,
+        authorize: Callable[[Hello], Reason | Refusal | None] = lambda _: None,
     ) -> None:
         """Prepare a handshake; `ephemeral` must be 32 fresh random bytes.
 
@@ -277,6 +278,8 @@ class Handshake:
         """Send the handshake verdict: an empty record to accept the remote peer, or else a refusal."""
         assert self._ciphers is not None
         reason = self._reject_own_key(remote) or self._authorize(remote)
+        if isinstance(reason, tuple):
+            raise self.refuse(*reason)
         if reason is not None:
             local_label, remote_label = _label(self._hello), _label(remote)
             raise self.refuse(reason, f"{local_label} refused {remote_label}")

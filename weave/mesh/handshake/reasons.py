@@ -34,6 +34,10 @@ class Reason(Enum):
     MALFORMED = 11, "the other end sent an invalid handshake", True
     TAMPERED = 12, "the handshake was altered in transit, or the other end is faulty", True
     IDENTITY_MISMATCH = 13, "the other end has the identity of another host", True
+    OTHER_CLUSTER = 20, "the two ends are in different clusters; specify such a host with --cluster-peer", True
+    NO_CLUSTER = 21, "the dialled router has no --cluster-name; upgrade that router and name its cluster", True
+    CLUSTER_CONFLICT = 22, "the clusters cannot be joined", True
+    CLUSTER_LEFT = 23, "the cluster has left the network; to join again, run `weave cluster join`", True
 
     def __init__(self, code: int, sentence: str, retry: bool) -> None:
         self.code = code
@@ -52,6 +56,8 @@ class Reason(Enum):
         return _BY_CODE.get(code, cls.OTHER)
 
 
+Refusal = tuple[Reason, str]
+"""A reason to refuse a connection, and the detail text that both ends show."""
 _BY_CODE = {reason.code: reason for reason in Reason}
 _MIRRORED = {
     Reason.PASSWORD_MISSING_HERE: Reason.PASSWORD_MISSING_THERE,

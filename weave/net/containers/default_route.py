@@ -28,7 +28,7 @@ def replace_default_route(inside: Netlink, route: Message, version: int, subject
 
 def plan_reserve(bodies: Iterable[bytes], version: int) -> list[list[Message]]:
     """Return the netlink messages that raise the metric of the conflicting default route in a route dump."""
-    routes = [(_metric(body), body) for body in bodies if _is_default(body)]
+    routes = [(route_metric(body), body) for body in bodies if _is_default(body)]
     reserved = min((metric for metric, _ in routes if metric > METRICS[version]), default=RESERVE_METRIC + 1)
     return [[change_route(RTM_NEWROUTE, body, {RTA_PRIORITY: reserved - 1}),
              change_route(RTM_DELROUTE, body, {RTA_PRIORITY: metric})]
@@ -40,7 +40,8 @@ def _is_default(body: bytes) -> bool:
     return prefix == 0 and table == RT_TABLE_MAIN
 
 
-def _metric(body: bytes) -> int:
+def route_metric(body: bytes) -> int:
+    """Return the metric of a route in a dump."""
     return read_u32(read_attributes(body, messages.ROUTE.size).get(RTA_PRIORITY))
 
 

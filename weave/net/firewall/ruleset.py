@@ -79,7 +79,8 @@ def _between_subnets(subnets: Iterable[IPNetwork], bridge: str, mac: str) -> Ite
                        f"bridged between IPv{version} subnets")
 
 
-def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPAddress] | None = None) -> Table | None:
+def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPAddress] | None = None,
+              joined: Iterable[tuple[IPNetwork, IPNetwork]] = ()) -> Table | None:
     """Return the table that masquerades these subnets, or None without subnets.
 
     Traffic between a subnet and external hosts is masqueraded in both directions, so that containers need no route to
@@ -89,6 +90,9 @@ def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPA
     * Packets from a container to a container on another host, because network policy checks the source. These packets
       are SNATed to their own source IP. That prevents masquerading by other programs, such as kube-proxy for sources
       outside its `--cluster-cidr`.
+
+    `joined` has pairs of `--network-range` and the local cluster's range. Containers of other clusters are not
+    external hosts, and always keep their source.
     """
     masquerading, identity_snat = [], []
     for subnet in _sorted(subnets):
@@ -101,6 +105,9 @@ def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPA
             f"snat {ip} to {ip} saddr", f"keep sources between hosts {subnet}"))
     if not masquerading:
         return None
+    masquerading[:0] = [
+        rule(f'oifname "{bridge}" {IP[own.version]} saddr {whole} {IP[own.version]} saddr != {own} accept',
+             f"keep sources of other clusters in {whole}") for whole, own in joined]
     if local is None:
         return Table(NAT, [], [base_chain(NAT, SOURCE_CHAIN, masquerading)])
     exempt = [rule(f'oifname "{bridge}" {ip} daddr @{LOCAL}{version} accept', "keep sources for local containers")

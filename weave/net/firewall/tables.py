@@ -55,5 +55,5 @@ class Firewall:
         config = self._config
         guard = guard_table(self.vteps, None if config.route_subnets else self.subnets, bridge=config.bridge,
                             mac=naming.bridge_mac(config.peer), port=config.port)
-        nat = nat_table(self.masqueraded, bridge=config.bridge, local=self.local)
+        nat = nat_table(self.masqueraded, bridge=config.bridge, local=self.local, joined=config.joined_ranges)
         return [guard] if nat is None else [guard, nat]

@@ -1,0 +1,22 @@
+"""What another router publishes about clusters. Allowed: values that survive the wire."""
+
+from contextlib import suppress
+
+from weave.clusters import Cluster
+from weave.controllers.lww import Versioned
+from weave.features.clusters.gossip import decode_cluster, decode_entry, encode_entry
+from weave.wire import WireError
+
+EAST = Cluster("east")
+
+
+def target(data: bytes) -> None:
+    text = data.decode(errors="replace")
+    with suppress(WireError):
+        assert str(decode_cluster(text)) == text
+    with suppress(WireError):
+        entry = decode_entry(EAST, data)
+        assert decode_entry(EAST, encode_entry(entry)) == entry
+
+
+SEEDS: list[bytes] = [b"hub", b"east 10.40.0.0/13 fd00:40::/64", encode_entry(Versioned(2, False))]

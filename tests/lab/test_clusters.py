@@ -1,0 +1,173 @@
+"""Two existing sites behind NAT join through a relay. One host keeps the router of release 447b88c.
+
+    west 10.32.0.0/12                          hub                         east 10.48.0.0/13
+    h2 192.168.1.2 ─┬─ NAT ─────────── h1 198.51.100.1 ─────────── NAT ─── h4 192.168.1.2
+    h3 192.168.1.3 ─┘ (447b88c)
+
+The NAT gateways forward no ports and choose random source ports, so the sites have no direct path.
+"""
+
+import signal
+import sys
+from contextlib import chdir
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.lab.releases import weave_release
+from tests.lab.world import LAB, World, fresh
+from weave.lab import kernel, probes
+from weave.lab.lab import Lab
+from weave.lab.names import SWITCH, UNDERLAY, namespace, underlay_address, underlay_mac
+from weave.lab.state import HostState, LabState, directory
+
+pytestmark = [*LAB, pytest.mark.compat]
+HUB = str(underlay_address(1))
+SITES = {"h2": ("west", "192.168.1.2"), "h3": ("west", "192.168.1.3"), "h4": ("east", "192.168.1.2")}
+OPTIONS = {
+    "h1": ["--password=hub", "--ipalloc-range=none", "--cluster-name=hub",
+           "--network-range=10.32.0.0/11,fd00:32::/48"],
+    "h2": ["--password=west", "--ipalloc-range=10.32.0.0/12,fd00:32::/64", "192.168.1.3"],
+    "h3": ["--password=west", "--ipalloc-range=10.32.0.0/12,fd00:32::/64", "192.168.1.2"],
+    "h4": ["--password=east", "--ipalloc-range=10.48.0.0/13,fd00:32:0:1::/64"],
+}
+MASQUERADE = """table ip nat { chain leaving {
+  type nat hook postrouting priority 100; oifname "eth0" masquerade fully-random; }; }"""
+SHOW_CLIENT = """
+import socket
+server = socket.create_server(("", 7000))
+print("up", flush=True)
+while True:
+    connection, (client, _) = server.accept()
+    connection.sendall(client.encode())
+    connection.close()
+"""
+ASK = "import socket, sys; print(socket.create_connection((sys.argv[1], 7000), 5).recv(99).decode())"
+
+
+class SitesLab(Lab):
+    """A lab whose hosts are behind the NAT gateway of their site, and connect only to the peers in their options."""
+
+    release = Path()
+
+    def _add_host(self, state: LabState, name: str, number: int, options: list[str]) -> None:
+        if name not in SITES:
+            super()._add_host(state, name, number, OPTIONS[name])
+            return
+        site, address = SITES[name]
+        gateway, host = namespace(self.name, site), namespace(self.name, name)
+        if gateway not in kernel.namespaces(gateway):
+            kernel.add_switch(gateway)
+            kernel.plug(namespace(self.name, SWITCH), gateway, port=site, mac=underlay_mac(100 + number),
+                        address=f"{underlay_address(100 + number)}/{UNDERLAY.prefixlen}")
+            kernel.run("ip", "-n", gateway, "address", "add", "192.168.1.1/24", "dev", "br0")
+            kernel.run(*kernel.inside(gateway, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"))
+            kernel.run(*kernel.inside(gateway, "nft", "-f", "-"), stdin=MASQUERADE)
+        kernel.add_namespace(host)
+        kernel.plug(gateway, host, port=name, mac=underlay_mac(number), address=f"{address}/24")
+        kernel.run("ip", "-n", host, "route", "add", "default", "via", "192.168.1.1")
+        (directory(self.name) / name).mkdir(mode=0o700)
+        state.hosts[name] = HostState(number, OPTIONS[name])
+
+    def _start(self, state: LabState, name: str, *, initial_peers: int) -> None:
+        is_old = name == "h3" or (name == "h2" and initial_peers)
+        with chdir(self.release if is_old else Path.cwd()):  # `python -m` imports from the working directory first
+            super()._start(replace(state, hosts={name: state.hosts[name]}), name, initial_peers=0)
+
+
+def join(net: World, host: str, token: str, *words: str) -> tuple[int, str]:
+    done = net.lab.execute(host, "sh", "-c", f'echo {token} | weave "$@"', "sh", *words, timeout=60.0)
+    return done.returncode, done.stderr if done.returncode else done.stdout
+
+
+def restart(net: World, host: str, options: list[str]) -> None:
+    net.lab.kill(host, signal.SIGTERM)
+    net.lab.start(host, options=options)
+
+
+def join_hub(net: World, host: str, token: str, folder: Path) -> None:
+    site = SITES[host][0]
+    status, options = join(net, host, token, "cluster", "join", HUB, f"--name={site}",
+                           f"--save-password={folder}/{site}.new")
+    assert status == 0, options
+    (folder / site).write_text(site)
+    restart(net, host, [*options.split(), f"--accept-password-file={folder / site}", *OPTIONS[host][1:]])
+
+
+def cluster_routes(net: World, place: str) -> set[str]:
+    lines = net.inside(place, "sh", "-c", "ip -4 route; ip -6 route").splitlines()
+    return {line.split()[0] for line in lines if "metric 6785" in line}
+
+
+def test_two_sites_behind_nat_join_through_a_relay_and_leave_again(tmp_path: Path) -> None:
+    with fresh("clusters") as made:
+        lab = SitesLab(made.lab.name)
+        lab.release, net = weave_release("447b88c", tmp_path), World(lab)
+        lab.up(4)
+        web, old, db = (lab.run(host, name) for host, name in (("h2", "web"), ("h3", "old"), ("h4", "db")))
+        net.weave("h4", "dns-add", db[0], "-h", "web")
+        net.weave("h4", "expose")
+        token = net.weave("h1", "cluster", "invite").split()[-1]
+        join_hub(net, "h2", token, tmp_path)
+
+        token = net.weave("h1", "cluster", "invite").split()[-1]
+        status, error = join(net, "h4", token, f"--socket={tmp_path}/none", "cluster", "join", HUB, "--name=twin",
+                             "--ipalloc-range=10.32.0.0/12", f"--save-password={tmp_path}/twin")
+        assert status == 1
+        assert "overlaps cluster west; use --ipalloc-range 10.48.0.0/12" in error
+        join_hub(net, "h4", token, tmp_path)
+
+        check_joined(net, web, db)
+        check_old_router(net, web[0], old[0])
+        check_leaving(net, db[0])
+
+
+def check_joined(net: World, web: list[str], db: list[str]) -> None:
+    """Running containers reach the other site through the relay, with their own addresses and by name."""
+    for address in db:
+        net.until(lambda address=address: net.reaches("web", address), bool, f"{address} is not reached", 60)
+    assert [row["Address"] for row in net.report("h2")["Links"] if row["NickName"] == "h4"] == ["via h1"]
+    with probes.background(net.lab, "db", sys.executable, "-ISuc", SHOW_CLIENT) as server:
+        assert server.stdout is not None
+        assert server.stdout.readline() == "up\n"
+        assert net.python("web", ASK, "db.east.weave.local").strip() == web[0]
+    net.until(lambda: net.weave("h4", "flows"), lambda seen: "web.west" in seen, "flows do not name the cluster")
+    assert [net.weave("h2", "dns-lookup", name).split()[0] for name in ("web", "web.east")] == [web[0], db[0]]
+    assert net.reaches("h2", db[0])
+    net.container("h2", "new")
+    assert cluster_routes(net, "new") == {"10.48.0.0/13", "fd00:32:0:1::/64"}
+    assert "reserved for other clusters" in net.refused("h2", "expose", "10.48.9.9/11")
+    assert "west (local), east (connected), hub (connected)" in net.weave("h2", "status")
+    report = net.report("h2")
+    assert report["Router"]["Warnings"] == []
+    assert {row["NickName"] for row in report["Endpoints"]} == {"h2", "h3"}, "policy would select foreign containers"
+
+
+def check_old_router(net: World, web: str, old: str) -> None:
+    """The router of the earlier release allocates and forwards as before, and knows only its own cluster."""
+    net.until(lambda: net.reaches("web", old), bool, "the old host is not reached")
+    net.container("h3", "later")
+    net.until(lambda: net.reaches("later", web), bool, "a new container on the old host reaches nothing")
+    report = net.report("h3")
+    assert "Clusters" not in report, "h3 does not run the earlier release"
+    assert (report["IPAM"]["Status"], report["IPAM"]["Conflicts"]) == ("ready", [])
+    assert {row["NickName"] for row in report["Router"]["Peers"]} == {"h2", "h3"}
+
+
+def check_leaving(net: World, db: str) -> None:
+    """Leaving removes routes, names and endpoints. A restart without the options removes the routes too."""
+    def neighbours() -> str:
+        return net.inside("h2", "ip", "neighbour", "show", "dev", "weave", "nud", "permanent", "nud", "noarp")
+
+    assert f"{db} " in neighbours()
+    assert cluster_routes(net, "db") == {"10.32.0.0/12", "fd00:32::/64"}
+    net.weave("h2", "cluster", "leave")
+    for place in ("web", "h2", "db", "h4"):
+        net.until(lambda place=place: cluster_routes(net, place), lambda seen: not seen, f"{place} keeps routes")
+    net.until(neighbours, lambda seen: f"{db} " not in seen, "h2 keeps the endpoint")
+    assert net.lab.execute("h2", "weave", "dns-lookup", "db.east").stdout == ""
+    assert "west     10.32.0.0/12,fd00:32::/64      left" in net.weave("h4", "cluster", "ls")
+    net.inside("db", "ip", "route", "add", "10.32.0.0/12", "dev", "ethwe", "metric", "6785")
+    restart(net, "h4", OPTIONS["h4"])
+    net.until(lambda: cluster_routes(net, "db"), lambda seen: not seen, "db keeps a route without --cluster-name")

@@ -1,0 +1,83 @@
+"""`weave cluster`: what `join` sends and writes, and the errors of a router without a cluster name."""
+
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from tests.unit.api.fake import FakeControl
+from tests.unit.cli.conftest import Run
+from weave.cli.app import weave
+from weave.config.settings import parse_settings
+from weave.install import files, joining
+from weave.mesh.invitations import JoinSettings, make_token
+
+TOKEN = make_token(b"t" * 20)
+NETWORK = JoinSettings("shared secret", ("192.0.2.9",), {
+    "--cluster-name": "west", "--network-range": "10.32.0.0/11", "--ipalloc-range": "10.48.0.0/13",
+    "--dns-domain": "west.example."})
+
+
+@pytest.fixture
+def hellos(monkeypatch: pytest.MonkeyPatch, socket_path: Path) -> list[object]:
+    """Replace the connection to the inviting host; give the hello features of each request."""
+    sent: list[object] = []
+
+    def fetch(_host: str, _token: str, features: object = None, _check: object = None) -> JoinSettings:
+        sent.append(features)
+        return NETWORK
+
+    monkeypatch.setattr(joining, "fetch_settings", fetch)
+    return sent
+
+
+def join(*words: object) -> Result:
+    return CliRunner().invoke(weave, ["cluster", "join", "203.0.113.7", *map(str, words)], input=TOKEN,
+                              catch_exceptions=False)
+
+
+def test_join_keeps_the_range_and_still_accepts_the_previous_password(
+        router: FakeControl, hellos: list[object], run: Run, tmp_path: Path) -> None:
+    run("install", "--root", str(tmp_path))
+    etc = tmp_path / "etc/weave"
+    previous = (etc / "password").read_text()
+    with (etc / "weave.env").open("a") as file:
+        file.write("WEAVE_OPTIONS=--password-file=/etc/weave/password --ipalloc-range 10.32.0.0/12 --no-flows\n")
+    done = join("--name=east", "--root", tmp_path)
+    assert done.exit_code == 0, done.output
+    assert hellos == [{"cluster": "east 10.32.0.0/12", "cluster_version": 0}]
+    assert "the other cluster uses --dns-domain west.example." in done.stderr
+    settings = parse_settings([word.replace("/etc/weave", str(etc)) for word in files.router_words(tmp_path)], {})
+    assert (str(settings.cluster), settings.cluster_peer, settings.peers, settings.no_flows) == (
+        "east 10.32.0.0/12", ("203.0.113.7",), (), True)
+    assert settings.passwords == ("shared secret", previous.splitlines()[0])
+    assert (etc / "password.previous").stat().st_mode & 0o777 == 0o600
+
+
+def test_join_prints_the_options_of_a_new_cluster(hellos: list[object], tmp_path: Path) -> None:
+    done = join("--name=east", "--ipalloc-range=10.40.0.0/13", "--save-password", tmp_path / "secret")
+    settings = parse_settings(done.stdout.split(), {})
+    assert (str(settings.cluster), settings.passwords) == ("east 10.40.0.0/13", ("shared secret",))
+    assert (tmp_path / "secret").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize(("words", "message"), [
+    ((), "choose one with --name"),
+    (("--name=East",), "not a valid cluster name"),
+    (("--name=east", "--ipalloc-range=10.40.0.0/13"), "this cluster uses the range 10.32.0.0/12"),
+    (("--name=east",), "add --save-password FILE"),
+    (("--name=east", "--save-password", __file__), "specify a new file"),
+    (("--name=east", TOKEN), "run `weave cluster invite` again"),
+])
+def test_join_fails_before_it_uses_the_token(router: FakeControl, hellos: list[object], tmp_path: Path,
+                                             words: tuple[str, ...], message: str) -> None:
+    done = join(*words, "--root", tmp_path)
+    assert (done.exit_code, hellos) == (1, [])
+    assert message in done.stderr
+
+
+@pytest.mark.parametrize("command", ["invite", "ls", "leave"])
+def test_a_router_without_a_cluster_name_names_the_options(router: FakeControl, run: Run, command: str) -> None:
+    done = run("cluster", command)
+    assert done.exit_code == 1
+    assert "start it with --cluster-name and --network-range" in done.stderr

@@ -1,0 +1,54 @@
+"""Names of joined clusters: qualified names, and the precedence of local names."""
+
+from ipaddress import ip_address
+
+import pytest
+
+from tests.unit.dns.support import GONE, ME, OTHER, register
+from weave.dns import Catalogue, NameEntry, rtypes
+from weave.dns.catalogue import COMMON
+from weave.dns.finding import LookupOutcome
+from weave.dns.labels import labels_of, reverse_of, wire_of
+
+
+def west() -> Catalogue:
+    catalogue = Catalogue(me=ME, cluster_name="west")
+    register(catalogue, ME, "web", "10.32.0.1", "a")
+    register(catalogue, GONE, "down", "10.32.0.2", "b")
+    catalogue.joined.reachable = frozenset({OTHER})
+    for number, name in enumerate(("web", "db", "down", "a.prod"), 1):
+        entry = NameEntry(f"{name}.weave.local.", ip_address(f"10.40.0.{number}"), name)
+        catalogue.joined.put(OTHER, name.encode(), "east", entry)
+    return catalogue
+
+
+def answer(catalogue: Catalogue, name: str) -> str:
+    found = catalogue.lookup(labels_of(f"{name}.weave.local."), rtypes.A)
+    return " ".join(str(ip_address(rdata)) for rdata in found.rdatas) or found.outcome.name
+
+
+@pytest.mark.parametrize(("name", "expected"), [
+    ("web", "10.32.0.1"), ("web.west", "10.32.0.1"), ("web.east", "10.40.0.1"), ("db", "10.40.0.2"),
+    ("a.prod.east", "10.40.0.4"), ("db.west", "NXDOMAIN"), ("db.north", "NXDOMAIN"),
+    ("down", "NODATA"), ("down.west", "NODATA"), ("east", "NODATA"), ("west", "NODATA"), ("prod.east", "NODATA"),
+])
+def test_local_names_win_and_qualified_names_select_a_cluster(name: str, expected: str) -> None:
+    assert answer(west(), name) == expected
+
+
+def test_a_name_of_an_unreachable_host_has_no_address_and_a_removed_name_does_not_exist() -> None:
+    catalogue = west()
+    catalogue.joined.reachable = frozenset()
+    assert answer(catalogue, "db.east") == "NODATA"
+    catalogue.joined.remove(OTHER, b"a.prod")
+    assert answer(catalogue, "a.prod.east") == answer(catalogue, "prod.east") == "NXDOMAIN"
+
+
+def test_the_reverse_name_is_qualified() -> None:
+    found = west().lookup(reverse_of(ip_address("10.40.0.2")), rtypes.PTR)
+    assert (found.outcome, found.rdatas) == (LookupOutcome.RECORDS, (wire_of(labels_of("db.east.weave.local.")),))
+
+
+def test_isolated_networks_and_dockers_own_names_do_not_resolve_to_other_clusters() -> None:
+    catalogue, name = west(), labels_of("db.weave.local.")
+    assert catalogue.in_networks(name, ("shop_back",)) == catalogue.in_networks(name, (COMMON,), (COMMON,)) == []

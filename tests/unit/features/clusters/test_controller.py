@@ -1,0 +1,206 @@
+"""Routers of several clusters on loopback ports, with real handshakes, gossip, names and endpoints, but no kernel."""
+
+import random
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from ipaddress import ip_address, ip_interface, ip_network
+
+import pytest
+import trio
+
+from store import MemoryStore
+from tests.unit.mesh.loopback import address_of, connected_to, make_service, running, until
+from weave.addresses import IPNetwork
+from weave.api.errors import Conflict, NotFound
+from weave.clusters import CLUSTER, JOIN_VERSION
+from weave.controllers.containers.endpoint_table import EndpointTable
+from weave.controllers.containers.endpoints import encode_endpoint
+from weave.controllers.disk import Persister
+from weave.controllers.links.linked_peers import LinkedPeers
+from weave.dns import Catalogue
+from weave.errors import LocalError
+from weave.features.clusters import controller
+from weave.features.clusters.controller import ClusterHost, Clusters
+from weave.features.clusters.exchange import Imports
+from weave.features.clusters.gossip import decode_cluster
+from weave.features.clusters.kernel_routes import ClusterRoutes
+from weave.install.joining import _fetch
+from weave.mesh.core import MeshCore
+from weave.mesh.identity import KeyVerifier
+from weave.mesh.inter_cluster import REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
+from weave.mesh.invitations import JoinSettings, make_token
+from weave.mesh.peers import MeshConfig
+from weave.net import Endpoint, ForeignRoute
+
+pytestmark = pytest.mark.slow
+WEST, EAST = "west 10.32.0.0/13", "east 10.40.0.0/13"
+CONFIG = MeshConfig(channels=(REGISTRY_CHANNEL, *SHARED_CHANNELS), durable=frozenset({REGISTRY_CHANNEL}))
+TOKEN = make_token(b"t" * 20)
+ISOLATED = ip_network("10.40.9.0/24")
+
+
+class Routes(ClusterRoutes):
+    """Records the ranges that the controller routes to."""
+
+    ranges: frozenset[str] = frozenset()
+
+    def set_ranges(self, ranges: Iterable[IPNetwork]) -> None:
+        self.ranges = frozenset(map(str, ranges))
+
+
+class Host:
+    def __init__(self, nickname: str, cluster: str, *cluster_peers: "Host") -> None:
+        self.mesh = mesh = make_service(nickname)
+        mesh.join_settings = JoinSettings("", (), {}).encode
+        self.me, store = mesh.core._me.name, MemoryStore()
+        self.inter = InterClusterService(mesh, MeshCore(
+            me=mesh.core._me, signer=mesh._identity, verifier=KeyVerifier(), config=CONFIG, rng=random.SystemRandom(),
+            now=trio.current_time()))
+        self.linked, self.endpoints = LinkedPeers(mesh), EndpointTable()
+        self.catalogue = Catalogue(me=self.me, cluster_name=decode_cluster(cluster).name)
+        self.routes, self.host_routes = Routes(list, ()), list[ForeignRoute]()
+        self.clusters = Clusters(
+            decode_cluster(cluster), [ip_network("10.32.0.0/11")], [address_of(peer.mesh) for peer in cluster_peers],
+            ClusterHost(self.me, mesh, self.inter, store, Persister(store), self.linked,
+                        Imports(self.endpoints, self.catalogue, lambda _: None, lambda: None), self.routes,
+                        lambda address: "back" if address in ISOLATED else "", lambda _: self.host_routes))
+
+    def run_container(self, name: str, address: str) -> None:
+        interface = ip_interface(f"{address}/13")
+        self.mesh.publish("endpoints", *encode_endpoint(
+            Endpoint(f"02:00:{interface.packed.hex(':')}", (interface,), name, "ethwe", None)))
+        self.mesh.publish("dns", *self.catalogue.add(name, name, interface.ip))
+
+    def containers(self) -> set[str]:
+        return {endpoint.container for endpoint in self.endpoints.endpoints()}
+
+    def states(self) -> dict[str, str]:
+        return {row["Name"]: row["State"] for row in self.clusters.reports()}
+
+    def warnings(self) -> str:
+        return "\n".join(self.clusters.part.warnings())
+
+
+@asynccontextmanager
+async def started(*hosts: Host) -> AsyncIterator[None]:
+    async with trio.open_nursery() as nursery:
+        for host in hosts:
+            for task in (*host.clusters.base_part.tasks, host.mesh.run, *host.clusters.part.tasks):
+                await nursery.start(task)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+async def join(inviter: Host, cluster: str, version: int = 0) -> JoinSettings:
+    return await _fetch(address_of(inviter.mesh), TOKEN, {CLUSTER: cluster, JOIN_VERSION: version})
+
+
+async def test_clusters_share_endpoints_and_names_but_a_router_without_a_name_receives_nothing() -> None:
+    w1, w2, old = Host("w1", WEST), Host("w2", WEST), make_service("old")
+    e1, received = Host("e1", EAST, w1), []
+    old.on_changed = lambda channel, changes: received.extend((channel, change.owner) for change in changes)
+    async with started(w1, w2, e1), running(old):
+        w2.mesh.connect([address_of(w1.mesh)])
+        old.connect([address_of(w1.mesh)])
+        for host in (e1, w1):
+            host.mesh.publish("ipam", b"free4", b"ring")
+        e1.run_container("db", "10.40.0.1")
+        w2.run_container("web", "10.32.0.1")
+        await until(lambda: w2.containers() == {"db"} and e1.containers() == {"web"}
+                    and w2.catalogue.addresses("db.east") == [ip_address("10.40.0.1")] and ("dns", w2.me) in received
+                    and ("ipam", w1.me) in received and w2.routes.ranges == {"10.40.0.0/13"})
+        assert {owner for _, owner in received} == {w1.me, w2.me}
+        assert {peer.nickname for peer in old.core.peers()} == {"w1", "w2", "old"}
+        assert {peer.nickname for peer in w1.linked.peers()} == {"w1", "w2", "old", "e1"}
+        assert {entry.owner for entry in e1.mesh.core.entries("ipam")} == {e1.me}
+        assert not old.core.refused
+
+
+async def test_addresses_outside_the_clusters_range_and_names_of_isolated_networks_are_not_shared() -> None:
+    w1 = Host("w1", WEST)
+    e1 = Host("e1", EAST, w1)
+    async with started(w1, e1):
+        for name, address in (("static", "10.32.0.9"), ("hidden", "10.40.9.1"), ("db", "10.40.0.1")):
+            e1.run_container(name, address)
+        await until(lambda: w1.catalogue.addresses("db") and w1.containers())
+        assert w1.containers() == {"db", "hidden"}
+        assert w1.catalogue.addresses("static") == w1.catalogue.addresses("hidden") == []
+
+
+async def test_an_overlapping_cluster_is_refused_and_reports_a_free_range() -> None:
+    w1 = Host("w1", WEST)
+    twin = Host("t1", "twin 10.32.0.0/13", w1)
+    async with started(w1, twin):
+        await until(lambda: "overlaps cluster west; use --ipalloc-range 10.40.0.0/13" in twin.warnings())
+        assert (w1.states(), twin.states()) == ({"west": "local"}, {"twin": "local"})
+        await until(lambda: w1.mesh.handshake_failures["cluster_conflict"])
+        assert w1.warnings() == ""
+        assert not w1.mesh.inbound_refusals, "`weave check` would report the refusing cluster as broken"
+
+
+async def test_a_host_of_another_cluster_is_no_ordinary_peer_and_an_unnamed_host_no_cluster_peer() -> None:
+    w1, e1, unnamed = Host("w1", WEST), Host("e1", EAST), make_service("unnamed")
+    async with started(w1, e1), running(unnamed):
+        e1.mesh.connect([address_of(w1.mesh)])
+        await until(lambda: "different clusters" in e1.mesh.core.targets()[0].info)
+        e1.inter.connect([address_of(unnamed)])
+        await until(lambda: unnamed.handshake_failures["no_cluster"])
+        assert connected_to(w1.mesh) == connected_to(unnamed) == set()
+
+
+@pytest.mark.parametrize("by_itself", [True, False])
+async def test_leaving_removes_routes_names_and_endpoints_until_a_new_invitation(
+        by_itself: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(controller, "DISCONNECT_DELAY_S", 0.5)
+    w1 = Host("w1", WEST)
+    e1 = Host("e1", EAST, w1)
+    async with started(w1, e1):
+        e1.run_container("db", "10.40.0.1")
+        w1.run_container("web", "10.32.0.1")
+        await until(lambda: all(host.containers() and host.routes.ranges for host in (w1, e1)))
+        assert await (e1.clusters.leave(None) if by_itself else w1.clusters.leave("east")) == []
+        await until(lambda: not w1.inter.core.connections() and not w1.routes.ranges and not e1.routes.ranges)
+        assert not any((w1.containers(), e1.containers(), w1.catalogue.addresses("db"), e1.catalogue.addresses("web"),
+                        w1.linked.joined, e1.linked.joined))
+        assert (w1.states(), e1.states()) == ({"west": "local", "east": "left"}, {"east": "left"})
+        w1.mesh.invitations.open(TOKEN, trio.current_time())
+        await join(w1, EAST)
+        e1.inter.connect([address_of(w1.mesh)])
+        await until(lambda: w1.containers() == {"db"} and e1.containers() == {"web"})
+
+
+async def test_a_refused_join_keeps_the_token_and_an_accepted_join_reserves_the_range() -> None:
+    w1 = Host("w1", WEST)
+    async with started(w1):
+        w1.mesh.invitations.open(TOKEN, trio.current_time())
+        with pytest.raises(LocalError, match=r"overlaps cluster west; use --ipalloc-range 10\.48\.0\.0/12"):
+            await join(w1, "east 10.32.0.0/12")
+        await join(w1, f"{EAST} fd00:40::/64", version=6)
+        assert [(row["Ranges"], row["Version"]) for row in w1.clusters.reports()[1:]] == [(["10.40.0.0/13"], 7)]
+        w1.mesh.invitations.open(TOKEN, trio.current_time())
+        with pytest.raises(LocalError, match="overlaps cluster east"):
+            await join(w1, "north 10.40.0.0/16")
+
+
+async def test_leaving_needs_a_joined_cluster() -> None:
+    w1 = Host("w1", WEST)
+    async with started(w1):
+        with pytest.raises(NotFound, match="no cluster east has joined"):
+            await w1.clusters.leave("east")
+        with pytest.raises(Conflict, match="has not joined any other cluster"):
+            await w1.clusters.leave(None)
+
+
+async def test_a_range_that_overlaps_a_network_of_the_host_gets_no_route() -> None:
+    w1 = Host("w1", WEST)
+    w1.host_routes.append(ForeignRoute(ip_network("10.40.3.0/24"), "tun0", ()))
+    async with started(w1, Host("e1", EAST, w1)):
+        await until(lambda: "this host has no route to the cluster east" in w1.warnings())
+        assert not w1.routes.ranges
+
+
+async def test_a_second_cluster_with_the_same_options_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(controller, "WARNING_DELAY_S", 0.0)
+    w1 = Host("w1", WEST)
+    async with started(w1, Host("copy", WEST, w1)):
+        await until(lambda: "copy has this cluster's name and range, but is not connected" in w1.warnings())

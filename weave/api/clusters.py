@@ -1,0 +1,37 @@
+"""The report rows of joined clusters, and their text form."""
+
+from collections.abc import Sequence
+from typing import TypedDict
+
+from weave.api.flows import aligned
+
+LOCAL, CONNECTED, UNREACHABLE, CONFLICT, LEFT = "local", "connected", "unreachable", "conflict", "left"
+"""The states of a cluster."""
+UNNAMED = "this router is in no named cluster; start it with --cluster-name and --network-range (docs/clusters.md)"
+
+
+class ClusterReport(TypedDict):
+    """One cluster of the network."""
+
+    Name: str
+    Ranges: list[str]
+    Local: bool
+    State: str
+    """local, connected, unreachable, conflict or left."""
+    Hosts: int
+    """The number of known hosts that have the cluster's `--cluster-name`."""
+    ReachableHosts: int
+    Version: int
+    """The version of the cluster's entry in the registry."""
+
+
+def render_clusters(clusters: Sequence[ClusterReport]) -> str:
+    """Return the table of `weave cluster ls`."""
+    rows = [(row["Name"], ",".join(row["Ranges"]) or "-", row["State"],
+             "-" if row["State"] == LEFT else f"{row['ReachableHosts']}/{row['Hosts']}") for row in clusters]
+    return "".join(f"{line}\n" for line in aligned([("CLUSTER", "RANGE", "STATE", "HOSTS"), *rows]))
+
+
+def summarise_clusters(clusters: Sequence[ClusterReport]) -> str:
+    """Return the clusters in one line, for `weave status`. Other clusters that have left are omitted."""
+    return ", ".join(f"{row['Name']} ({row['State']})" for row in clusters if row["Local"] or row["State"] != LEFT)

@@ -1,0 +1,151 @@
+"""`weave cluster`: join clusters into one network, list them, and remove them."""
+
+import os
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from weave.api.client import Unreachable
+from weave.cli.common import CommandGroup, client, print_json, printing
+from weave.errors import LocalError
+
+if TYPE_CHECKING:
+    from weave.api.report import Report
+    from weave.install.clusters import JoinRequest, JoinSettings
+
+INVITE = "weave cluster invite"
+
+
+@click.group(cls=CommandGroup, epilog="Example: weave cluster invite | ssh east1 weave cluster join west1 --name east")
+def cluster() -> None:
+    """Join clusters and sites into one network."""
+
+
+@cluster.command(epilog="Example: weave cluster invite | ssh east1 weave cluster join west1 --name east")
+@printing
+def invite(as_json: bool) -> None:
+    """Print a token with which another cluster can join, and the command to run on one of its hosts.
+
+    The token is a secret: it gives the other cluster the password of this network. It is valid once, for 10 minutes.
+    """
+    found = client().value("POST", "clusters", "invite")
+    assert isinstance(found, dict)
+    if as_json:
+        print_json(found)
+    else:
+        click.echo(f"On a host of the other cluster, run `weave cluster join {found['host']} --name NAME` and enter "
+                   f"this token within {found['valid_s'] // 60} minutes: {found['token']}")
+    if not found["has_password"]:
+        click.echo("weave: this network has no password: any machine that can connect to a host can join", err=True)
+
+
+@cluster.command(epilog="Example: weave cluster join 203.0.113.7 --name east")
+@click.argument("hosts", nargs=-1, required=True, metavar="HOST...")
+@click.option("--name", metavar="NAME", help="Name of this cluster, unless its router already has a --cluster-name.")
+@click.option("--ipalloc-range", "ranges", metavar="CIDR[,CIDR]",
+              help="Range of a new cluster, whose router is not running yet.")
+@click.option("--save-password", type=click.Path(dir_okay=False, path_type=Path), metavar="FILE",
+              help="Do not change the service: write the network's password to FILE, and print the router's options.")
+@click.option("--root", type=click.Path(file_okay=False, exists=True, path_type=Path), default="/", metavar="DIR",
+              help="Change the files below DIR (/).")
+def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_password: Path | None, root: Path) -> None:
+    """Join this cluster to the network of HOST, and restart the service. Run this on one host of the cluster.
+
+    Reads the token that `weave cluster invite` prints on the first HOST from the terminal or from standard input. All
+    HOSTs become --cluster-peer addresses, so every host of this cluster should be able to reach them.
+    """
+    from weave.cli.host.install import check_peers, read_token
+    from weave.install import clusters
+
+    check_peers(hosts, INVITE)
+    report = _running_router()
+    request = clusters.join_request(hosts, name, ranges, report)
+    _check_destination(save_password, root, is_running=report is not None)
+    network = clusters.redeem(request, read_token(hosts[0], INVITE))
+    options = {**({} if ranges is None else {"--ipalloc-range": ranges}), **clusters.cluster_options(request, network)}
+    if save_password is None:
+        _change_service(root, network, options)
+    else:
+        _print_options(request, network, options, save_password.absolute())
+    if not network.password:
+        click.echo(f"weave: the network of {hosts[0]} has no password: any machine that can connect to a host can join",
+                   err=True)
+
+
+def _running_router() -> "Report | None":
+    try:
+        return client().report()
+    except Unreachable:
+        return None
+
+
+def _check_destination(password_file: Path | None, root: Path, *, is_running: bool) -> None:
+    """Raise `LocalError` if the settings could not be stored. Call this before the one-time token is redeemed."""
+    from weave.install import files
+
+    if password_file is not None:
+        if os.path.lexists(password_file) or not os.access(password_file.absolute().parent, os.W_OK):
+            raise LocalError(f"cannot create {password_file}; specify a new file in a writable directory")
+    elif not files.can_change_service(root, is_running=is_running):
+        raise LocalError("cannot change the options of this router: it does not use the options and password files of "
+                         "`weave install`, or these files are not writable; run as root, or add --save-password FILE")
+    elif root == Path("/"):
+        files.check_host(files.installed_package())
+
+
+def _change_service(root: Path, network: "JoinSettings", options: dict[str, str]) -> None:
+    from weave.install import clusters, files
+
+    own = files.shared_options(root)
+    click.echo("\n".join(files.install(files.installed_package(), root, (), replace(network, options=own | options))))
+    for warning in clusters.option_warnings(own, network):
+        click.echo(f"weave: {warning}", err=True)
+    if files.has_systemd(root):
+        files.start()
+        click.echo("restarted the service weave; `weave cluster ls` lists the clusters")
+    else:
+        click.echo("restart the router, so that it reads the new options")
+    click.echo("For each other host of this cluster, run `weave invite` here and `weave install --join` there.")
+
+
+def _print_options(request: "JoinRequest", network: "JoinSettings", options: dict[str, str], path: Path) -> None:
+    """Print the options on standard output, so that a script can pass them to the router."""
+    from weave.install import clusters
+
+    if network.password:
+        clusters.save_password(path, network.password)
+        options = {**options, "--password-file": str(path)}
+    click.echo(" ".join(f"{name}={value}" for name, value in options.items()))
+    click.echo("weave: restart every router of this cluster with these options" + (
+        "; until all have restarted, also pass the current password with --accept-password-file"
+        if request.has_password else ""), err=True)
+    for warning in clusters.option_warnings({}, network):
+        click.echo(f"weave: {warning}", err=True)
+
+
+@cluster.command(name="ls", epilog="Example: weave cluster ls")
+@printing
+def list_(as_json: bool) -> None:
+    """List the clusters with their ranges, states and reachable hosts."""
+    if as_json:
+        print_json(client().value("GET", "clusters"))
+    else:
+        click.echo(client().call("GET", "clusters").text, nl=False)
+
+
+@cluster.command(epilog="Example: weave cluster leave")
+@click.argument("name", required=False)
+def leave(name: str | None) -> None:
+    """Remove this cluster, or the cluster NAME, from the network.
+
+    All hosts remove the routes, names and endpoints between that cluster and the others. The cluster keeps working by
+    itself. It still knows the network's password.
+    """
+    found = client().value("POST", "clusters", "leave", body={} if name is None else {"name": name})
+    assert isinstance(found, dict)
+    if found["unreachable"]:
+        click.echo(f"weave: not notified yet, because they are unreachable: {', '.join(found['unreachable'])}; keep "
+                   "the cluster options of this router until they have reconnected", err=True)

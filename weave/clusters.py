@@ -1,0 +1,65 @@
+"""A cluster: the hosts that share one IPAM ring, identified by `--cluster-name` and `--ipalloc-range`.
+
+Routers send this identity in the handshake and in gossip, as the text `NAME [RANGE [RANGE]]`.
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from weave.addresses import IPNetwork, ip_network
+from weave.errors import LocalError
+
+MAX_NAME_CHARACTERS = 32
+"""The same limit as in Cilium. Two ranges and a name fit into the detail text of a handshake refusal."""
+MIN_FREE_ADDRESSES = 256
+"""The smallest range that `free_range` suggests as a replacement for a larger range."""
+CLUSTER = "cluster"
+"""The key of the sender's cluster in a hello, and in a peer record of the inter-cluster mesh."""
+JOIN_VERSION = "cluster_version"
+"""The hello key with which `weave cluster join` asks to register a cluster. The value is the version of that cluster's
+own registry entry, which the registration must supersede."""
+_NAME = re.compile(rf"(?=.{{1,{MAX_NAME_CHARACTERS}}}\Z)[a-z0-9]([-a-z0-9]*[a-z0-9])?", re.ASCII)
+
+
+@dataclass(frozen=True, slots=True)
+class Cluster:
+    """The name of a cluster, and the ranges in which other clusters reach its containers."""
+
+    name: str
+    ranges: tuple[IPNetwork, ...] = ()
+    """At most one range per address family, IPv4 first. A relay without containers has no range."""
+
+    def __str__(self) -> str:
+        return " ".join([self.name, *map(str, self.ranges)])
+
+    def within_families(self, network_ranges: Iterable[IPNetwork]) -> "Cluster":
+        """Return this cluster without the ranges of address families that `network_ranges` lacks."""
+        versions = {network.version for network in network_ranges}
+        return Cluster(self.name, tuple(range_ for range_ in self.ranges if range_.version in versions))
+
+
+def check_cluster_name(name: str) -> str:
+    """Return the name; raise `LocalError` unless it is a DNS label of lower-case letters, digits and hyphens."""
+    if not _NAME.fullmatch(name):
+        raise LocalError(f"{name[:80]!r} is not a valid cluster name; use up to {MAX_NAME_CHARACTERS} lower-case "
+                         "letters, digits and hyphens, such as eu-west")
+    return name
+
+
+def free_range(wanted: IPNetwork, network: IPNetwork, taken: Sequence[IPNetwork]) -> IPNetwork | None:
+    """Return a part of `network` that overlaps no taken range, and is as large as `wanted` if possible.
+
+    The result is at most half of `network`, so that other clusters can join. Return None if no part is large enough.
+    """
+    shortest = max(wanted.prefixlen, network.prefixlen + 1)
+    longest = max(shortest, network.max_prefixlen - (MIN_FREE_ADDRESSES - 1).bit_length())
+    used = sorted((int(range_[0]), int(range_[-1])) for range_ in taken if range_.version == network.version)
+    for prefix in range(shortest, min(longest, network.max_prefixlen) + 1):
+        start, size = int(network[0]), 1 << (network.max_prefixlen - prefix)
+        for first, last in used:
+            if first < start + size and last >= start:
+                start = (last // size + 1) * size
+        if start + size - 1 <= int(network[-1]):
+            return ip_network((network[start - int(network[0])], prefix))
+    return None

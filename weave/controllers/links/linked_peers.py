@@ -1,0 +1,67 @@
+"""The peers to which this host has data links: the peers of its own cluster, and the peers of joined clusters.
+
+Only the links use this combined view. All other controllers and features see the mesh of their own cluster.
+"""
+
+from collections.abc import Sequence
+
+from weave.mesh.service import MeshService
+from weave.mesh.views import ConnectionView, PeerView
+from weave.names import PeerName
+
+
+class LinkedPeers:
+    """Combines the cluster's own mesh with the inter-cluster mesh. Without joined clusters, it is the own mesh."""
+
+    def __init__(self, mesh: MeshService) -> None:
+        self.joined: frozenset[PeerName] = frozenset()
+        """The known peers of the joined clusters, reachable or not."""
+        self._mesh = mesh
+
+    def peers(self) -> list[PeerView]:
+        """Return all known peers, reachable or not, sorted by name."""
+        own, inter = self._mesh.core.peers(), self._inter_cluster()
+        if inter is None:
+            return own
+        return sorted([*own, *(peer for peer in inter.core.peers() if peer.name in self.joined)],
+                      key=lambda peer: peer.name)
+
+    def reachable(self) -> frozenset[PeerName]:
+        """Return the reachable peers, including this one."""
+        own, inter = self._mesh.core.reachable(), self._inter_cluster()
+        return own if inter is None else own | (inter.core.reachable() & self.joined)
+
+    def connections(self) -> list[ConnectionView]:
+        """Return the control connections of this peer."""
+        own, inter = self._mesh.core.connections(), self._inter_cluster()
+        return own if inter is None else [*own, *(view for view in inter.core.connections()
+                                                  if view.peer in self.joined)]
+
+    def is_reachable(self, peer: PeerName) -> bool:
+        """Return whether there is a path to a peer."""
+        return self._mesh_of(peer).core.is_reachable(peer)
+
+    def identity_of(self, peer: PeerName) -> bytes | None:
+        """Return the encoded identity that is pinned under a name, or None."""
+        return self._mesh_of(peer).core.identity_of(peer)
+
+    def send(self, peer: PeerName, kind: str, payload: bytes) -> None:
+        """Send a best-effort unicast message."""
+        self._mesh_of(peer).send(peer, kind, payload)
+
+    def addresses(self) -> tuple[str, ...]:
+        """Return the underlay addresses that this peer publishes."""
+        return self._mesh.core.addresses()
+
+    def advertise(self, addresses: Sequence[str]) -> None:
+        """Publish the underlay addresses of this peer in both meshes."""
+        self._mesh.advertise(addresses)
+        if self._mesh.inter_cluster is not None:
+            self._mesh.inter_cluster.advertise(addresses)
+
+    def _inter_cluster(self) -> MeshService | None:
+        return self._mesh.inter_cluster if self.joined else None
+
+    def _mesh_of(self, peer: PeerName) -> MeshService:
+        inter = self._inter_cluster()
+        return inter if inter is not None and peer in self.joined else self._mesh

@@ -1,0 +1,64 @@
+"""The DNS names of containers in joined clusters.
+
+`db.east.weave.local` is the name `db` of the cluster `east`. `db.weave.local` resolves to the containers of all joined
+clusters, but only if the local cluster has no such name; `Catalogue` decides that. Names of unreachable hosts have no
+addresses.
+"""
+
+from collections import Counter
+
+from weave.addresses import IPAddress
+from weave.dns.entry import NameEntry
+from weave.dns.labels import Labels, is_registrable, labels_of, reverse_of
+from weave.names import PeerName
+
+_EntryKey = tuple[PeerName, bytes]
+
+
+class JoinedNames:
+    """Stores the names of other clusters, each under its plain name, its qualified name and its reverse name."""
+
+    def __init__(self, domain: str) -> None:
+        self.reachable: frozenset[PeerName] = frozenset()
+        self._domain = domain
+        self._entries: dict[_EntryKey, tuple[Labels, ...]] = {}
+        """The names under which each entry is indexed."""
+        self._nodes: dict[Labels, dict[_EntryKey, NameEntry]] = {}
+        """The entries by name. Each entry has the qualified name."""
+        self._below: Counter[Labels] = Counter()
+        """The number of indexed names in the subdomains of each name."""
+
+    def put(self, owner: PeerName, key: bytes, cluster: str, entry: NameEntry) -> None:
+        """Add an entry. Ignore a name outside the weave domain, or a name that is too long once it is qualified."""
+        self.remove(owner, key)
+        qualified = f"{entry.fqdn.removesuffix(self._domain)}{cluster}.{self._domain}"
+        if not entry.fqdn.endswith(f".{self._domain}") or not is_registrable(qualified):
+            return
+        names = self._entries[owner, key] = labels_of(entry.fqdn), labels_of(qualified), reverse_of(entry.address)
+        for name in names:
+            self._nodes.setdefault(name, {})[owner, key] = NameEntry(qualified, entry.address, entry.container)
+            self._below.update(name[depth:] for depth in range(1, len(name)))
+
+    def remove(self, owner: PeerName, key: bytes) -> None:
+        """Remove an entry, if it exists."""
+        for name in self._entries.pop((owner, key), ()):
+            del self._nodes[name][owner, key]
+            if not self._nodes[name]:
+                del self._nodes[name]
+            for depth in range(1, len(name)):
+                self._below[name[depth:]] -= 1
+                if not self._below[name[depth:]]:
+                    del self._below[name[depth:]]
+
+    def exists(self, name: Labels) -> bool:
+        """Return whether the name or one of its subdomains is registered, even on an unreachable host."""
+        return name in self._nodes or name in self._below
+
+    def addresses(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
+        """Return the addresses of a plain or qualified name, each with its host."""
+        return [(owner, entry.address) for (owner, _), entry in self._nodes.get(name, {}).items()
+                if owner in self.reachable]
+
+    def names(self, reverse: Labels) -> set[str]:
+        """Return the qualified names of the address that has this reverse name."""
+        return {entry.fqdn for (owner, _), entry in self._nodes.get(reverse, {}).items() if owner in self.reachable}

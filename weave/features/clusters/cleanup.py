@@ -1,0 +1,22 @@
+"""Remove the routes and the registry of joined clusters after a router has restarted without `--cluster-name`."""
+
+from store import Store
+from store.changes import Delete
+from weave.controllers.part import Part
+from weave.errors import EnvironmentFailure
+from weave.features.clusters.kernel_routes import ClusterRoutes
+from weave.mesh.gossip.rows import Tables
+from weave.mesh.inter_cluster import InterClusterStore
+from weave.system.reconciler import Reconciler
+
+
+def cleanup_part(routes: ClusterRoutes, store: Store, stored: Tables) -> Part:
+    """Return the task that removes all routes to other clusters, and then the stored rows that record their use."""
+    async def clean_up() -> None:
+        await routes.reconciler.reconcile_now()
+        if not routes.is_complete:
+            raise EnvironmentFailure("the network namespace of a container is not accessible")
+        await InterClusterStore(store).commit([Delete(table, key) for table, rows in stored.items() for key in rows])
+
+    reconciler = Reconciler("cluster-cleanup", clean_up, impact="cannot remove the routes to other clusters")
+    return Part(name="former clusters", tasks=(reconciler.run,))

@@ -1,0 +1,267 @@
+"""Run the inter-cluster mesh of a router with a `--cluster-name`, and link this host to the joined clusters.
+
+`ClusterState` decides which clusters are joined. This controller applies that decision to the handshakes, the links,
+DNS and the routes, and writes the registry for `weave cluster join` and `weave cluster leave`.
+"""
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+
+import trio
+
+from store import Store
+from weave.addresses import IPAddress, IPNetwork
+from weave.api.clusters import UNREACHABLE, ClusterReport
+from weave.api.errors import Conflict, NotFound
+from weave.clusters import CLUSTER, JOIN_VERSION, Cluster
+from weave.controllers.containers.range_watch import is_inside
+from weave.controllers.disk import Persister
+from weave.controllers.links.linked_peers import LinkedPeers
+from weave.controllers.part import Part
+from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
+from weave.errors import WeaveError
+from weave.features.clusters.exchange import Exporter, Importer, Imports
+from weave.features.clusters.gossip import MAX_VERSION, REGISTRY, cluster_in
+from weave.features.clusters.kernel_routes import ClusterRoutes
+from weave.features.clusters.state import ClusterState
+from weave.logs import fields
+from weave.mesh.gossip.entries import ChannelChange
+from weave.mesh.handshake.exchange import Hello
+from weave.mesh.handshake.reasons import Reason, Refusal
+from weave.mesh.inter_cluster import REGISTRY_CHANNEL, InterClusterService, InterClusterStore, with_table_prefix
+from weave.mesh.link import LinkClosed
+from weave.mesh.service import INTER_CLUSTER, MeshService
+from weave.names import PeerName
+from weave.net import ForeignRoute
+from weave.system.reconciler import Reconciler
+
+log = logging.getLogger("weave.clusters")
+
+DEBOUNCE_S = 0.05
+DISCONNECT_DELAY_S = 1.0
+"""Connections to a cluster that has left stay open for this time, so that the registry entry reaches that cluster."""
+WARNING_DELAY_S = 30.0
+"""A cluster or a host is reported as disconnected after this time, which is longer than the restart of a router."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterHost:
+    """The components of the router that joined clusters use."""
+
+    me: PeerName
+    mesh: MeshService
+    inter_cluster: InterClusterService
+    store: Store
+    persister: Persister
+    linked: LinkedPeers
+    imports: Imports
+    routes: ClusterRoutes
+    network_of: Callable[[IPAddress], str]
+    """Returns the name of an address's Docker network."""
+    routes_into: Callable[[IPNetwork], Sequence[ForeignRoute]]
+    """Returns the host's routes that overlap a range and do not point to the bridge."""
+
+
+class Clusters:
+    """Owns the registry of clusters and the inter-cluster mesh."""
+
+    def __init__(self, local: Cluster, network_ranges: Sequence[IPNetwork], cluster_peers: Sequence[str],
+                 host: ClusterHost) -> None:
+        self.state = ClusterState(local, network_ranges)
+        self.exporter = Exporter(host.me, host.mesh, host.inter_cluster, host.network_of)
+        self._host, self._inter, self._cluster_peers = host, host.inter_cluster, tuple(cluster_peers)
+        self._importer = Importer(self._inter, host.imports)
+        self._registry = ReplicatedMap(self._inter, host.me, InterClusterStore(host.store), REGISTRY,
+                                       self.state.registry, lambda _clusters: self._refresh())
+        self._admitting = trio.Lock()
+        self._targets: frozenset[str] = frozenset()
+        self._closing: dict[PeerName, float] = {}
+        """The connected peers of clusters that have left, each with the time at which to disconnect."""
+        self._route_conflicts: list[str] = []
+        self._problems: dict[str, float] = {}
+        """The warnings about disconnected clusters and hosts, each with the time at which it first applied."""
+        self._reconciler = Reconciler("clusters", self._reconcile, debounce_s=DEBOUNCE_S, resync_s=COMPACT_INTERVAL_S,
+                                      impact="cannot update the list of joined clusters")
+        self._cleanup = Reconciler("cluster-cleanup", self._clean_up, debounce_s=DEBOUNCE_S,
+                                   impact="cannot close the connections to clusters that have left")
+        self._connect()
+
+    def _connect(self) -> None:
+        mesh, inter = self._host.mesh, self._inter
+        mesh.hello_features = {CLUSTER: str(self.state.local)}
+        mesh.check_peer, mesh.on_invited = self._check_peer, self._admit
+        mesh.on_published = self.exporter.channel_changed
+        mesh.on_connections_changed = self._reconciler.trigger
+        inter.core.add_features(mesh.hello_features)
+        inter.check_responder = lambda hello: self.state.check_responder(cluster_in(hello.features))
+        inter.on_changed, inter.on_peers_changed = self._entries_changed, self._refresh
+        inter.on_connections_changed = self._cleanup.trigger
+        inter.on_persist = lambda changes: self._host.persister.enqueue(with_table_prefix(changes))
+
+    @property
+    def base_part(self) -> Part:
+        """Return the inter-cluster mesh. It must run before the cluster's own mesh accepts connections."""
+        return Part(name="inter-cluster mesh", tasks=(self._inter.run,))
+
+    @property
+    def part(self) -> Part:
+        """Return the tasks and handlers that the router runs for this feature."""
+        return Part(name="clusters", warnings=self._warnings, refused=self._refused,
+                    peers_changed=lambda _reachable: self._reconciler.trigger(),
+                    tasks=(self._reconciler.run, self.exporter.reconciler.run, self._cleanup.run,
+                           self._host.routes.reconciler.run))
+
+    # --- requests ------------------------------------------------------------------------------------------------
+
+    def reports(self) -> list[ClusterReport]:
+        """Return one row for each cluster, the local cluster first."""
+        return self.state.reports(self._inter.core.reachable())
+
+    def hosts(self, name: str) -> list[PeerName]:
+        """Return the known peers of a cluster, reachable or not, sorted."""
+        return sorted(peer for peer, cluster in self.state.peers.items() if cluster.name == name)
+
+    def require_joined(self) -> None:
+        """Raise `Conflict` if the local cluster has left the network."""
+        if self.state.has_left(self.state.local):
+            raise Conflict(self._left_text())
+
+    async def leave(self, name: str | None) -> list[str]:
+        """Remove a cluster from the network (None: the local cluster); return the unreachable other clusters."""
+        self.require_joined()
+        cluster = self.state.local if name is None else self.state.named(name)
+        if cluster is None:
+            raise NotFound(f"no cluster {name} has joined; `weave cluster ls` lists the clusters")
+        if not self.state.registered():
+            raise Conflict(f"the cluster {cluster.name} has not joined any other cluster")
+        unreachable = [row["Name"] for row in self.reports() if row["State"] == UNREACHABLE and row["Name"] != name]
+        await self._registry.put(cluster, False, above=1)  # every host of a cluster may register it with version 1
+        return unreachable
+
+    # --- handshakes ----------------------------------------------------------------------------------------------
+
+    def _check_peer(self, hello: Hello) -> Refusal | None:
+        remote = cluster_in(hello.features)
+        if CLUSTER in hello.features and remote is None:
+            return Reason.MALFORMED, "the cluster name or range is invalid"
+        if INTER_CLUSTER in hello.features:
+            return self.state.check_initiator(remote)
+        if JOIN_VERSION in hello.features and remote is not None:
+            return self.state.check_invited(remote.within_families(self.state.network_ranges))
+        return self.state.check_member(remote)
+
+    async def _admit(self, hello: Hello) -> None:
+        """Register the cluster that has redeemed an invitation, so that no other cluster can take its range."""
+        remote, version = cluster_in(hello.features), hello.features.get(JOIN_VERSION)
+        if remote is None or not isinstance(version, int):
+            return  # the invitation admits a host of the local cluster
+        async with self._admitting:
+            refusal = self._check_peer(hello)  # a concurrent request may have taken the range
+            if refusal is not None:
+                raise LinkClosed(refusal[1])
+            try:
+                await self._registry.put(remote.within_families(self.state.network_ranges), True,
+                                         above=min(version, MAX_VERSION // 2))
+            except WeaveError as exc:
+                raise LinkClosed(f"cannot register the cluster {remote.name}: {exc}") from exc
+
+    # --- reconciliation ------------------------------------------------------------------------------------------
+
+    def _entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
+        if channel == REGISTRY_CHANNEL:
+            self._registry.receive(changes)
+        else:
+            self._importer.entries_changed(channel, changes)
+
+    def _refresh(self) -> None:
+        """Select the joined clusters after a change of the peers or of the registry."""
+        state, before = self.state, set(self.state.joined)
+        state.update({peer.name: cluster for peer in self._inter.core.peers()
+                      if (cluster := cluster_in(peer.features)) is not None})
+        for cluster in sorted(before.symmetric_difference(state.joined), key=str):
+            log.info("cluster removed" if cluster in before else "cluster joined", extra=fields(cluster=cluster))
+        own = self._host.mesh.core.nicknames()
+        peers = {peer: cluster for peer, cluster in state.joined_peers().items() if peer not in own}
+        self._host.linked.joined = frozenset(peers)
+        self._importer.set_peers(peers)
+        self._reconciler.trigger()
+        self._cleanup.trigger()
+
+    async def _reconcile(self) -> None:
+        self._update_targets()
+        self._update_routes()
+        now = trio.current_time()
+        self._problems = {text: self._problems.get(text, now) for text in self._disconnected()}
+        if self.state.registry.get(self.state.local) is None:
+            await self._registry.put(self.state.local, True)
+        await self._registry.compact()
+
+    def _update_targets(self) -> None:
+        """Dial the `--cluster-peer` addresses, and every named peer that the cluster's own mesh has dialled."""
+        neighbours = (view.address for view in self._host.mesh.core.connections()
+                      if view.outbound and CLUSTER in view.features)
+        targets = frozenset((*self._cluster_peers, *neighbours))
+        if targets != self._targets:
+            self._inter.connect(sorted(targets), replace=True)
+            self._targets = targets
+
+    def _update_routes(self) -> None:
+        """Route to the joined clusters, except to ranges in which this host has another network."""
+        overlaps = {(cluster.name, range_): [route for route in self._host.routes_into(range_)
+                                             if is_inside(route, range_)]
+                    for cluster in self.state.joined for range_ in cluster.ranges}
+        self._host.routes.set_ranges(range_ for (_, range_), routes in overlaps.items() if not routes)
+        self._route_conflicts = [
+            f"this host has no route to the cluster {name}: the range {range_} overlaps the host's route {routes[0]}; "
+            "move that network out of --network-range" for (name, range_), routes in overlaps.items() if routes]
+
+    async def _clean_up(self) -> None:
+        """Close the connections to clusters that have left, `DISCONNECT_DELAY_S` after this router has noticed them."""
+        now = trio.current_time()
+        self._closing = {view.peer: self._closing.get(view.peer, now + DISCONNECT_DELAY_S)
+                         for view in self._inter.core.connections()
+                         if self.state.check_responder(cluster_in(view.features)) is not None}
+        for peer, due in self._closing.items():
+            if now >= due:
+                self._inter.disconnect(peer, Reason.CLUSTER_LEFT.sentence)
+            else:
+                self._cleanup.trigger_at(due)
+
+    # --- status --------------------------------------------------------------------------------------------------
+
+    def _disconnected(self) -> Iterator[str]:
+        for row in self.reports():
+            if row["State"] == UNREACHABLE:
+                yield (f"no host of the cluster {row['Name']} is reachable; check its routers and their "
+                       f"--cluster-peer, or remove the cluster with `weave cluster leave {row['Name']}`")
+        own, core = self._host.mesh.core.reachable(), self._inter.core
+        missing = [peer for peer, cluster in self.state.peers.items()
+                   if cluster == self.state.local and peer not in own and core.is_reachable(peer)]
+        if missing:
+            yield (f"{core.nicknames().get(min(missing))} has this cluster's name and range, but is not connected to "
+                   "this cluster, and may allocate the same addresses; if it belongs to this cluster, run `weave "
+                   "connect`, otherwise give it another --cluster-name and --ipalloc-range")
+
+    def _warnings(self) -> Iterator[str]:
+        if self.state.has_left(self.state.local):
+            yield self._left_text()
+            return
+        for cluster, (_, detail) in self.state.conflicts.items():
+            yield (f"this host ignores the cluster {cluster.name}: {detail}; to remove that cluster, run `weave "
+                   f"cluster leave {cluster.name}`")
+        yield from self._route_conflicts
+        yield from (text for text, since in self._problems.items() if trio.current_time() >= since + WARNING_DELAY_S)
+        for target in self._inter.core.targets():
+            is_failing = target.state in ("failed", "retrying") and Reason.SELF_CONNECTION.sentence not in target.info
+            if target.user and target.address in self._cluster_peers and is_failing:
+                yield f"cannot connect to --cluster-peer {target.address}: {target.info}"
+
+    def _left_text(self) -> str:
+        return (f"the cluster {self.state.local.name} has left the network; restart its routers without "
+                "--cluster-name, --network-range and --cluster-peer, or run `weave cluster join` with a new token")
+
+    def _refused(self) -> Counter[str]:
+        counts = Counter({f"inter-cluster {reason}": count for reason, count in self._inter.core.refused.items()})
+        return counts + self._importer.refused + Counter({"bad cluster": self._registry.refused})

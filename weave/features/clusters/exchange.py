@@ -1,0 +1,139 @@
+"""Copy endpoints, names and multicast groups between this router and the inter-cluster mesh.
+
+A router exports only its own entries, and imports only the entries of joined clusters. Imported entries go to the links
+and to DNS. They never reach IPAM, services, VIPs, egress rules or network policy, so a selector cannot match a
+container of another cluster. An imported address must lie in the range of its cluster.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from weave.addresses import IPAddress
+from weave.clusters import Cluster
+from weave.controllers.containers import endpoints, names
+from weave.controllers.containers.endpoint_table import EndpointTable
+from weave.controllers.links import multicast
+from weave.dns import Catalogue
+from weave.dns.catalogue import COMMON
+from weave.dns.entry import decode_name_entry
+from weave.mesh.gossip.entries import ChannelChange
+from weave.mesh.inter_cluster import SHARED_CHANNELS
+from weave.mesh.service import MeshService
+from weave.names import PeerName
+from weave.system.reconciler import Reconciler
+from weave.wire import WireError
+
+DEBOUNCE_S = 0.02
+
+
+class Exporter:
+    """Publishes this router's entries of the shared channels in the inter-cluster mesh."""
+
+    def __init__(self, me: PeerName, mesh: MeshService, inter_cluster: MeshService,
+                 network_of: Callable[[IPAddress], str]) -> None:
+        self.reconciler = Reconciler("cluster-exports", self._export, debounce_s=DEBOUNCE_S,
+                                     impact="other clusters do not receive this host's containers and names")
+        self._me, self._mesh, self._inter_cluster, self._network_of = me, mesh, inter_cluster, network_of
+        self._stale = set(SHARED_CHANNELS)
+
+    def channel_changed(self, channel: str) -> None:
+        """Export a channel again, because its local entries have changed."""
+        if channel in SHARED_CHANNELS:
+            self._stale.add(channel)
+            self.reconciler.trigger()
+
+    async def _export(self) -> None:
+        for channel in sorted(self._stale):
+            desired = {entry.key: entry.value for entry in self._mesh.core.entries_of(channel, self._me)
+                       if channel != names.CHANNEL or self._is_public(entry)}
+            present = {entry.key: entry.value for entry in self._inter_cluster.core.entries_of(channel, self._me)}
+            for key in sorted(desired.keys() | present.keys()):
+                if desired.get(key) != present.get(key):
+                    self._inter_cluster.publish(channel, key, desired.get(key))
+            self._stale.discard(channel)
+
+    def _is_public(self, entry: ChannelChange) -> bool:
+        """Return whether a DNS entry is outside the isolated Docker networks, whose names stay in the cluster."""
+        try:
+            return self._network_of(decode_name_entry(entry.key, entry.value or b"").address) == COMMON
+        except WireError:  # the catalogue counts invalid entries
+            return False
+
+
+@dataclass(frozen=True, slots=True)
+class Imports:
+    """The components that receive the entries of joined clusters."""
+
+    endpoints: EndpointTable
+    catalogue: Catalogue | None
+    groups_changed: Callable[[Sequence[ChannelChange]], None]
+    links_changed: Callable[[], None]
+
+
+class Importer:
+    """Passes the entries of joined clusters on, and withdraws the entries when their cluster is no longer joined."""
+
+    def __init__(self, inter_cluster: MeshService, imports: Imports) -> None:
+        self.refused: Counter[str] = Counter()
+        self._inter_cluster, self._imports = inter_cluster, imports
+        self._peers: Mapping[PeerName, Cluster] = {}
+
+    def set_peers(self, peers: Mapping[PeerName, Cluster]) -> None:
+        """Set the peers of the joined clusters. Call this also when their reachability changes."""
+        before, self._peers = self._peers, peers
+        core = self._inter_cluster.core
+        changed = sorted(peer for peer in before.keys() | peers.keys() if before.get(peer) != peers.get(peer))
+        for channel in SHARED_CHANNELS if changed else ():
+            self._apply(channel, [entry if peer in peers else replace(entry, value=None)
+                                  for peer in changed for entry in core.entries_of(channel, peer)])
+        if self._imports.catalogue is not None:
+            self._imports.catalogue.joined.reachable = core.reachable()
+            self._imports.catalogue.joined_changed()
+        self._imports.links_changed()
+
+    def entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
+        """Process changed entries of a shared channel. The own cluster's entries arrive through its own mesh."""
+        self._apply(channel, [change for change in changes if change.owner in self._peers])
+
+    def _apply(self, channel: str, changes: Sequence[ChannelChange]) -> None:
+        catalogue = self._imports.catalogue
+        if not changes:
+            return
+        if channel == multicast.CHANNEL:
+            self._imports.groups_changed(changes)
+        elif channel == endpoints.CHANNEL:
+            for change in changes:
+                self._put_endpoint(change)
+            self._imports.links_changed()
+        elif channel == names.CHANNEL and catalogue is not None:
+            for change in changes:
+                self._put_name(catalogue, change)
+            catalogue.joined_changed()
+
+    def _put_endpoint(self, change: ChannelChange) -> None:
+        endpoint = None
+        if change.value is not None:
+            try:
+                found = endpoints.decode_endpoint(change.owner, change.key, change.value)
+            except WireError:
+                self.refused["bad endpoint of another cluster"] += 1
+            else:
+                addresses = tuple(item for item in found.addresses if self._is_in_range(change.owner, item.ip))
+                endpoint = replace(found, addresses=addresses) if addresses else None
+        self._imports.endpoints.put(change.owner, endpoints.mac_of(change.key), endpoint)
+
+    def _put_name(self, catalogue: Catalogue, change: ChannelChange) -> None:
+        catalogue.joined.remove(change.owner, change.key)
+        if change.value is None:
+            return
+        try:
+            entry = decode_name_entry(change.key, change.value)
+        except WireError:
+            self.refused["bad name of another cluster"] += 1
+            return
+        if self._is_in_range(change.owner, entry.address):
+            catalogue.joined.put(change.owner, change.key, self._peers[change.owner].name, entry)
+
+    def _is_in_range(self, peer: PeerName, address: IPAddress) -> bool:
+        return any(address in range_ for range_ in self._peers[peer].ranges)

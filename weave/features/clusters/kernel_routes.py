@@ -1,0 +1,153 @@
+"""Add an on-link route to the range of each joined cluster, in the containers and on the bridge.
+
+A container keeps its address and prefix length, so a running container needs no restart. Only interfaces in the default
+subnet get routes: other subnets are isolated from the default subnet, and so from other clusters too. The routes have a
+metric of their own, by which a later router process recognises them.
+"""
+
+import errno
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from weave.addresses import IPAddress, IPInterface, IPNetwork, is_within
+from weave.api.control import ContainerAttachment
+from weave.api.text.ids import short_id
+from weave.errors import EnvironmentFailure, WeaveError
+from weave.net.containers.default_route import RTM_DELROUTE, change_route, route_metric
+from weave.net.host import inspection, sysctl
+from weave.net.host.namespace import OWN, namespace, run_there_async
+from weave.netlink import messages
+from weave.netlink.codec import Message, attribute
+from weave.netlink.connection import Netlink, NetlinkFailure
+from weave.netlink.constants import RT_TABLE_MAIN, RTA_PREFSRC
+from weave.netlink.replies import read_route
+from weave.system.reconciler import Reconciler
+
+METRIC = 6785
+DEBOUNCE_S = 0.05
+RESYNC_S = 60.0
+"""The interval at which deleted routes are restored. A resync enters the namespace of every container."""
+RETRY_S = 0.25
+GRACE_S = 5.0
+"""A failure is reported after this time. Docker moves an interface into a container only after the attach, and the
+interface of a stopped container disappears before the detach."""
+
+
+@dataclass(frozen=True, slots=True)
+class Interface:
+    """An interface on the overlay: the bridge, or the interface of a container."""
+
+    owner: str
+    """The container id; empty for the bridge."""
+    name: str
+    mac: str
+    addresses: tuple[IPInterface, ...]
+    netns: Path = OWN
+
+
+def interfaces_of(attachments: Iterable[ContainerAttachment]) -> list[Interface]:
+    """Return the interfaces of the containers whose network namespace is known."""
+    return [Interface(item.container, item.interface, item.mac, item.addresses, item.netns)
+            for item in attachments if item.netns is not None]
+
+
+def desired_routes(addresses: Iterable[IPInterface], default_subnets: Collection[IPNetwork],
+                   ranges: Iterable[IPNetwork]) -> dict[IPNetwork, IPAddress]:
+    """Return the source address of the route to each range, for an interface with these addresses."""
+    sources = {address.version: address.ip for address in sorted(addresses, key=int, reverse=True)
+               if any(is_within(subnet, address.network) for subnet in default_subnets)}
+    return {range_: sources[range_.version] for range_ in ranges if range_.version in sources}
+
+
+class ClusterRoutes:
+    """Reconciles the routes to other clusters."""
+
+    def __init__(self, interfaces: Callable[[], Iterable[Interface]], default_subnets: Sequence[IPNetwork]) -> None:
+        self._interfaces, self._default_subnets = interfaces, default_subnets
+        self._ranges: frozenset[IPNetwork] = frozenset()
+        self._applied: dict[Interface, frozenset[IPNetwork]] = {}
+        self._failing_since: dict[Interface, float] = {}
+        self._lock = trio.Lock()
+        self.reconciler = Reconciler("cluster-routes", self._reconcile, debounce_s=DEBOUNCE_S, resync_s=RESYNC_S,
+                                     on_resync=self._resync, impact="cannot update the routes to other clusters")
+
+    @property
+    def is_complete(self) -> bool:
+        """Return whether the last pass has updated every interface."""
+        return not self._failing_since
+
+    def set_ranges(self, ranges: Iterable[IPNetwork]) -> None:
+        """Set the ranges of the joined clusters."""
+        before, self._ranges = self._ranges, frozenset(ranges)
+        if before != self._ranges:
+            self.reconciler.trigger()
+
+    async def prepare(self, attachment: ContainerAttachment) -> None:
+        """Add the routes to a new container before it is used. After a failure, the reconciler retries and reports."""
+        for interface in interfaces_of([attachment]) if self._ranges else ():
+            self._applied.pop(interface, None)
+            with suppress(WeaveError):
+                await self._apply(interface)
+        self.reconciler.trigger()
+
+    def _resync(self) -> None:
+        if self._ranges:
+            self._applied.clear()
+
+    async def _reconcile(self) -> None:
+        interfaces, now = list(self._interfaces()), trio.current_time()
+        self._applied = {each: self._applied[each] for each in interfaces if each in self._applied}
+        errors: dict[Interface, WeaveError] = {}
+        for interface in interfaces:
+            try:
+                if self._applied.get(interface) != self._ranges:
+                    await self._apply(interface)
+            except WeaveError as exc:
+                errors[interface] = exc
+        self._failing_since = {each: self._failing_since.get(each, now) for each in errors}
+        for interface, since in self._failing_since.items():
+            if now >= since + GRACE_S:
+                raise EnvironmentFailure(f"{short_id(interface.owner) or 'this host'}: {errors[interface]}")
+        if errors:
+            self.reconciler.trigger_at(now + RETRY_S)
+
+    async def _apply(self, interface: Interface) -> None:
+        async with self._lock:
+            ranges = self._ranges
+            desired = desired_routes(interface.addresses, self._default_subnets, ranges)
+            with namespace(interface.netns) as descriptor:
+                await run_there_async(descriptor, lambda _: _write_routes(interface, desired))
+            self._applied[interface] = ranges
+
+
+def _write_routes(interface: Interface, desired: dict[IPNetwork, IPAddress]) -> None:
+    """Replace the cluster routes of an interface. The calling thread must be in the interface's namespace."""
+    with Netlink() as netlink:
+        index = _index_of(netlink, interface)
+        present = {route.destination: body for version in ((4, 6) if sysctl.has_ipv6() else (4,))
+                   for body in netlink.dump(messages.dump_routes(version), "list routes")
+                   if route_metric(body) == METRIC and (route := read_route(body)) is not None
+                   and (route.device, route.table, route.gateway) == (index, RT_TABLE_MAIN, None)}
+        batch = [*(change_route(RTM_DELROUTE, body, {}) for range_, body in present.items() if range_ not in desired),
+                 *(_add_route(index, range_, source) for range_, source in desired.items() if range_ not in present)]
+        for error in netlink.attempt(batch):
+            if error.code not in (errno.EEXIST, errno.ESRCH):  # EEXIST: the route is on another interface
+                raise NetlinkFailure(f"change a route of {interface.name}", error.code, error.reason)
+
+
+def _index_of(netlink: Netlink, interface: Interface) -> int:
+    """Find an interface by its MAC, which also detects a reused PID. A container may have renamed its interface."""
+    found = [link for link in inspection.links(netlink)
+             if link.mac == interface.mac and (interface.owner or link.name == interface.name)]
+    if not found:
+        raise EnvironmentFailure(f"no interface has the MAC {interface.mac}; attach the container again")
+    return found[0].index
+
+
+def _add_route(index: int, range_: IPNetwork, source: IPAddress) -> Message:
+    message = messages.add_route(index, range_, None, {"priority": METRIC})
+    return message._replace(body=message.body + attribute(RTA_PREFSRC, source.packed))

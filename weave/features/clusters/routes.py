@@ -1,0 +1,48 @@
+"""The API operations on joined clusters."""
+
+from dataclasses import asdict
+from functools import partial
+from typing import TYPE_CHECKING
+
+from weave.api.clusters import UNNAMED, render_clusters
+from weave.api.errors import FeatureOff
+from weave.api.server.operations import ApiCall, Field, FieldShape, Operation
+from weave.api.server.replies import ApiReply
+
+if TYPE_CHECKING:
+    from weave.features.clusters.controller import Clusters
+
+
+def _named(controller: "Clusters | None") -> "Clusters":
+    if controller is None:
+        raise FeatureOff(UNNAMED)
+    return controller
+
+
+async def _list(controller: "Clusters | None", _call: ApiCall) -> ApiReply:
+    clusters = _named(controller).reports()
+    return ApiReply(render_clusters(clusters), clusters)
+
+
+async def _invite(controller: "Clusters | None", call: ApiCall) -> ApiReply:
+    _named(controller).require_joined()
+    invitation = call.control.invite()
+    return ApiReply(invitation.token, asdict(invitation))
+
+
+async def _leave(controller: "Clusters | None", call: ApiCall) -> ApiReply:
+    unreachable = await _named(controller).leave(call.text("name"))
+    return ApiReply("\n".join(unreachable), {"unreachable": unreachable})
+
+
+def operations(controller: "Clusters | None") -> tuple[Operation, ...]:
+    """Return the API operations of this feature. `controller` is None on a router without `--cluster-name`."""
+    return (
+        Operation("GET", "/clusters", "List the clusters", partial(_list, controller),
+                  "the clusters, as text or as JSON", subject="clusters"),
+        Operation("POST", "/clusters/invite", "Create a one-time invitation for another cluster",
+                  partial(_invite, controller), "a secret token, and the address of this host", subject="clusters"),
+        Operation("POST", "/clusters/leave", "Remove a cluster from the network", partial(_leave, controller),
+                  "the clusters that are unreachable, and so have not been notified yet", subject="clusters", fields=(
+                      Field("name", FieldShape.TEXT, "The cluster to remove; by default the local cluster.", "east"),)),
+    )

@@ -1,0 +1,139 @@
+"""Decide which clusters are joined, and which connections to refuse. Pure.
+
+The registry is a last-writer-wins map from a cluster to True (joined) or False (left). The entry of a cluster that has
+left is never deleted, so that a host that was offline cannot register the cluster again.
+
+Invariant: the ranges of the local cluster and of the clusters in `joined` do not overlap, and lie in `--network-range`.
+The handshake refuses a conflicting cluster. Two conflicting clusters can still register during a partition; a router
+then keeps the cluster that it already uses, and reports the other cluster.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+from weave.addresses import IPNetwork, is_within
+from weave.api import clusters as api
+from weave.api.clusters import ClusterReport
+from weave.clusters import Cluster, free_range
+from weave.controllers.lww import LwwMap
+from weave.mesh.handshake.reasons import Reason, Refusal
+from weave.names import PeerName
+
+
+class ClusterState:
+    """The registry of clusters, and the clusters and peers that this router therefore links to."""
+
+    def __init__(self, local: Cluster, network_ranges: Sequence[IPNetwork]) -> None:
+        self.local = local
+        self.network_ranges = tuple(network_ranges)
+        self.registry = LwwMap[Cluster, bool]()
+        self.joined: tuple[Cluster, ...] = ()
+        """The other clusters whose containers this host routes to, reachable or not."""
+        self.conflicts: dict[Cluster, Refusal] = {}
+        """The registered clusters that this host does not route to, each with the reason."""
+        self.peers: Mapping[PeerName, Cluster] = {}
+        """The cluster of each known peer of the inter-cluster mesh."""
+
+    def update(self, peers: Mapping[PeerName, Cluster]) -> None:
+        """Set the known peers, and select the joined clusters. Call this also after a change of the registry."""
+        self.peers, self.conflicts = peers, {}
+        with_hosts, joined = set(peers.values()), list[Cluster]()
+        candidates = [] if self.has_left(self.local) else self.registered()
+        for cluster in sorted(candidates, key=lambda each: (each not in with_hosts, each not in self.joined)):
+            conflict = self._conflict(cluster, joined)
+            if conflict is None:
+                joined.append(cluster)
+            else:
+                self.conflicts[cluster] = conflict
+        self.joined = tuple(sorted(joined, key=str))
+
+    def registered(self) -> list[Cluster]:
+        """Return the other clusters that have joined and not left, sorted."""
+        return sorted((cluster for cluster, is_joined in self.registry.current().items()
+                       if is_joined and cluster != self.local), key=str)
+
+    def has_left(self, cluster: Cluster) -> bool:
+        """Return whether a cluster has left the network."""
+        return self.registry.get(cluster) is False
+
+    def joined_peers(self) -> dict[PeerName, Cluster]:
+        """Return the known peers of the joined clusters."""
+        joined = set(self.joined)
+        return {peer: cluster for peer, cluster in self.peers.items() if cluster in joined}
+
+    def named(self, name: str) -> Cluster | None:
+        """Return the registered cluster of this name. If several have the name, a conflicting one is returned."""
+        found = (cluster for cluster in (*self.conflicts, *self.registered(), self.local) if cluster.name == name)
+        return next(found, None)
+
+    # --- handshakes ----------------------------------------------------------------------------------------------
+
+    def check_member(self, remote: Cluster | None) -> Refusal | None:
+        """Check a connection of the cluster's own mesh. A peer without a cluster name counts as a member."""
+        if remote is None or remote == self.local:
+            return None
+        return Reason.OTHER_CLUSTER, f"{self.local}, and {remote}"
+
+    def check_responder(self, remote: Cluster | None) -> Refusal | None:
+        """Check a peer that the inter-cluster mesh has dialled. That peer checks the ranges."""
+        if remote is None:
+            return Reason.NO_CLUSTER, ""
+        return (Reason.CLUSTER_LEFT, remote.name) if remote != self.local and self.has_left(remote) else None
+
+    def check_initiator(self, remote: Cluster | None) -> Refusal | None:
+        """Check an inbound connection of the inter-cluster mesh."""
+        if remote is None or self.has_left(remote):
+            return self.check_responder(remote)
+        if remote == self.local:
+            return None
+        return self._conflict(remote, () if self.registry.get(remote) else self.registered())
+
+    def check_invited(self, remote: Cluster) -> Refusal | None:
+        """Check a cluster that presents an invitation token. A cluster joins only once.
+
+        A second request with the same name and range may come from another cluster, which has the same addresses.
+        """
+        others = self.registered()
+        if remote in others:
+            return Reason.CLUSTER_CONFLICT, (f"cluster {remote.name} has joined already; add hosts with `weave "
+                                             f"invite`, or first run `weave cluster leave {remote.name}`")
+        return self._conflict(remote, others)
+
+    def _conflict(self, cluster: Cluster, others: Iterable[Cluster]) -> Refusal | None:
+        """Return why a cluster cannot coexist with the local cluster and the others, or None."""
+        known = (self.local, *others)
+        for range_ in cluster.ranges:
+            network = next((each for each in self.network_ranges if each.version == range_.version), None)
+            if network is None:
+                return Reason.CLUSTER_CONFLICT, (f"--network-range has no IPv{range_.version} range for {range_}; use "
+                                                 "the same --network-range in all clusters")
+            owner = next((each for each in known if any(map(range_.overlaps, each.ranges))), None)
+            if owner is not None or not is_within(range_, network):
+                cause = f"is outside {network}" if owner is None else f"overlaps cluster {owner.name}"
+                free = free_range(range_, network, [taken for each in known for taken in each.ranges])
+                fix = "--network-range is full; enlarge it" if free is None else f"use --ipalloc-range {free}"
+                return Reason.CLUSTER_CONFLICT, f"{range_} {cause}; {fix}"
+        if any(each.name == cluster.name for each in known):
+            return Reason.CLUSTER_CONFLICT, f"another cluster is called {cluster.name}; choose another name"
+        return None
+
+    # --- reports -------------------------------------------------------------------------------------------------
+
+    def reports(self, reachable: Collection[PeerName]) -> list[ClusterReport]:
+        """Return one row for each cluster, the local cluster first. A cluster that has left lists only itself."""
+        hosts = Counter(self.peers.values())
+        up = Counter(cluster for peer, cluster in self.peers.items() if peer in reachable)
+        others = () if self.has_left(self.local) else self.registry.current().keys() - {self.local}
+        return [{"Name": cluster.name, "Ranges": list(map(str, cluster.ranges)), "Local": cluster == self.local,
+                 "State": self._state(cluster, up[cluster]), "Hosts": hosts[cluster], "ReachableHosts": up[cluster],
+                 "Version": self.registry.next_version(cluster) - 1}
+                for cluster in (self.local, *sorted(others, key=str))]
+
+    def _state(self, cluster: Cluster, reachable_hosts: int) -> str:
+        if self.has_left(cluster):
+            return api.LEFT
+        if cluster == self.local:
+            return api.LOCAL
+        if cluster in self.conflicts:
+            return api.CONFLICT
+        return api.CONNECTED if reachable_hosts else api.UNREACHABLE

@@ -1,0 +1,98 @@
+"""The steps of `weave cluster join`: identify the local cluster, redeem the token, and derive the router's options."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from weave.addresses import parse_network
+from weave.api.report import Report
+from weave.clusters import CLUSTER, JOIN_VERSION, Cluster, check_cluster_name
+from weave.config.clusters import parse_cluster_peers
+from weave.config.options import DEFAULT_CONTROL_PORT, DEFAULT_DNS_DOMAIN, DEFAULT_VXLAN_PORT
+from weave.config.settings import parse_settings
+from weave.errors import EnvironmentFailure, LocalError
+from weave.install import joining
+from weave.install.layout import password_text
+from weave.mesh.handshake.hello import Hello
+from weave.mesh.handshake.reasons import Reason
+from weave.mesh.invitations import JoinSettings
+from weave.system.text_files import replace_file
+
+__all__ = ["JoinRequest", "JoinSettings", "cluster_options", "join_request", "option_warnings", "redeem",
+           "save_password"]
+
+_SAME_IN_ALL_CLUSTERS = {"--dns-domain": (DEFAULT_DNS_DOMAIN, "names do not resolve between the clusters"),
+                         "--vxlan-port": (str(DEFAULT_VXLAN_PORT), "traffic between the clusters uses the sleeve")}
+"""For each option: its default, and the consequence of different values."""
+
+
+@dataclass(frozen=True, slots=True)
+class JoinRequest:
+    """The cluster that asks to join, and the hosts through which it joins."""
+
+    cluster: Cluster
+    hosts: tuple[str, ...]
+    """The first host has issued the token."""
+    version: int = 0
+    """The version of the cluster's registry entry, if the cluster has been in a network before."""
+    has_password: bool = False
+
+
+def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, report: Report | None) -> JoinRequest:
+    """Build the request from the arguments and from the report of the running router; raise `LocalError` if invalid."""
+    given = None if ranges is None else parse_settings([f"--ipalloc-range={ranges}"], {}).ipalloc_range
+    local = next(iter(report.get("Clusters", ())), None) if report is not None else None
+    if local is not None and name not in (None, local["Name"]):
+        raise LocalError(f"this host is in the cluster {local['Name']}, not {name}; omit --name")
+    name = name if local is None else local["Name"]
+    if name is None:
+        raise LocalError("this cluster has no name yet; choose one with --name")
+    used = given if report is None else tuple(
+        parse_network(ring["Range"]) for ring in (report["IPAM"], report["IPAM6"]) if ring is not None)
+    if used is None:
+        raise LocalError("the router is not running; start it, or specify the range of a new cluster with "
+                         "--ipalloc-range")
+    if given not in (None, used):
+        raise LocalError(f"this cluster uses the range {','.join(map(str, used)) or 'none'}; to change the range, run "
+                         "`weave reset` on all its hosts, which detaches their containers")
+    cluster = Cluster(check_cluster_name(name), used)
+    return JoinRequest(cluster, parse_cluster_peers(",".join(hosts), cluster, DEFAULT_CONTROL_PORT),
+                       0 if local is None else local["Version"], report is not None and report["Router"]["Encryption"])
+
+
+def redeem(request: JoinRequest, token: str) -> JoinSettings:
+    """Register the cluster at the inviting host, and return that host's settings. A refusal keeps the token valid."""
+    network = joining.fetch_settings(
+        request.hosts[0], token, {CLUSTER: str(request.cluster), JOIN_VERSION: request.version}, _require_cluster)
+    if request.has_password and not network.password:
+        raise LocalError(f"the network of {request.hosts[0]} has no password, so joining would turn off this cluster's "
+                         f"encryption; set a password there, run `weave cluster leave {request.cluster.name}` there, "
+                         "and join again")
+    return network
+
+
+def _require_cluster(hello: Hello) -> Reason | None:
+    return None if CLUSTER in hello.features else Reason.NO_CLUSTER
+
+
+def cluster_options(request: JoinRequest, network: JoinSettings) -> dict[str, str]:
+    """Return the options that every router of the joining cluster needs; raise `LocalError` if one is missing."""
+    if "--network-range" not in network.options:
+        raise LocalError(f"{request.hosts[0]} sent no --network-range; restart its router with that option")
+    return {"--cluster-name": request.cluster.name, "--network-range": network.options["--network-range"],
+            "--cluster-peer": ",".join(request.hosts)}
+
+
+def option_warnings(own: Mapping[str, str], network: JoinSettings) -> list[str]:
+    """Return a warning for each option that should be the same in all clusters, but differs."""
+    return [f"the other cluster uses {name} {wanted}; unless this cluster does too, {consequence}"
+            for name, (default, consequence) in _SAME_IN_ALL_CLUSTERS.items()
+            if (wanted := network.options.get(name, default)).rstrip(".") != own.get(name, default).rstrip(".")]
+
+
+def save_password(path: Path, password: str) -> None:
+    """Write a password file that only its owner can read."""
+    try:
+        replace_file(path, [password_text(password)], 0o600)
+    except OSError as exc:
+        raise EnvironmentFailure(f"cannot write the password to {path}: {exc.strerror}") from exc

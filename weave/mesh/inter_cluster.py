@@ -1,0 +1,68 @@
+"""The inter-cluster mesh: the second mesh of a router that has a `--cluster-name`. It spans all joined clusters.
+
+It has its own connections, topology and gossip channels, and shares the port, the identity and the passwords of the
+cluster's own mesh. A flag in the initiator's hello selects the mesh of a connection.
+
+Invariant: the two meshes exchange no entries. So the IPAM ring, services and VIP elections stay in their cluster, and
+routers of earlier releases receive nothing from other clusters.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+import trio
+
+from store import Store
+from store.changes import Change
+from weave.mesh.core import MeshCore
+from weave.mesh.gossip import rows
+from weave.mesh.handshake.exchange import Handshake, Hello
+from weave.mesh.handshake.reasons import Refusal
+from weave.mesh.service import INTER_CLUSTER, MeshService
+
+REGISTRY_CHANNEL = "clusters"
+SHARED_CHANNELS = ("dns", "endpoints", "groups")
+"""The channels whose local entries a router also publishes in the inter-cluster mesh."""
+TABLE_PREFIX = "inter_cluster."
+
+
+class InterClusterService(MeshService):
+    """Runs the inter-cluster mesh. The cluster's own mesh accepts the inbound connections, and hands them over."""
+
+    def __init__(self, local: MeshService, core: MeshCore) -> None:
+        super().__init__(local._identity, core, local._config)
+        self.check_responder: Callable[[Hello], Refusal | None] = lambda _hello: None
+        """Returns the reason to refuse a peer that this mesh has dialled."""
+        self._local = local
+        local.inter_cluster = self
+
+    def _open_listeners(self) -> Sequence[trio.SocketListener]:
+        return ()
+
+    def _dial_handshake(self, stream: trio.SocketStream) -> Handshake:
+        return self._local._handshake(stream, initiator=True, features={INTER_CLUSTER: True},
+                                      check=self.check_responder)
+
+
+class InterClusterStore:
+    """A view of the state file in which the durable entries of the inter-cluster mesh have their own tables."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    async def read(self, table: str) -> dict[bytes, bytes]:
+        """Return all committed rows of the table."""
+        return await self._store.read(TABLE_PREFIX + table)
+
+    async def read_all(self) -> rows.Tables:
+        """Return the stored gossip entries and identities."""
+        return {table: await self.read(table) for table in rows.TABLES}
+
+    async def commit(self, changes: Sequence[Change]) -> None:
+        """Store all changes or none."""
+        await self._store.commit(with_table_prefix(changes))
+
+
+def with_table_prefix(changes: Sequence[Change]) -> list[Change]:
+    """Redirect changes of the mesh's tables to the tables of the inter-cluster mesh."""
+    return [replace(change, table=TABLE_PREFIX + change.table) for change in changes]
