@@ -1,0 +1,114 @@
+"""Joined clusters: throughput and failover through a relay in a lab, and a host's idle traffic in the simulator.
+
+The lab has three clusters of one host each. The second host relays between the other two after their path is cut.
+"""
+
+import argparse
+import time
+from collections.abc import Sequence
+
+from bench.harness import need_program, need_root, run
+from bench.iperf import Path, servers
+from bench.report import AT_MOST, Result, Row, Verdict
+from bench.stats import paired_ratio
+from weave.lab import probes
+from weave.lab.lab import Lab, temporary
+from weave.lab.names import namespace, underlay_address
+
+NAME = "clusters"
+MEASURED = "TCP through a relay ÷ direct; outage after the direct path is cut; idle bytes with 10 clusters ÷ 1 cluster"
+GOAL = "≥ 0.4; ≤ 6 s; ≤ 1.5"
+IN_SUITE = None
+
+LAB = "benchclusters"
+DEADLINE_S = 60.0
+GIGA = 1e9
+CLUSTERS = 10
+SETTLE_S = 120.0
+"""Virtual time in which the simulated meshes form, and close their surplus connections."""
+IDLE_S = 60.0
+
+
+def main(argv: Sequence[str]) -> int:
+    """Run the bench."""
+    return run(NAME, measure, argv, options=_options)
+
+
+def _options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--rounds", type=int, default=3, help="number of throughput measurements on each path")
+    parser.add_argument("--seconds", type=int, default=2, help="length of one measurement")
+    parser.add_argument("--hosts", type=int, default=5, help="hosts in each simulated cluster")
+
+
+def measure(given: argparse.Namespace) -> Result:
+    """Measure the lab, then the simulation."""
+    need_root()
+    need_program("iperf3", "iperf3")
+    with temporary(LAB) as lab:
+        addresses = _join(lab)
+        outage_s = _cut(lab, addresses["h3"])
+        paths = [Path(namespace(lab.name, "h1", "p1"), addresses[host]) for host in ("h2", "h3")]
+        with servers([namespace(lab.name, "h2", "p2"), namespace(lab.name, "h3", "p3")]):
+            direct, relayed = zip(*([path.bits_per_second(given.seconds) / GIGA for path in paths]
+                                    for _ in range(given.rounds)), strict=True)
+    unnamed, alone, joined = _idle_bytes(given.hosts)
+    return Result(NAME, [
+        Row.of("direct, encrypted", direct, "Gb/s"), Row.of("through the relay", relayed, "Gb/s"),
+        Row("idle host without --cluster-name", unnamed, "B/s"), Row("idle host of one named cluster", alone, "B/s"),
+        Row(f"idle host with {CLUSTERS} clusters of {given.hosts} hosts", joined, "B/s"),
+    ], [Verdict("relayed_over_direct", paired_ratio(relayed, direct), 0.4),
+        Verdict("outage", outage_s, 6, AT_MOST, "s"), Verdict("idle_growth", joined / alone, 1.5, AT_MOST)],
+        ["idle bytes are mesh messages only, without TCP keepalives and without the probes of data links"])
+
+
+def _join(lab: Lab) -> dict[str, str]:
+    """Start one cluster on each host; return the address of each host's container."""
+    addresses = {}
+    for number in (1, 2, 3):
+        lab.up(number, options=[
+            "--password", "bench bench bench", f"--cluster-name=c{number}", "--network-range=10.32.0.0/11",
+            f"--ipalloc-range=10.{32 + number}.0.0/16", "--ipalloc-init=consensus=1",
+            f"--cluster-peer={underlay_address(1)}"])
+        addresses[f"h{number}"] = lab.run(f"h{number}", f"p{number}")[0].partition("/")[0]
+    for place, host in (("p1", "h2"), ("p1", "h3"), ("p2", "h3")):
+        _await_ping(lab, place, addresses[host])
+    return addresses
+
+
+def _cut(lab: Lab, address: str) -> float:
+    """Cut the path between the first and the third host; return the seconds until a ping is answered again."""
+    lab.cut("h1", "h3")
+    began = time.monotonic()
+    _await_ping(lab, "p1", address)
+    return time.monotonic() - began
+
+
+def _await_ping(lab: Lab, place: str, address: str) -> None:
+    probes.wait_for(lambda: lab.execute(place, "ping", "-c1", "-i0.1", "-w1", address).returncode,
+                    lambda status: status == 0, f"{place} does not reach {address}", DEADLINE_S)
+
+
+def _idle_bytes(hosts: int) -> tuple[float, float, float]:
+    """Return the bytes per second of an idle host: in its own mesh, in both meshes, and with all clusters joined."""
+    from tests.sim.joined import Site, Sites
+    from tests.sim.world import World
+
+    world = World(1)
+    sites = Sites(world, CLUSTERS, hosts)
+    measured = sites.joined[1]
+
+    def sent() -> tuple[int, int]:
+        return (sum(host.sent_bytes for host in measured.hosts),
+                sum(host.inter.sent_bytes for host in measured.hosts if host.inter is not None))
+
+    def start_and_idle(started: Sequence[Site]) -> list[float]:
+        for host in (host for site in started for host in site.hosts):
+            sites.start(host)
+            sites.start_container(host)
+        world.run(world.now + SETTLE_S)
+        before = sent()
+        world.run(world.now + IDLE_S)
+        return [(after - first) / hosts / IDLE_S for first, after in zip(before, sent(), strict=True)]
+
+    alone = start_and_idle([measured])
+    return alone[0], sum(alone), sum(start_and_idle([site for site in sites.joined if site is not measured]))
