@@ -25,6 +25,8 @@ from weave.lab.state import HostState, LabState, directory
 pytestmark = [*LAB, pytest.mark.compat]
 HUB = str(underlay_address(1))
 SITES = {"h2": ("west", "192.168.1.2"), "h3": ("west", "192.168.1.3"), "h4": ("east", "192.168.1.2")}
+GATEWAYS = {"west": 101, "east": 102}
+"""The host numbers of the NAT gateways. The lab removes only namespaces that are named like hosts."""
 OPTIONS = {
     "h1": ["--password=hub", "--ipalloc-range=none", "--cluster-name=hub",
            "--network-range=10.32.0.0/11,fd00:32::/48"],
@@ -56,11 +58,11 @@ class SitesLab(Lab):
             super()._add_host(state, name, number, OPTIONS[name])
             return
         site, address = SITES[name]
-        gateway, host = namespace(self.name, site), namespace(self.name, name)
+        gateway, host = namespace(self.name, f"h{GATEWAYS[site]}"), namespace(self.name, name)
         if gateway not in kernel.namespaces(gateway):
             kernel.add_switch(gateway)
-            kernel.plug(namespace(self.name, SWITCH), gateway, port=site, mac=underlay_mac(100 + number),
-                        address=f"{underlay_address(100 + number)}/{UNDERLAY.prefixlen}")
+            kernel.plug(namespace(self.name, SWITCH), gateway, port=site, mac=underlay_mac(GATEWAYS[site]),
+                        address=f"{underlay_address(GATEWAYS[site])}/{UNDERLAY.prefixlen}")
             kernel.run("ip", "-n", gateway, "address", "add", "192.168.1.1/24", "dev", "br0")
             kernel.run(*kernel.inside(gateway, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"))
             kernel.run(*kernel.inside(gateway, "nft", "-f", "-"), stdin=MASQUERADE)
