@@ -142,7 +142,7 @@ def leave(name: str | None) -> None:
     """Remove this cluster, or the cluster NAME, from the network.
 
     All hosts remove the routes, names and endpoints between that cluster and the others. The cluster keeps working by
-    itself. It still knows the network's password.
+    itself. It still knows the network's password; `weave revoke --cluster NAME` replaces the password.
     """
     found = client().value("POST", "clusters", "leave", body={} if name is None else {"name": name})
     assert isinstance(found, dict)

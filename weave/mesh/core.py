@@ -6,7 +6,7 @@ most decisions; the core calls them in the right order. Invalid input from other
 raises.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING
@@ -244,6 +244,20 @@ class MeshCore(MeshStatus):
         self._now = now
         self._planner.forget(addresses, now)
         self._is_planning_due = True
+        return self._finish()
+
+    def evict(self, is_kept: Callable[[PeerName, bytes], bool], reason: str, now: float) -> list[Effect]:
+        """Disconnect and forget every peer for whose name and encoded identity `is_kept` returns False."""
+        self._now = now
+        identities = self._gossip.identities
+        evicted = {name for name in identities.names() - {self._me.name}
+                   if not is_kept(name, identities.of(name) or b"")}
+        for view in self._connections.views():
+            connection = self._connections.get(view.conn)
+            if connection is not None and view.peer in evicted:
+                self._close(connection, reason)
+        self._membership.forget(sorted(evicted), now)
+        self._refresh_graph()
         return self._finish()
 
     def _rejection(self, connection: Connection) -> str:

@@ -22,6 +22,7 @@ from weave.mesh.handshake.password import MAX_PASSWORD_BYTES
 from weave.wire import MAX_ITEMS, WireError, expect_list, expect_map, expect_str, pack, unpack
 
 TOKEN_BYTES = 20
+ID_CHARACTERS = 8
 VALID_S = 600.0
 """The lifetime of a token: long enough to log in to the new host, short enough to limit the risk of a leak."""
 MAX_OPEN = 64
@@ -55,6 +56,11 @@ def token_psk(token: str) -> bytes:
     return hashlib.sha256(_CONTEXT + token.encode()).digest()
 
 
+def _invitation_id(key: bytes) -> str:
+    """Return the ID of an invitation, which does not reveal the token."""
+    return hashlib.sha256(key).hexdigest()[:ID_CHARACTERS]
+
+
 @dataclass(slots=True)
 class Invitations:
     """The invitation tokens that this router currently accepts."""
@@ -83,6 +89,18 @@ class Invitations:
         self._ends.pop(key, None)
         return is_valid
 
+    def remaining_s(self, now: float) -> dict[str, float]:
+        """Return the remaining lifetime of each open invitation by its ID, the oldest invitation first."""
+        return {_invitation_id(key): self._ends[key] - now for key in self.keys(now)}
+
+    def revoke(self, invitation_id: str, now: float) -> bool:
+        """Revoke an invitation; return False if no open invitation has this ID."""
+        return any(self.redeem(key, now) for key in self.keys(now) if _invitation_id(key) == invitation_id)
+
+    def revoke_all(self) -> None:
+        """Revoke all open invitations."""
+        self._ends.clear()
+
     def refused(self, now: float) -> bool:
         """Count a handshake with a wrong key; return True if too many failures have revoked all invitations."""
         if not self.keys(now):
@@ -90,7 +108,7 @@ class Invitations:
         self._failed_attempts += 1
         if self._failed_attempts < MAX_FAILED_ATTEMPTS:
             return False
-        self._ends.clear()
+        self.revoke_all()
         return True
 
 

@@ -113,12 +113,15 @@ class MeshMembership:
         """Remove the peers that have been unreachable for `FORGET_AFTER_S`."""
         self.forget_due = now + limits.FORGET_CHECK_S
         self._unreachable.add(self._gossip.forgettable() - self._network.reachable, now)
-        expired = self._unreachable.pop_expired(now)
-        for name in expired:
+        self.forget(self._unreachable.pop_expired(now), now)
+
+    def forget(self, names: Sequence[PeerName], now: float) -> None:
+        """Remove the non-durable gossip entries of these peers."""
+        for name in names:
             for channel, changes in self._gossip.forget(name):
                 self.entries_changed(channel, changes, now)
-        if expired:
-            self._effects.append(PeersChanged(forgotten=tuple(expired)))
+        if names:
+            self._effects.append(PeersChanged(forgotten=tuple(names)))
 
     def _topology_changed(self, now: float) -> None:
         if self.graph_due == inf and self._network.is_stale:

@@ -38,9 +38,9 @@ from weave.mesh.effects import (
     Resumed,
     Send,
 )
+from weave.mesh.gate import Gate
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.handshake.exchange import Established, Handshake, HandshakeRefused, Hello
-from weave.mesh.handshake.framing import Session
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.handshake.reasons import Reason, Refusal
 from weave.mesh.identity import Identity
@@ -105,6 +105,7 @@ class MeshService:
 
     def __init__(self, identity: Identity, core: MeshCore, config: ServiceConfig) -> None:
         self.core = core
+        self.gate = Gate(config.psks)
         self.handshake_failures: Counter[str] = Counter()
         self.terminations = 0
         self.on_changed: Callable[[str, Sequence[ChannelChange]], None] = lambda _channel, _changes: None
@@ -194,6 +195,10 @@ class MeshService:
         if self.inter_cluster is not None:
             self.inter_cluster._apply(self.inter_cluster.core.retire(trio.current_time()))
         await trio.sleep(WITHDRAWAL_S)
+
+    def evict(self, is_kept: Callable[[PeerName, bytes], bool], reason: str) -> None:
+        """Disconnect and forget every peer for whose name and encoded identity `is_kept` returns False."""
+        self._apply(self.core.evict(is_kept, reason, trio.current_time()))
 
     def link(self, conn: int) -> Link | None:
         """Return the `Link` object of a control connection, so that the caller can read the traffic counters."""
@@ -295,13 +300,11 @@ class MeshService:
                     established = await run_handshake(stream, self._handshake(stream, initiator=False, tokens=tokens))
                 finally:
                     self._half_open -= 1
-                token = established.psk_index - len(self._config.psks)
-                if token >= 0:
-                    await self._admit(stream, established, tokens[token], address)
+                if established.psk in tokens:
+                    await self._admit(stream, established, established.psk, address)
                     return
                 mesh = (INTER_CLUSTER in established.hello.features and self.inter_cluster) or self
-                await mesh._serve(stream, established.hello, established.session, established.leftover,
-                                  address=address, target=None)
+                await mesh._serve(stream, established, address=address, target=None)
         except (HandshakeRefused, LinkClosed) as exc:
             self._log_rejection(exc, address)
             if (isinstance(exc, HandshakeRefused) and exc.reason is Reason.WRONG_PASSWORD
@@ -330,17 +333,18 @@ class MeshService:
             stream = await connect(target)
             async with stream:
                 established = await run_handshake(stream, self._dial_handshake(stream))
-                await self._serve(stream, established.hello, established.session, established.leftover,
-                                  address=remote_address(stream), target=target)
+                await self._serve(stream, established, address=remote_address(stream), target=target)
         except (HandshakeRefused, LinkClosed, EnvironmentFailure) as exc:
             self._log_rejection(exc, target)
             retry = not isinstance(exc, HandshakeRefused) or exc.reason.retry
             self._apply(self.core.dial_failed(target, str(exc), retry, trio.current_time()))
 
-    async def _serve(self, stream: trio.SocketStream, hello: Hello, session: Session, leftover: bytes, *,
-                     address: str, target: str | None) -> None:
+    async def _serve(self, stream: trio.SocketStream, established: Established, *, address: str,
+                     target: str | None) -> None:
+        hello = established.hello
         conn, self._next_conn = self._next_conn, self._next_conn + 1
-        link = Link(conn, stream, session, self._congested, self._on_received, self._malformed)
+        link = Link(conn, stream, established.session, self._congested, self._on_received, self._malformed)
+        self.gate.opened(link, established)
         self._links[conn] = link
         remote = RemotePeer(identity=hello.identity.encode(), name=hello.identity.name, nickname=hello.nickname,
                             uid=hello.uid, control_port=hello.control_port,
@@ -352,9 +356,10 @@ class MeshService:
             self._apply(self.core.connection_up(conn, remote, address=address, outbound=target is not None,
                                                 target=target, now=trio.current_time()))
             self.on_connections_changed()
-            reason = await link.run(leftover, self._message)
+            reason = await link.run(established.leftover, self._message)
         finally:
             del self._links[conn]
+            self.gate.closed(link)
             self.terminations += 1
             log.info("connection down", extra=fields(peer=remote.name, nickname=hello.nickname, address=address,
                                                      reason=reason))
@@ -362,6 +367,8 @@ class MeshService:
             self.on_connections_changed()
 
     def _message(self, conn: int, message: Message) -> None:
+        if not self.gate.accepts(self._links[conn], message):
+            return
         self._apply(self.core.message(conn, message, trio.current_time()))
         if self.core.refused.total() != self._logged.total():
             self._log_rejected_entries(conn)
@@ -393,9 +400,11 @@ class MeshService:
             identity=self._identity.public, nickname=self._config.nickname, uid=self._config.uid,
             protocol_min=PROTOCOL_MIN, protocol_max=PROTOCOL_MAX, control_port=self._config.port,
             trusts_remote=self.trusts(remote),
-            features={OBSERVED_ADDRESS: remote.packed, **self.hello_features, **(features or {})},
+            features={OBSERVED_ADDRESS: remote.packed, **self.hello_features, **self.gate.hello_features(),
+                      **(features or {})},
         )
-        return Handshake(identity=self._identity, hello=hello, psks=(*self._config.psks, *tokens),
+        return Handshake(identity=self._identity, hello=hello, psks=(*self.gate.psks(), *tokens),
+                         select_psk=self.gate.select_psk, check_psk=self.gate.refusal,
                          initiator=initiator, ephemeral=secrets.token_bytes(32),
                          authorize=lambda remote: self._authorize(remote) or (check or self.check_peer)(remote))
 

@@ -62,9 +62,19 @@ class HandshakeState:
         return self._next_message == len(self._pattern.messages)
 
     @property
+    def psk(self) -> bytes:
+        """Return the pre-shared key that is in use; final when the handshake is finished."""
+        return self._psks[self.psk_index]
+
+    @property
     def handshake_hash(self) -> bytes:
         """Return the hash of the whole transcript, which only the two peers know (section 11.2)."""
         return self._symmetric.hash
+
+    def set_psk(self, psk: bytes) -> None:
+        """Replace the pre-shared keys with one key. Call this before the message with the `psk` token."""
+        assert len(psk) == PSK_BYTES, "pre-shared keys have 32 bytes"
+        self._psks = (psk,)
 
     def write_message(self, payload: bytes = b"") -> bytes:
         """Return the next handshake message to send."""

@@ -1,6 +1,7 @@
 """Create the router's components, start them in dependency order, and build the status report."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import SystemRandom
@@ -43,6 +44,8 @@ from weave.features.podman.plugin import NetavarkPlugin
 from weave.features.podman.ports import PublishedPorts
 from weave.features.policy_rollback import routes as policy_routes
 from weave.features.policy_rollback.controller import PolicyChanges, journal_file
+from weave.features.revocation import routes as revocation_routes
+from weave.features.revocation.controller import Revocations, Tunnels
 from weave.features.services import routes as service_routes
 from weave.features.services.controller import Services
 from weave.features.vip import routes as vip_routes
@@ -53,6 +56,7 @@ from weave.net.containers.secondary_links import SecondaryLinks
 from weave.router import report
 from weave.router.clusters import JoinedClusters
 from weave.router.controllers import Controllers
+from weave.router.invitation import join_settings
 from weave.router.metrics import kernel_metrics, sleeve_metrics
 from weave.router.report_rows import NameRows
 from weave.router.state import SelfState
@@ -109,6 +113,9 @@ class RouterComponents(Controllers):
         self.hosts = Hosts(self.mesh, self.me, settings.bridge, targets=self.targets, store=self.disk,
                            persister=self.persister, synced=self.synced, ring_owners=self._ring_owners,
                            on_changed=self.endpoint_watch.advance)
+        self.revocations = Revocations(
+            self.me, settings.passwords, [self.mesh, *filter(None, [self.inter_cluster])], self.disk,
+            Tunnels(self.link_manager.set_psks, self.link_manager.remove_unknown), former_hosts=self.hosts.nicknames)
         self._name_rows = NameRows()
         self.ready = False
 
@@ -196,6 +203,7 @@ class RouterComponents(Controllers):
             self.multicast.part,
             Part(name="sleeve", tasks=(self.sleeve.run,), metrics=partial(sleeve_metrics, self.sleeve),
                  warnings=lambda: [] if self.sleeve.failure is None else [self.sleeve.failure]),
+            self.revocations.part,
             Part(name="routes", tasks=(self.range_watch.reconciler.run,), warnings=lambda: self.range_watch.warnings),
             self.diagnosis.part,
             self.flow_cache.part,
@@ -210,6 +218,7 @@ class RouterComponents(Controllers):
         base_parts, other_parts = [host_lock, *self.clusters.base_parts, *self._base_parts()], self._other_parts()
         self.all_parts = Parts([*base_parts, *other_parts])
         self._connect()
+        await self.revocations.load()
         await _start_tasks(nursery, base_parts)
         self.mesh.connect(self.targets)
         if self.ipam is not None and not self.targets:
@@ -252,6 +261,8 @@ class RouterComponents(Controllers):
 
     def _connect(self) -> None:
         super()._connect()
+        self.mesh.join_settings = lambda: join_settings(
+            replace(self.settings, passwords=self.revocations.passwords), self.mesh.core.peers()).encode()
         if self.catalogue is not None:
             self.catalogue.network_of = self.networks.network_of
             self.networks.on_changed.append(self.catalogue.networks_changed)
@@ -275,6 +286,7 @@ def feature_operations(parts: RouterComponents) -> Sequence[Operation]:
             *service_routes.operations(parts.balancer),
             *vip_routes.operations(parts.vips.load_balancers, parts.vips.drain),
             *egress_routes.operations(parts.egress), *cluster_routes.operations(parts.clusters.controller),
+            *revocation_routes.operations(parts.revocations, parts.mesh.invitations, parts.clusters.controller),
             *docker_routes.operations(parts.networks.reports, parts.remove_networks)]
 
 

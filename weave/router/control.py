@@ -82,7 +82,8 @@ class RouterControl:
         ipam = self.parts.addressing.ipam
         view = [owner for ring in ipam.views() for owner in ring.owners]
         owners = {owner.peer: owner.nickname for owner in view}
-        known = self.parts.mesh.core.nicknames() | {name: nick for name, nick in owners.items() if nick}
+        known = {name: nick for name, nick in self.parts.hosts.nicknames().items() if name in owners}
+        known |= self.parts.mesh.core.nicknames() | {name: nick for name, nick in owners.items() if nick}
         found = sorted({*(name for name, nickname in known.items()
                           if peer.removesuffix(".") in (name, nickname.removesuffix("."))),
                         *(name for name in owners if name == peer)})

@@ -68,7 +68,6 @@ from weave.mesh.service import MeshService, ServiceConfig
 from weave.names import PeerName
 from weave.net import SleeveClient, VxlanProver
 from weave.net.containers.admission import is_guarded
-from weave.router.invitation import join_settings
 from weave.router.metrics import mesh_metrics
 from weave.router.report_rows import EndpointRows
 from weave.router.state import incarnation_row
@@ -249,7 +248,6 @@ class Controllers:
         self.mesh.on_deliver = self.all_parts.message
         self.mesh.on_peers_changed = self._peers_changed
         self.mesh.on_persist = self.persister.enqueue
-        self.mesh.join_settings = lambda: join_settings(self.settings, self.mesh.core.peers()).encode()
         self.mesh.on_local_event = self._on_local_event
         if self.inter_cluster is not None:
             self.inter_cluster.core.add_features({PROVES: True, PUBLISHES_GROUPS: True})

@@ -21,6 +21,7 @@ from weave.api.flows import FlowQuery, FlowReport, FlowsReport
 from weave.api.networks import NetworkReport
 from weave.api.policy_change import PolicyChange, PolicyChangeReport
 from weave.api.report import EndpointReport, Report
+from weave.api.revocation import RevocationReport
 from weave.api.routes import all_operations
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ServiceReport, ServiceSpec
@@ -29,6 +30,7 @@ from weave.api.vip import DrainReport
 from weave.cni.extra import read_extra
 from weave.cni.reading import decode
 from weave.errors import EnvironmentFailure, LocalError
+from weave.mesh.invitations import Invitations
 from weave.router.components import feature_operations
 
 ME = "7a:9f:eb:b6:0c:6e"
@@ -219,6 +221,25 @@ class FakeNetworks:
 
 
 @dataclass
+class FakeRevocations:
+    passwords: tuple[str, ...] = ("staple",)
+    confirms: bool = True
+    calls: list[object] = field(default_factory=list)
+
+    def resolve(self, word: str) -> str:
+        return {"h1": ME, "h2": YOU}.get(word, word)
+
+    def plan(self, peers: set[str], _keep: set[str] | None) -> RevocationReport:
+        return {"Revoked": [{"Name": peer, "NickName": ""} for peer in peers],
+                "Remaining": [{"Name": ME, "NickName": "h1"}], "Offline": [], "Unconfirmed": []}
+
+    async def revoke(self, peers: set[str], keep: set[str] | None) -> RevocationReport:
+        self.calls.append((peers, keep))
+        plan = self.plan(peers, keep)
+        return {**plan, "Unconfirmed": [] if self.confirms else plan["Remaining"]}
+
+
+@dataclass
 class FakeControl:
     """Implements `weave.api.control.Control` and most of its parts; records each call."""
 
@@ -244,6 +265,8 @@ class FakeControl:
     policy_changes: FakePolicyChanges = field(default_factory=FakePolicyChanges)
     balancer: FakeBalancer = field(default_factory=FakeBalancer)
     egress: FakeEgress = field(default_factory=FakeEgress)
+    revocations: FakeRevocations = field(default_factory=FakeRevocations)
+    invitations: Invitations = field(default_factory=Invitations)
     clusters: SimpleNamespace = field(default_factory=lambda: SimpleNamespace(controller=None))
     drain: FakeDrain = field(default_factory=FakeDrain)
     extras: FakeExtras = field(default_factory=FakeExtras)
@@ -261,6 +284,7 @@ class FakeControl:
         return feature_operations(self)
 
     addressing = ipam = containers = exposure = cni = naming = service_names = diagnosis = bundles = vips = parts
+    mesh = parts
 
     def report(self) -> Report:
         return self.the_report

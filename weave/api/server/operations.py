@@ -149,6 +149,7 @@ PATH_PARAMETERS = {
     "address": ("An IPv4 or IPv6 address.", "10.32.0.5"),
     "length": ("Length of the subnet's prefix.", "12"),
     "peer": ("Name or nickname of a peer.", "7a:9f:eb:b6:0c:6e"),
+    "invitation": ("ID of an open invitation, as `GET /invite` lists it.", "5f2c9a01"),
     "change": ("Name of a policy change, as `PUT /policy/change` answered it.", "5f2c9a01d4e7b386"),
     "part": ("targets, connections, peers, dns, ipam, endpoints, links, routes or services.", "connections"),
     "service": ("Name of a service.", "shop"),

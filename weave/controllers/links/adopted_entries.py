@@ -54,6 +54,10 @@ class AdoptedEntries:
             if destination is not None:
                 self._entries.pop(destination, None)
 
+    def keep_only(self, links: Iterable[LinkDecision]) -> None:
+        """Drop the inherited forwarding entries of all destinations that are not among these links."""
+        self.drop(self._entries.keys() - {end for link in links for end in (link.address, link.vtep, link.peer)})
+
     def deadline(self) -> float:
         """Return the time at which the next inherited forwarding entries expire."""
         return min((self._until[destination] for destination in self._entries), default=float("inf"))

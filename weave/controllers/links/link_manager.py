@@ -60,6 +60,7 @@ from weave.net import (
     inner_address,
     read_claim,
     read_features,
+    sleeve_psk,
 )
 from weave.system.reconciler import Reconciler
 
@@ -185,6 +186,22 @@ class LinkManager:
         self._decide()
         task_status.started()
         await self._reconciler.run()
+
+    def set_psks(self, psks: Sequence[bytes]) -> None:
+        """Pass the keys of new passwords to the sleeve and to the kernel tunnels."""
+        self._sleeve.set_psks(map(sleeve_psk, psks))
+        if self._secure is not None:
+            self._secure.set_psks(psks)
+
+    async def remove_unknown(self) -> None:
+        """Remove all links to peers that the mesh does not know, including those of the previous router process."""
+        self._sleeve_peers = {}  # `_decide` records the known peers again
+        self._decide()
+        self._adopted.keep_only(self.links)
+        if self._secure is not None:
+            await self._secure.remove_unknown()
+        await self._reconciler.reconcile_now()
+        await self._sleeve.take_over()
 
     def _deadline(self) -> float:
         """Return the time of the next timer-driven reconciliation of the kernel state."""

@@ -64,6 +64,10 @@ class Hosts:
         """Return the addresses of all hosts, and whether the list is complete."""
         return self._report, self._is_complete
 
+    def nicknames(self) -> dict[PeerName, str]:
+        """Return the nicknames of all hosts, including hosts that have been down for a long time."""
+        return {name: host.nickname for name, host in self._directory.hosts.items()}
+
     def _warnings(self) -> list[str]:
         return [] if len(self._own) <= MAX_ADDRESSES else [
             f"this host has {len(self._own)} IP addresses, but publishes only {MAX_ADDRESSES}; network policy on "

@@ -16,7 +16,7 @@ else. The caller enforces deadlines, and `authorize` may apply further rules.
 
 import struct
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 
 from weave.errors import LocalError, RemoteError
@@ -81,6 +81,8 @@ class Established:
     """The protocol version that both ends use."""
     psk_index: int
     """The index of the local pre-shared key that the other end used; shows which peers still use an old password."""
+    psk: bytes = field(repr=False)
+    """The pre-shared key that both ends used."""
 
 
 class Handshake:
@@ -95,11 +97,14 @@ class Handshake:
         initiator: bool,
         ephemeral: bytes,
         authorize: Callable[[Hello], Reason | Refusal | None] = lambda _: None,
+        select_psk: Callable[[Hello], bytes] | None = None,
+        check_psk: Callable[[Hello, bytes], Reason | None] = lambda _hello, _psk: None,
     ) -> None:
         """Prepare a handshake; `ephemeral` must be 32 fresh random bytes.
 
         An initiator uses `psks[0]`; a responder accepts any of `psks`. `authorize` may reject a peer after
-        authentication, based on state outside this handshake.
+        authentication, based on state outside this handshake. With `select_psk`, an initiator chooses its key after it
+        has authenticated the responder. `check_psk` may reject a peer because of the key that the peer used.
         """
         if hello.identity != identity.public:
             raise LocalError("the identity in the hello message differs from the local handshake identity")
@@ -107,6 +112,7 @@ class Handshake:
         self._initiator = initiator
         self._hello = hello
         self._authorize = authorize
+        self._select_psk, self._check_psk = select_psk, check_psk
         self._psks = tuple(psks[:1] if initiator else psks)
         self._identity = identity
         self._ephemeral = ephemeral
@@ -226,6 +232,8 @@ class Handshake:
     def _on_message_2(self, body: bytes) -> None:
         noise = self._noise_state()
         self._remote = self._decode_hello(noise.read_message(body))
+        if self._select_psk is not None:
+            noise.set_psk(self._select_psk(self._remote))
         self._send(_Kind.NOISE, noise.write_message(self._encode_hello()))
         self._ciphers = noise.split()
         self._send_verdict(self._remote)
@@ -250,8 +258,9 @@ class Handshake:
         self._step = _Step.OVER
         leftover = bytes(self._buffer)
         self._buffer.clear()
+        noise = self._noise_state()
         self.established = Established(
-            self._remote, Session(send, receive), leftover, self._protocol, self._noise_state().psk_index
+            self._remote, Session(send, receive), leftover, self._protocol, noise.psk_index, noise.psk
         )
 
     # -- hellos and verdicts ------------------------------------------------------------------------------------------
@@ -277,7 +286,8 @@ class Handshake:
     def _send_verdict(self, remote: Hello) -> None:
         """Send the handshake verdict: an empty record to accept the remote peer, or else a refusal."""
         assert self._ciphers is not None
-        reason = self._reject_own_key(remote) or self._authorize(remote)
+        reason = (self._reject_own_key(remote) or self._check_psk(remote, self._noise_state().psk)
+                  or self._authorize(remote))
         if isinstance(reason, tuple):
             raise self.refuse(*reason)
         if reason is not None:

@@ -18,7 +18,8 @@ class Reason(Enum):
     """A reason to refuse a connection: its wire code, its error message, and whether a retry can succeed."""
 
     OTHER = 0, "the other end refused for a reason unknown to this version; upgrade this router", True
-    WRONG_PASSWORD = 1, "the two ends have different passwords; give both the same", True
+    WRONG_PASSWORD = 1, ("the two ends have different passwords; give both the same (after `weave revoke`, the "
+                         "password that `weave password` prints on a remaining host)"), True
     PASSWORD_MISSING_HERE = 2, "the other end has a password and this one has none; start this router with it", True
     PASSWORD_MISSING_THERE = 3, "this router has a password and the other end has none; start the other with it", True
     VERSION_MISMATCH = 4, "the two ends have no protocol version in common; upgrade the older one", True
@@ -34,6 +35,9 @@ class Reason(Enum):
     MALFORMED = 11, "the other end sent an invalid handshake", True
     TAMPERED = 12, "the handshake was altered in transit, or the other end is faulty", True
     IDENTITY_MISMATCH = 13, "the other end has the identity of another host", True
+    REVOKED = 14, "the host was revoked; to use it again, delete its state directory and join it as a new host", True
+    PASSWORD_REPLACED = 15, ("`weave revoke` has replaced the password; run `weave password` on a remaining host, and "
+                             "restart the refused router with that password"), True
     OTHER_CLUSTER = 20, "the two ends are in different clusters; specify such a host with --cluster-peer", True
     NO_CLUSTER = 21, "the dialled router has no --cluster-name; upgrade that router and name its cluster", True
     CLUSTER_CONFLICT = 22, "the clusters cannot be joined", True

@@ -121,6 +121,12 @@ class CryptCore:
         for peer in self._peers.values():
             peer.resize(self._host)
 
+    def set_password_keys(self, password_keys: tuple[bytes, ...]) -> None:
+        """Replace the pre-shared keys of the key exchange. Existing tunnels keep their keys until they are rekeyed."""
+        self._host = replace(self._host, party=replace(self._host.party, password_keys=password_keys))
+        for peer in self._peers.values():
+            peer.key_exchange.set_party(self._host.party)
+
     # -- events ---------------------------------------------------------------------------------------------------
 
     def set_peers(self, counterparts: Iterable[Counterpart], now: float) -> list[Effect]:
@@ -148,6 +154,12 @@ class CryptCore:
         return self._finish(
             self._release(frozenset(), {pair for pair in self._adopted_pairs if pair.other in addresses}), now, ()
         )
+
+    def release_adopted(self, now: float) -> list[Effect]:
+        """Remove the previous router process's tunnels, except the tunnels to peers that are known."""
+        known = [peer.desired for peer in self._peers.values()]
+        return self._finish(self._release(self._adopted_keys - {peer.claim.wireguard_key for peer in known},
+                                          self._adopted_pairs.keys() - {peer.pair for peer in known}), now, ())
 
     def message(self, peer: PeerName, payload: bytes, now: float) -> list[Effect]:
         """Pass a key exchange message to the sending peer's state machine; ignore messages from unknown peers."""

@@ -91,6 +91,10 @@ class KeyExchange:
         self._retry_soon(now)
         return self._run_due(now)
 
+    def set_party(self, me: Party) -> None:
+        """Use new password keys from the next exchange on. An unanswered offer is abandoned, and is sent again."""
+        self._me, self._offer = me, None
+
     def retry_now(self, now: float) -> list[Effect]:
         """Retry the key exchange now, because the peer is reachable again."""
         if self._needs_epoch(now):

@@ -179,6 +179,15 @@ class SecureLinks:
         self._update_table()
         await self._table.apply()
 
+    def set_psks(self, psks: Iterable[bytes]) -> None:
+        """Replace the keys of the passwords. Existing tunnels keep their keys until they are rekeyed."""
+        self._core.set_password_keys(tuple(map(exchange_psk, psks)))
+
+    async def remove_unknown(self) -> None:
+        """Remove the previous router process's tunnels to unknown peers; wait until WireGuard is updated."""
+        self._apply(self._core.release_adopted(trio.current_time()))
+        await self._wireguard_reconciler.reconcile_now()
+
     def resize(self, segment_mtu: int) -> None:
         """Set the overlay MTU, which determines the size of the full-size tunnel probes."""
         self._core.resize(segment_mtu)

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.unit.net.crypt.hosts import ABLE, ADDRESS, NO_ESP, NO_WIREGUARD, SETTLED_S, UNABLE, A, B, Hosts
+from weave.names import PeerName
 from weave.net.crypt.candidates import KernelAbility, KernelTunnel
 from weave.net.crypt.keys import inner_address
 
@@ -204,3 +205,25 @@ def test_the_links_outlive_a_mesh_that_is_cut() -> None:
     hosts.mesh_cut = True
     hosts.run(600.0)
     assert hosts.modes() == {KernelTunnel.IPSEC}
+
+
+@pytest.mark.parametrize("ability", [ABLE, NO_WIREGUARD], ids=["wireguard", "ipsec"])
+@pytest.mark.parametrize("is_known", [True, False], ids=["known peer", "revoked peer"])
+def test_adopted_tunnels_are_released_unless_the_peer_is_known(ability: KernelAbility, is_known: bool) -> None:
+    hosts = settled(a=ability)
+    hosts.start(A, reboot=False)
+    if is_known:
+        hosts.want(A)
+    node = hosts.nodes[A]
+    hosts.perform(A, node.core.release_adopted(hosts.now))
+    assert bool(node.wireguard or node.esp_in_use) == is_known
+
+
+@pytest.mark.parametrize("changed", [(A,), (B,), (A, B)], ids=["initiator", "responder", "both"])
+def test_a_key_exchange_needs_the_new_password_on_both_hosts(changed: tuple[PeerName, ...]) -> None:
+    hosts = Hosts()
+    hosts.want()  # an offer with the old password is in flight
+    for name in changed:
+        hosts.nodes[name].core.set_password_keys((b"n" * 32,))
+    hosts.run(SETTLED_S)
+    assert hosts.modes() == {KernelTunnel.WIREGUARD if len(changed) == 2 else None}

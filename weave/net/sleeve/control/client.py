@@ -7,8 +7,8 @@ restarted with backoff. The sleeve keeps running when the router exits, so conta
 
 import logging
 import subprocess
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import trio
@@ -109,6 +109,11 @@ class SleeveClient:
 
     want = configure  # the name in earlier releases
 
+    def set_psks(self, psks: Iterable[bytes]) -> None:
+        """Replace the pre-shared keys. Existing sessions last until they are rekeyed."""
+        self._config = replace(self._config, keys=replace(self._config.keys, psks=tuple(psks)))
+        self._send([self._config.keys])
+
     async def find(self) -> PreviousConfig:
         """Return the configuration of the running sleeve process; empty if the process is not running."""
         try:
@@ -118,6 +123,11 @@ class SleeveClient:
                     return (await self._read_greeting(stream, Reader()))[1]
         except (OSError, RemoteError, trio.TooSlowError, trio.BrokenResourceError):
             return PreviousConfig()
+
+    async def take_over(self) -> None:
+        """Configure a sleeve process that the previous router process left, even if no peer needs the sleeve."""
+        if not self._has_peers.is_set() and (await self.find()).peers:
+            self._has_peers.set()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Wait until a peer is configured, then supervise and configure the sleeve process until cancelled."""

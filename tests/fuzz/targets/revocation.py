@@ -1,0 +1,22 @@
+"""A revocation record from a neighbour or from the state file. Allowed: a record that survives storage, `WireError`."""
+
+from weave.features.revocation.record import Record, Secret
+from weave.features.revocation.state import Keyring
+from weave.names import PeerName
+from weave.wire import WireError
+
+KEYRING = Keyring((Secret("old", b"o" * 32),))
+
+
+def target(data: bytes) -> None:
+    try:
+        record = Record.decode(data)
+    except WireError:
+        return
+    adopted = KEYRING.adopt(record).record
+    assert adopted is not None
+    assert Record.decode(adopted.encode()) == adopted
+
+
+SEEDS: list[bytes] = [
+    KEYRING.revoke([PeerName("02:00:00:00:00:01")], [b"a", b"b"], Secret("new", b"n" * 32), bytes(16)).encode()]

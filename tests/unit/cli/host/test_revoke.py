@@ -1,0 +1,39 @@
+"""`weave revoke`, `weave password` and `weave invitations`."""
+
+import json
+
+from tests.unit.api.fake import ME, YOU, FakeControl
+from tests.unit.cli.conftest import Run
+
+
+def test_revoke_changes_nothing_without_confirmation(router: FakeControl, run: Run) -> None:
+    assert "gets the new password" in run("revoke", "h2", "--dry-run").stdout
+    result = run("revoke", "h2")
+    assert (result.exit_code, "add --yes" in result.stderr, router.revocations.calls) == (1, True, [])
+
+
+def test_revoke_sends_the_password_only_to_the_hosts_of_the_plan(router: FakeControl, run: Run) -> None:
+    result = run("revoke", "h2", "--yes")
+    assert (result.exit_code, router.revocations.calls) == (0, [({YOU}, {ME})])
+
+
+def test_revoke_fails_if_a_host_does_not_confirm(router: FakeControl, run: Run) -> None:
+    router.revocations.confirms = False
+    result = run("revoke", "h2", "--yes")
+    assert (result.exit_code, "may still accept the old password: h1" in result.stderr) == (1, True)
+
+
+def test_password_prints_one_line(router: FakeControl, run: Run) -> None:
+    assert run("password").stdout == f"{router.revocations.passwords[0]}\n"
+
+
+def test_invitations_are_listed_and_revoked(router: FakeControl, run: Run) -> None:
+    def listed() -> list[str]:
+        return [row["id"] for row in json.loads(run("invitations", "ls", "--json").stdout)]
+
+    for token in "abc":
+        router.invitations.open(token * 32, 1e9)
+    first, *others = listed()
+    assert (run("invitations", "rm", first).exit_code, listed()) == (0, others)
+    assert (run("invitations", "rm", first).exit_code, run("invitations", "rm").exit_code) == (1, 2)
+    assert (run("invitations", "rm", "--all").exit_code, listed()) == (0, [])

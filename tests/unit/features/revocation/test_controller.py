@@ -1,0 +1,261 @@
+"""Revocations among real mesh services on loopback."""
+
+import hashlib
+import secrets
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from itertools import combinations
+
+import pytest
+import trio
+
+from store.memory import MemoryStore
+from tests.unit.mesh.loopback import address_of, connected_to, make_service, until
+from weave.api.errors import Conflict, NotFound
+from weave.controllers.disk import Disk
+from weave.controllers.part import Parts
+from weave.features.revocation import controller
+from weave.features.revocation.controller import PENDING_KEY, RECORD_KEY, TABLE, Revocations, Tunnels
+from weave.mesh.handshake.password import OPEN_PSK
+from weave.mesh.handshake.reasons import Reason
+from weave.mesh.identity import Identity
+from weave.mesh.inter_cluster import InterClusterService
+
+OLD = "old"
+
+
+def stretch(password: str) -> bytes:
+    return hashlib.sha256(password.encode()).digest()
+
+
+@pytest.fixture(autouse=True)
+def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(controller, "stretch", stretch)
+    monkeypatch.setattr("weave.mesh.limits.LINKS_INTERVAL_S", 0.02)
+    monkeypatch.setattr("weave.mesh.limits.GRAPH_INTERVAL_S", 0.02)
+    monkeypatch.setattr("weave.mesh.limits.DISCOVERY_INTERVAL_S", 1e6)  # the tests choose the topology
+
+
+class Host:
+    """A mesh service with revocations. A new object with the `previous` host's state is a restart."""
+
+    def __init__(self, nickname: str, password: str = OLD, previous: "Host | None" = None, *,
+                 has_clusters: bool = False) -> None:
+        self.seed = secrets.token_bytes(32) if previous is None else previous.seed
+        self.store = MemoryStore() if previous is None else previous.store
+        self.name = Identity.from_seed(self.seed).name
+        self.mesh = make_service(nickname, psk=stretch(password) if password else OPEN_PSK, seed=self.seed)
+        self.meshes = [self.mesh]
+        if has_clusters:
+            self.meshes.append(InterClusterService(self.mesh, make_service(nickname, seed=self.seed).core))
+            self.mesh.check_peer = lambda _hello: None
+        self.tunnel_psks: tuple[bytes, ...] = ()
+        self.removals = 0
+        self.revocations = Revocations(self.name, [password] if password else [], self.meshes, Disk(self.store),
+                                       Tunnels(self._set_psks, self._remove_unknown))
+        self.mesh.on_peers_changed = lambda: Parts([self.revocations.part]).peers_changed(self.mesh.core.reachable())
+
+    def _set_psks(self, psks: tuple[bytes, ...]) -> None:
+        self.tunnel_psks = psks
+
+    async def _remove_unknown(self) -> None:
+        self.removals += 1
+
+    @property
+    def password(self) -> str:
+        return self.revocations.passwords[0]
+
+    def dial(self, *others: "Host") -> None:
+        self.mesh.connect([address_of(other.mesh) for other in others])
+
+    def known(self) -> str:
+        return "".join(sorted(self.mesh.core.nicknames().values()))
+
+    async def refused(self, reason: Reason) -> None:
+        await until(lambda: self.mesh.handshake_failures[reason.name.lower()])
+        assert connected_to(self.mesh) == set()
+
+
+@asynccontextmanager
+async def running(*hosts: Host) -> AsyncIterator[None]:
+    async with trio.open_nursery() as nursery:
+        for host in hosts:
+            await host.revocations.load()
+            for task in (*(mesh.run for mesh in reversed(host.meshes)), *host.revocations.part.tasks):
+                await nursery.start(task)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def network(*links: tuple[Host, Host]) -> AsyncIterator[None]:
+    """Run the hosts of these links; wait until every host knows every peer and every link."""
+    hosts = list(dict.fromkeys(host for link in links for host in link))
+
+    def is_complete(host: Host) -> bool:
+        peers = [peer for peer in host.mesh.core.peers() if peer.reachable and peer.uid]
+        return (len(peers), sum(link.established for peer in peers for link in peer.links)) == (
+            len(hosts), 2 * len(links))
+
+    async with running(*hosts):
+        for initiator, responder in links:
+            initiator.dial(responder)
+        await until(lambda: all(map(is_complete, hosts)))
+        yield
+
+
+def nicknames(report, key: str) -> str:
+    return "".join(host["NickName"] for host in report[key])
+
+
+async def test_the_password_reaches_all_hosts_except_the_revoked_relay_and_the_hosts_behind_it() -> None:
+    a, b, c, x, y = map(Host, "abcxy")
+    async with network((b, a), (c, b), (x, a), (x, c), (y, x)):
+        b.mesh.invitations.open("t" * 32, trio.current_time())
+        connections = [view.conn for view in b.mesh.core.connections()]
+        report = await a.revocations.revoke({a.revocations.resolve("x")})
+        assert [nicknames(report, key) for key in report] == ["x", "abc", "y", ""]
+        assert a.password == b.password == c.password != OLD == x.password == y.password
+        assert (a.known(), b.known(), c.known()) == ("abc", "abc", "abc")
+        assert (c.tunnel_psks, c.removals) == ((stretch(a.password),), 1)
+        assert b.mesh.invitations.keys(trio.current_time()) == ()
+        assert [view.conn for view in b.mesh.core.connections()] == connections
+
+
+async def test_after_a_restart_with_the_old_password_only_the_new_password_admits_a_host() -> None:
+    a, x = map(Host, "ax")
+    async with network((x, a)):
+        await a.revocations.revoke({x.name})
+    restarted, new_identity, invited = Host("a", previous=a), Host("y"), Host("z", a.password)
+    revoked = Host("x", a.password, previous=x)
+    async with running(restarted, new_identity, invited, revoked):
+        for host in (new_identity, invited, revoked):
+            host.dial(restarted)
+        await new_identity.refused(Reason.PASSWORD_REPLACED)
+        await revoked.refused(Reason.REVOKED)
+        await until(lambda: restarted.known() == "az" and invited.removals)
+        assert (restarted.tunnel_psks, restarted.removals) == ((stretch(a.password),), 0)
+
+
+@pytest.mark.parametrize("dials", ["updated", "interrupted"])
+async def test_a_host_that_crashed_before_storing_the_record_catches_up(dials: str) -> None:
+    a, b, x = map(Host, "abx")
+    async with network((b, a), (x, a)):
+        await a.revocations.revoke({x.name})
+    b.store = MemoryStore()
+    a, b, y = Host("a", previous=a), Host("b", previous=b), Host("y")
+    async with running(a), network((y, b)):  # a second identity uses the time in which b has the old password
+        a.dial(b) if dials == "updated" else b.dial(a)
+        await until(lambda: a.known() == b.known() == "ab")
+        assert a.password == b.password != OLD == y.password
+
+
+async def test_gossip_of_a_member_without_the_new_password_is_dropped() -> None:
+    a, b, x = map(Host, "abx")
+    async with network((b, a), (x, a)):
+        await a.revocations.revoke({x.name})
+    a, deaf, y = Host("a", previous=a), make_service("b", psk=stretch(OLD), seed=b.seed), Host("y")
+    async with running(a, y), trio.open_nursery() as nursery:
+        await nursery.start(deaf.run)  # a member that ignores the record
+        deaf.connect([address_of(a.mesh), address_of(y.mesh)])
+        await until(lambda: connected_to(deaf) == {"a", "y"} and a.revocations.part.refused())
+        assert [peer.nickname for peer in a.mesh.core.peers() if peer.uid] == ["a"]
+        nursery.cancel_scope.cancel()
+
+
+async def concurrently(monkeypatch: pytest.MonkeyPatch, *calls: Callable[[], Awaitable[object]]) -> list[str]:
+    """Start revocations so that no record is sent before all are issued; return the passwords that they generate."""
+    generated: list[str] = []
+
+    async def new_secret() -> controller.Secret:
+        generated.append(secrets.token_hex(8))
+        return controller.Secret(generated[-1], stretch(generated[-1]))
+
+    monkeypatch.setattr(controller, "_new_secret", new_secret)
+    monkeypatch.setattr(controller, "CONFIRM_S", 0.0)
+    async with trio.open_nursery() as nursery:
+        for call in calls:
+            nursery.start_soon(call)
+    return generated[:len(calls)]
+
+
+async def test_concurrent_revocations_end_with_a_password_that_neither_revoked_host_has(monkeypatch) -> None:
+    a, b, c, x, y = hosts = list(map(Host, "abcxy"))
+    async with network(*combinations(hosts, 2)):
+        issued = await concurrently(monkeypatch, lambda: a.revocations.revoke({x.name}),
+                                    lambda: b.revocations.revoke({y.name}))
+        await until(lambda: a.password == b.password == c.password not in (OLD, *issued))
+        assert a.password not in (x.password, y.password)
+        assert (a.known(), b.known(), c.known()) == ("abc", "abc", "abc")
+
+
+async def test_keep_excludes_a_host_that_joined_after_the_dry_run() -> None:
+    a, b, x, y = map(Host, "abxy")
+    async with network((b, a), (x, a), (y, a)):
+        assert nicknames(a.revocations.plan({x.name}), "Remaining") == "aby"
+        assert a.password == OLD
+        await a.revocations.revoke({x.name}, keep={b.name})
+        assert (b.password, y.password) == (a.password, OLD)
+
+
+async def test_a_host_that_cannot_store_the_record_applies_it_but_does_not_confirm(monkeypatch) -> None:
+    monkeypatch.setattr(controller, "CONFIRM_S", 0.3)
+    a, b, x = map(Host, "abx")
+    async with network((b, a), (x, b), (x, a)):
+        b.store.fail("disk full")
+        report = await a.revocations.revoke({x.name})
+        await until(lambda: b.removals)
+        assert "b" in nicknames(report, "Unconfirmed")
+        assert (b.password, b.known()) == (a.password, "ab")
+
+
+async def test_a_router_that_crashed_before_removing_tunnels_removes_them_at_start() -> None:
+    a, x = map(Host, "ax")
+    async with network((x, a)):
+        await a.revocations.revoke({x.name})
+    await a.store.commit([controller.Put(TABLE, PENDING_KEY, b"")])
+    async with running(a := Host("a", previous=a)):
+        assert (a.removals, list(await a.store.read(TABLE))) == (1, [RECORD_KEY])
+
+
+async def test_an_older_router_blocks_a_revocation_unless_it_is_revoked() -> None:
+    a, x, older = Host("a"), Host("x"), make_service("older", psk=stretch(OLD))
+    async with network((x, a)), trio.open_nursery() as nursery:
+        await nursery.start(older.run)
+        older.connect([address_of(a.mesh)])
+        await until(lambda: len(a.mesh.core.reachable()) == 3 and "older" in a.known())
+        with pytest.raises(Conflict, match="too old to receive a new password: older"):
+            await a.revocations.revoke({x.name})
+        assert a.password == OLD
+        assert nicknames(a.revocations.plan({a.revocations.resolve("older")}), "Remaining") == "ax"
+        nursery.cancel_scope.cancel()
+
+
+async def test_impossible_revocations_are_refused() -> None:
+    a, open_ = Host("a"), Host("o", "")
+    with pytest.raises(Conflict, match="cannot revoke itself"):
+        await a.revocations.revoke({a.name})
+    with pytest.raises(Conflict, match="has no password"):
+        await open_.revocations.revoke({a.name})
+    with pytest.raises(NotFound, match="there is no host b"):
+        a.revocations.resolve("b")
+
+
+async def test_without_a_revocation_nothing_is_stored_or_changed() -> None:
+    a, b = map(Host, "ab")
+    async with network((b, a)):
+        assert (await a.store.read(TABLE), a.removals, a.tunnel_psks, a.mesh.gate.hello_features()) == ({}, 0, (), {})
+
+
+async def test_a_router_that_only_another_cluster_knows_blocks_a_revocation() -> None:
+    a, b, older = Host("a", has_clusters=True), Host("b", has_clusters=True), make_service("older", psk=stretch(OLD))
+    async with running(a, b), trio.open_nursery() as nursery:
+        await nursery.start(older.run)
+        older.connect([address_of(b.mesh)])
+        a.meshes[1].connect([address_of(b.mesh)])
+        await until(lambda: any(peer.reachable and peer.features.get(controller.HIDDEN_PEER)
+                                for peer in a.meshes[1].core.peers()))
+        with pytest.raises(Conflict, match=r"older \(.*\) in the cluster of b cannot receive a new password"):
+            a.revocations.plan(())
+        assert nicknames(a.revocations.plan({b.name}), "Remaining") == "a"
+        nursery.cancel_scope.cancel()

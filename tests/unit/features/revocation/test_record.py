@@ -1,0 +1,67 @@
+"""The encoding, the order and the merge of revocation records."""
+
+from dataclasses import replace
+
+import pytest
+
+from weave.errors import LocalError
+from weave.features.revocation.record import MAX_RETIRED, Order, Record, Secret, check_size, compare, merge, retire
+from weave.names import PeerName
+from weave.wire import WireError
+
+X, Y = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
+
+
+def secret(letter: str) -> Secret:
+    return Secret(f"password{letter}", letter.encode() * 32)
+
+
+def record(ids: str, password: str, members: str = "ab", *revoked: PeerName) -> Record:
+    return Record(frozenset(id_.encode() * 16 for id_ in ids), secret(password),
+                  frozenset(member.encode() * 16 for member in members), frozenset(revoked), (secret("0").psk,))
+
+
+def test_a_record_survives_encoding_and_hides_its_secrets() -> None:
+    original = record("12", "p", "abc", X, Y)
+    assert Record.decode(original.encode()) == original
+    assert [part for part in ("passwordp", "pppp", "0000", "1111") if part in repr(original)] == []
+
+
+@pytest.mark.parametrize("invalid", [
+    record("", "p"), record("1", "0"), replace(record("1", "p"), retired=()),
+    replace(record("1", "p"), retired=(b"short",)), replace(record("1", "p"), secret=Secret(" a", b"p" * 32)),
+    replace(record("1", "p"), secret=Secret("open", bytes(32))),
+], ids=["no ID", "retired password", "no retired key", "short key", "space in password", "key of an open mesh"])
+def test_an_invalid_record_is_refused(invalid: Record) -> None:
+    with pytest.raises(WireError):
+        Record.decode(invalid.encode())
+
+
+@pytest.mark.parametrize(("received", "expected"), [
+    (record("12", "q", "a", X, Y), Order.NEWER),
+    (record("2", "q", "a", Y), Order.CONCURRENT),
+    (record("23", "q", "a", X, Y), Order.CONCURRENT),
+    (record("12", "q", "a", Y), Order.CONCURRENT),
+], ids=["successor", "independent", "more revocations without the local ID", "successor that pardons a host"])
+def test_only_a_record_that_includes_the_local_record_replaces_it(received: Record, expected: Order) -> None:
+    local = record("1", "p", "ab", X)
+    assert compare(received, local) is expected
+    assert compare(local, received) is (Order.NOT_NEWER if expected is Order.NEWER else expected)
+
+
+def test_a_merge_keeps_the_common_members_and_retires_both_passwords() -> None:
+    merged = merge(record("1", "p", "abc", X), record("2", "q", "bcd", Y), secret("r"))
+    assert merged == replace(record("12", "r", "bc", X, Y), retired=tuple(secret(key).psk for key in "0pq"))
+
+
+def test_exactly_one_of_two_merges_wins() -> None:
+    first, second = record("12", "p"), record("12", "q")
+    assert {compare(first, second), compare(second, first)} == {Order.NEWER, Order.NOT_NEWER}
+
+
+def test_a_record_that_is_accepted_still_decodes_with_all_retired_keys() -> None:
+    large = check_size(replace(record("1", "p"), members=frozenset(n.to_bytes(16) for n in range(3500))))
+    full = replace(large, retired=retire((n.to_bytes(32) for n in range(2 * MAX_RETIRED)), large.secret))
+    assert Record.decode(full.encode()) == full
+    with pytest.raises(LocalError, match="too large"):
+        check_size(replace(large, members=frozenset(n.to_bytes(16) for n in range(4000))))

@@ -1,0 +1,50 @@
+"""The result of a revocation and the list of open invitations, as JSON and as text."""
+
+from collections.abc import Sequence
+from typing import TypedDict
+
+from weave.api.flows import aligned
+
+
+class RevocationHost(TypedDict):
+    """A host in the result of a revocation."""
+
+    Name: str
+    NickName: str
+
+
+class RevocationReport(TypedDict):
+    """The effect of a revocation on each known host."""
+
+    Revoked: list[RevocationHost]
+    Remaining: list[RevocationHost]
+    """The hosts that receive the new password."""
+    Offline: list[RevocationHost]
+    """The hosts that are unreachable, or reachable only through a revoked host. They do not receive the password."""
+    Unconfirmed: list[RevocationHost]
+    """The remaining hosts that have not confirmed the revocation in time."""
+
+
+class OpenInvitation(TypedDict):
+    """An invitation that is neither used nor expired."""
+
+    id: str
+    valid_s: int
+
+
+def render_revocation(report: RevocationReport) -> str:
+    """Render the effect of a revocation on each host as a table."""
+    effects = [*((host, "revoked") for host in report["Revoked"]),
+               *((host, "has not confirmed" if host in report["Unconfirmed"] else "gets the new password")
+                 for host in report["Remaining"]),
+               *((host, "offline: is refused until you give it the new password") for host in report["Offline"])]
+    rows = [("HOST", "PEER", "EFFECT"), *((host["NickName"] or "-", host["Name"], text) for host, text in effects)]
+    return "\n".join([*aligned(rows), ""])
+
+
+def render_invitations(invitations: Sequence[OpenInvitation]) -> str:
+    """Render the open invitations as a table."""
+    if not invitations:
+        return "this host has no open invitations\n"
+    rows = [("ID", "EXPIRES IN"), *((row["id"], f"{row['valid_s']} s") for row in invitations)]
+    return "\n".join([*aligned(rows), ""])

@@ -1,0 +1,110 @@
+"""Commands that remove access to the network: revoke, invitations, and password, which prints the new password."""
+
+import sys
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, cast
+
+import click
+
+from weave.cli import completion
+from weave.cli.common import CommandGroup, client, print_json, printing
+from weave.errors import EnvironmentFailure, LocalError
+
+if TYPE_CHECKING:
+    from weave.api.revocation import RevocationHost, RevocationReport
+
+NAMES_PER_ITEM = 50
+REVOKE_TIMEOUT_S = 40.0
+"""Longer than the router's deadline for the request."""
+
+
+@click.command(epilog="Example: weave revoke host3")
+@click.argument("peers", nargs=-1, metavar="[PEER]...", shell_complete=completion.known("hosts"))
+@click.option("--cluster", metavar="NAME", help="Revoke all hosts of this cluster, and remove it from the network.")
+@click.option("--keep", multiple=True, metavar="PEER",
+              help="Send the new password only to this host and to these peers. Repeatable.")
+@click.option("--dry-run", is_flag=True, help="Only show which hosts would get the new password.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@printing
+def revoke(peers: Sequence[str], cluster: str | None, keep: Sequence[str], dry_run: bool, yes: bool,
+           as_json: bool) -> None:
+    """Shut hosts out of the network, and replace the password on all other reachable hosts.
+
+    PEER is a peer name or a nickname. Check the list of hosts that get the new password: an attacker who has the old
+    password may have joined under another name.
+    """
+    from weave.api.revocation import render_revocation
+
+    if not peers and cluster is None:
+        raise click.UsageError("specify at least one peer, or --cluster")
+    scope = {} if cluster is None else {"cluster": cluster}
+    report = _request({**scope, "peer": list(peers), "keep": list(keep), "dry_run": True})
+    if not dry_run:
+        if not yes:
+            _confirm(render_revocation(report))
+        report = _request({**scope, "peer": _names(report["Revoked"]), "keep": _names(report["Remaining"])})
+    if as_json:
+        print_json(report)
+    else:
+        click.echo(render_revocation(report), nl=False)
+    if report["Unconfirmed"]:
+        hosts = ", ".join(host["NickName"] or host["Name"] for host in report["Unconfirmed"])
+        raise EnvironmentFailure(f"these hosts have not confirmed the revocation, and may still accept the old "
+                                 f"password: {hosts}; check `weave status` on them. A host that was interrupted gets "
+                                 "the new password when it reconnects")
+    if not dry_run and not as_json:
+        click.echo("The password was replaced. `weave password` prints the new password; write it to your password "
+                   "files or to the Kubernetes Secret, for new and offline hosts. `weave rmpeer` reclaims the "
+                   "addresses of the revoked hosts.")
+
+
+def _request(body: Mapping[str, list[str] | str | bool]) -> "RevocationReport":
+    return cast("RevocationReport", client().value("POST", "revoke", body=body, timeout_s=REVOKE_TIMEOUT_S))
+
+
+def _names(hosts: Sequence["RevocationHost"]) -> list[str]:
+    """Return the peer names in comma-separated groups, because the API limits the number of items in a list."""
+    return [",".join(host["Name"] for host in hosts[start:start + NAMES_PER_ITEM])
+            for start in range(0, len(hosts), NAMES_PER_ITEM)]
+
+
+def _confirm(plan: str) -> None:
+    """Show the plan, and ask the operator to confirm it."""
+    if not sys.stdin.isatty():
+        raise LocalError("nothing was revoked: check the list of remaining hosts with --dry-run, then add --yes")
+    click.echo(plan, err=True)
+    click.confirm("Do you recognise every host that gets the new password?", abort=True, err=True)
+
+
+@click.command(epilog="Example: weave password > /etc/weave/password")
+def password() -> None:
+    """Print the password that this router uses. After `weave revoke`, it differs from the configured password."""
+    click.echo(client().request("GET", "password", accept="text/plain").text)
+
+
+@click.group(cls=CommandGroup, epilog="Example: weave invitations ls")
+def invitations() -> None:
+    """List or revoke the open invitations of this host."""
+
+
+@invitations.command(name="ls", epilog="Example: weave invitations ls")
+@printing
+def list_(as_json: bool) -> None:
+    """List the invitations of this host that are neither used nor expired, the oldest first."""
+    if as_json:
+        print_json(client().value("GET", "invite"))
+        return
+    click.echo(client().request("GET", "invite", accept="text/plain").text, nl=False)
+
+
+@invitations.command(epilog="Example: weave invitations rm 5f2c9a01")
+@click.argument("ids", nargs=-1, metavar="[ID]...")
+@click.option("--all", "revoke_all", is_flag=True, help="Revoke all open invitations of this host.")
+def rm(ids: Sequence[str], revoke_all: bool) -> None:
+    """Revoke open invitations, so that their tokens admit no host."""
+    if bool(ids) == revoke_all:
+        raise click.UsageError("specify either the IDs that `weave invitations ls` prints, or --all")
+    if revoke_all:
+        client().call("DELETE", "invite")
+    for id_ in ids:
+        client().call("DELETE", "invite", id_)

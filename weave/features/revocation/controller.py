@@ -1,0 +1,229 @@
+"""Revoke peers, store the revocation record, and apply a new password to the tunnels.
+
+A router switches to a new password at once, and then stores the record and removes the tunnels of evicted peers. When
+both are done, it publishes the password's ID in its peer record. `revoke` waits for this confirmation of every member.
+"""
+
+import logging
+import secrets
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+import trio
+
+from store import Store
+from store.changes import Delete, Put
+from weave.api.errors import Conflict, NotFound
+from weave.api.revocation import RevocationHost, RevocationReport
+from weave.controllers.part import Part
+from weave.errors import CannotStore, LocalError, RemoteError
+from weave.features.revocation.gate import PASSWORD_ID, RevocationGate
+from weave.features.revocation.record import ID_BYTES, Record, Secret
+from weave.features.revocation.state import Keyring, remaining_peers
+from weave.mesh.handshake.password import stretch
+from weave.mesh.handshake.reasons import printable
+from weave.mesh.service import MeshService
+from weave.mesh.views import PeerView
+from weave.names import PeerName, parse_peer_name
+from weave.system.reconciler import Reconciler
+
+log = logging.getLogger("weave.revocation")
+
+TABLE = "router.revocation"
+RECORD_KEY = b"record"
+PENDING_KEY = b"pending"
+"""This row exists until the kernel has no more tunnels and forwarding entries of evicted peers."""
+PASSWORD_BYTES = 24
+CONFIRM_S = 15.0
+"""How long `revoke` waits for confirmations. It allows for a lost gossip entry and its repair by anti-entropy."""
+POLL_S = 0.1
+INTER_CLUSTER = "inter_cluster"
+"""The feature of a peer that also runs the inter-cluster mesh."""
+HIDDEN_PEER = "hidden_peer"
+"""A feature in the inter-cluster mesh: a reachable host of the peer's cluster that other clusters cannot see."""
+
+
+@dataclass(frozen=True, slots=True)
+class Tunnels:
+    """The operations on the sleeve and on the kernel tunnels that a revocation needs."""
+
+    set_psks: Callable[[tuple[bytes, ...]], None]
+    remove_unknown: Callable[[], Awaitable[None]]
+    """Removes the tunnels and forwarding entries of all peers that the mesh does not know."""
+
+
+class Revocations:
+    """Owns the passwords of a running router."""
+
+    def __init__(self, me: PeerName, passwords: Sequence[str], meshes: Sequence[MeshService], store: Store,
+                 tunnels: Tunnels, *, former_hosts: Callable[[], Mapping[PeerName, str]] = dict) -> None:
+        """`meshes` are the cluster's own mesh and, if it exists, the inter-cluster mesh.
+
+        `former_hosts` returns the nicknames of hosts, including hosts that the mesh has forgotten.
+        """
+        configured = tuple(map(Secret, passwords, meshes[0].gate.psks()))
+        self._gate = RevocationGate(me, Keyring(configured), meshes)
+        self._me, self._meshes, self._store, self._tunnels = me, meshes, store, tunnels
+        self._former_hosts = former_hosts
+        self._stored: Record | None = None
+        self._has_stale_tunnels = False
+        self._reconciler = Reconciler("revocation", self._reconcile, impact="a revocation is incomplete on this host")
+        self._merger = Reconciler("revocation merge", self._merge, impact="cannot merge concurrent revocations")
+        self._gate.on_adopted, self._gate.on_concurrent = self._adopted, self._merger.trigger
+        for mesh in meshes:
+            mesh.core.add_features({PASSWORD_ID: b""})
+        self._hidden_peer = ""
+        if len(meshes) > 1:
+            meshes[0].core.add_features({INTER_CLUSTER: True})
+
+    @property
+    def part(self) -> Part:
+        """Return the tasks that the router runs for this feature. They must start after the links and the sleeve."""
+        return Part(name="revocation", tasks=(self._reconciler.run, self._merger.run),
+                    refused=lambda: self._gate.refused,
+                    peers_changed=self._publish_hidden_peer if len(self._meshes) > 1 else None)
+
+    @property
+    def passwords(self) -> tuple[str, ...]:
+        """Return the passwords in use, the primary password first."""
+        return tuple(secret.password for secret in self._gate.keyring.secrets)
+
+    async def load(self) -> None:
+        """Load the stored record. Call this before the mesh accepts connections."""
+        rows = await self._store.read(TABLE) if self.passwords else {}
+        if RECORD_KEY not in rows:
+            return
+        try:
+            self._stored = Record.decode(rows[RECORD_KEY])
+        except RemoteError as exc:
+            raise LocalError(f"the revocation record in the state file is damaged ({exc}); restore the file from a "
+                             "backup, or run `weave reset --force` and join the network again") from exc
+        keyring = self._gate.keyring = replace(self._gate.keyring, record=self._stored)
+        self._has_stale_tunnels = PENDING_KEY in rows
+        self._tunnels.set_psks(keyring.psks)
+        if keyring.secrets != keyring.configured:
+            log.info("the configured password was replaced by a revocation; `weave password` prints the new password")
+
+    # --- requests ------------------------------------------------------------------------------------------------
+
+    def resolve(self, word: str) -> PeerName:
+        """Return the peer with this nickname, or this peer name. The peer of a peer name need not be known."""
+        if word.count(":") > 1:
+            return parse_peer_name(word)
+        found = sorted(peer for peer, nickname in self._nicknames().items()
+                       if nickname.removesuffix(".") == word.removesuffix("."))
+        found = [peer for peer in found if peer not in self._gate.keyring.revoked] or found  # a reinstalled host
+        if not found:
+            raise NotFound(f"there is no host {word}; `weave status peers` and `weave status ipam` list the hosts")
+        if len(found) > 1:
+            raise Conflict(f"{len(found)} peers are called {word}: {', '.join(found)}; specify their peer names")
+        return found[0]
+
+    def plan(self, peers: Collection[PeerName], keep: Collection[PeerName] | None = None) -> RevocationReport:
+        """Return what `revoke` would do; raise `Conflict` if the revocation is impossible."""
+        return self._report(peers, self._remaining(peers, keep))
+
+    async def revoke(self, peers: Collection[PeerName], keep: Collection[PeerName] | None = None) -> RevocationReport:
+        """Revoke peers, and wait for the confirmations. With `keep`, only these peers may receive the new password."""
+        secret = await _new_secret()
+        remaining = self._remaining(peers, keep)
+        report = self._report(peers, remaining)  # before the eviction removes the nicknames
+        identities = [identity for mesh in self._meshes for peer in remaining
+                      if (identity := mesh.core.identity_of(peer)) is not None]
+        self._gate.adopt(self._gate.keyring.revoke(peers, identities, secret, secrets.token_bytes(ID_BYTES)))
+        with trio.move_on_after(CONFIRM_S):
+            while remaining - self._confirmed():  # noqa: ASYNC110 - the meshes have no common event
+                await trio.sleep(POLL_S)
+        confirmed = self._confirmed()
+        return {**report, "Unconfirmed": [host for host in report["Remaining"] if host["Name"] not in confirmed]}
+
+    def _remaining(self, peers: Collection[PeerName], keep: Collection[PeerName] | None) -> frozenset[PeerName]:
+        """Return the peers that receive the new password; raise `Conflict` if the revocation is impossible."""
+        if not self.passwords:
+            raise Conflict("this network has no password, so a revoked host could join again with a new identity; "
+                           "restart all other routers with --password-file instead")
+        if self._me in peers:
+            raise Conflict("a host cannot revoke itself; run `weave revoke` on a host that stays in the network")
+        views = self._views()
+        unlisted = () if keep is None else {view.name for view in views} - {self._me, *keep}
+        remaining = remaining_peers(self._me, views, {*peers, *unlisted})
+        outdated = sorted({f"{view.nickname} ({view.name})" for view in views
+                           if view.name in remaining and PASSWORD_ID not in view.features})
+        if outdated:
+            raise Conflict(f"the routers of these hosts are too old to receive a new password: {', '.join(outdated)}; "
+                           "upgrade them first, or revoke them too")
+        own = self._meshes[0].core.reachable()
+        for view in views:
+            if view.name in remaining and view.name not in own and view.features.get(HIDDEN_PEER):
+                raise Conflict(f"{printable(str(view.features[HIDDEN_PEER]))} in the cluster of {view.nickname} cannot "
+                               "receive a new password; upgrade its router and set its --cluster-name first")
+        return remaining
+
+    def _publish_hidden_peer(self, _reachable: frozenset[PeerName]) -> None:
+        """Name a host of this cluster that a revocation in another cluster would shut out by mistake."""
+        own, inter_cluster = self._meshes
+        hidden = next((f"{view.nickname} ({view.name})" for view in own.core.peers()
+                       if view.reachable and view.uid and INTER_CLUSTER not in view.features), "")
+        if hidden != self._hidden_peer:
+            self._hidden_peer = hidden
+            inter_cluster.set_feature(HIDDEN_PEER, hidden)
+
+    def _confirmed(self) -> set[PeerName]:
+        """Return the peers that have stored the current record and removed the tunnels of evicted peers."""
+        current = self._gate.keyring.password_id
+        return {view.name for view in self._views() if view.features.get(PASSWORD_ID) == current}
+
+    def _views(self) -> list[PeerView]:
+        return [view for mesh in self._meshes for view in mesh.core.peers()]
+
+    def _nicknames(self) -> dict[PeerName, str]:
+        return {**self._former_hosts(), **{view.name: view.nickname for view in self._views()}}
+
+    def _report(self, revoked: Collection[PeerName], remaining: Collection[PeerName]) -> RevocationReport:
+        nicknames = self._nicknames()
+
+        def hosts(peers: Collection[PeerName]) -> list[RevocationHost]:
+            return [{"Name": peer, "NickName": nicknames.get(peer, "")}
+                    for peer in sorted(peers, key=lambda peer: (nicknames.get(peer, ""), peer))]
+
+        offline = nicknames.keys() - {*revoked, *remaining, *self._gate.keyring.revoked}
+        return {"Revoked": hosts(revoked), "Remaining": hosts(remaining), "Offline": hosts(offline), "Unconfirmed": []}
+
+    # --- reconciliation ------------------------------------------------------------------------------------------
+
+    def _adopted(self) -> None:
+        """Apply a new record. Even a router that started with the new password may have tunnels to revoked hosts."""
+        self._tunnels.set_psks(self._gate.keyring.psks)
+        self._has_stale_tunnels = True
+        self._reconciler.trigger()
+
+    async def _merge(self) -> None:
+        while self._gate.has_concurrent():
+            self._gate.merge_concurrent(await _new_secret())
+
+    async def _reconcile(self) -> None:
+        """Store the record, remove stale tunnels, and confirm. A full disk does not delay the removal."""
+        keyring = self._gate.keyring
+        if keyring.record is None:
+            return
+        try:
+            if keyring.record != self._stored:
+                await self._store.commit([Put(TABLE, RECORD_KEY, keyring.record.encode()),
+                                          Put(TABLE, PENDING_KEY, b"")])
+                self._stored = keyring.record
+        except CannotStore:
+            await self._tunnels.remove_unknown()
+            raise
+        if self._has_stale_tunnels:
+            await self._tunnels.remove_unknown()
+            await self._store.commit([Delete(TABLE, PENDING_KEY)])
+        if keyring is self._gate.keyring:  # otherwise another pass follows
+            self._has_stale_tunnels = False
+            for mesh in self._meshes:
+                mesh.set_feature(PASSWORD_ID, keyring.password_id)
+
+
+async def _new_secret() -> Secret:
+    """Generate a password, and derive its key in a worker thread."""
+    password = secrets.token_hex(PASSWORD_BYTES)
+    return Secret(password, await trio.to_thread.run_sync(stretch, password))

@@ -1,0 +1,170 @@
+"""Apply the keyring to the control connections, and exchange revocation records with direct neighbours.
+
+Adopting a record is one synchronous step: switch the keys, send the record to the neighbours that are members, and
+evict all other peers. Connections between members stay up. A member that missed the record, for example in a crash,
+connects with the retired key and receives the record as the first message.
+
+Invariant: after a password change, gossip and unicast messages are accepted only from neighbours that have the new
+password. A neighbour that has sent the record has also evicted the other peers, so it no longer relays their messages.
+"""
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from weave.errors import RemoteError
+from weave.features.revocation.record import Order, Record, Secret, merge
+from weave.features.revocation.state import Keyring
+from weave.logs import fields
+from weave.mesh.gate import Gate
+from weave.mesh.handshake.exchange import Established, HandshakeRefused, Hello
+from weave.mesh.handshake.reasons import Reason
+from weave.mesh.link import Link
+from weave.mesh.messages import Delta, Message, Unicast
+from weave.mesh.service import MeshService
+from weave.names import PeerName
+from weave.wire import Plain
+
+log = logging.getLogger("weave.revocation")
+
+KIND = "revocation"
+"""The kind of the unicast message that carries a record."""
+PASSWORD_ID = "password_id"  # noqa: S105 - a field name
+"""The key of the password's ID in the hello and in the peer record. Only routers that support revocation publish it."""
+
+
+@dataclass(slots=True)
+class _Neighbour:
+    """The remote peer of one control connection."""
+
+    name: PeerName
+    identity: bytes
+    psk: bytes = field(repr=False)
+    """The latest key that the peer is known to have: from the handshake, or from a record that the peer has sent."""
+    concurrent: Record | None = None
+    """A received record that must be merged with the local record."""
+
+
+class RevocationGate(Gate):
+    """Admits peers to the meshes of this router according to the keyring."""
+
+    def __init__(self, me: PeerName, keyring: Keyring, meshes: Sequence[MeshService]) -> None:
+        super().__init__(meshes[0].gate.psks())
+        self.keyring = keyring
+        self.refused: Counter[str] = Counter()
+        self.on_adopted: Callable[[], None] = lambda: None
+        self.on_concurrent: Callable[[], None] = lambda: None
+        """Called when a record has arrived that needs `merge_concurrent`."""
+        self._me, self._meshes = me, meshes
+        self._neighbours: dict[Link, _Neighbour] = {}
+        for mesh in meshes:
+            mesh.gate = self
+
+    def psks(self) -> tuple[bytes, ...]:
+        """Return the keys in use and the retired keys. `refusal` decides which peers may use a retired key."""
+        record = self.keyring.record
+        return self._psks if record is None else (*self.keyring.psks, *record.retired)
+
+    def hello_features(self) -> Mapping[str, Plain]:
+        """Return the ID of the record's password, from which the initiator selects its key."""
+        return {} if self.keyring.record is None else {PASSWORD_ID: self.keyring.password_id}
+
+    def select_psk(self, responder: Hello, /) -> bytes:
+        """Return the pre-shared key for an outbound handshake with this responder."""
+        if self.keyring.record is None:
+            return self._psks[0]
+        return self.keyring.select_psk(responder.identity.encode(), responder.features.get(PASSWORD_ID))
+
+    def refusal(self, remote: Hello, psk: bytes, /) -> Reason | None:
+        """Refuse revoked peers, and peers that use a retired key and are not members."""
+        return self.keyring.refusal(remote.identity.name, remote.identity.encode(), psk)
+
+    def opened(self, link: Link, established: Established, /) -> None:
+        """Send the record to a new neighbour. Check the peer again: the record may have changed in the handshake."""
+        reason = self.refusal(established.hello, established.psk)
+        if reason is not None:
+            raise HandshakeRefused(reason)
+        identity = established.hello.identity
+        self._neighbours[link] = _Neighbour(identity.name, identity.encode(), established.psk)
+        self._send_record([link])
+
+    def closed(self, link: Link, /) -> None:
+        """Unregister a connection that has ended."""
+        self._neighbours.pop(link, None)
+
+    def accepts(self, link: Link, message: Message, /) -> bool:
+        """Process a record, and drop the gossip of neighbours that do not have the current password yet."""
+        if isinstance(message, Unicast) and message.kind == KIND:
+            self._receive(link, message)
+            return False
+        if self.keyring.record is None or not isinstance(message, Delta | Unicast):
+            return True
+        if link in self._neighbours and self._neighbours[link].psk in self.keyring.psks:
+            return True
+        self.refused["message from a peer without the new password"] += 1
+        return False
+
+    def adopt(self, record: Record) -> None:
+        """Switch to the record's password, evict the peers that are not members, and send the record to neighbours."""
+        before, self.keyring = self.keyring.psks, self.keyring.adopt(record)
+        has_new_keys = self.keyring.psks != before
+        if has_new_keys:
+            log.warning("password replaced by a revocation", extra=fields(
+                members=len(record.members), revoked=",".join(sorted(record.revoked))))
+            self._neighbours = {link: neighbour for link, neighbour in self._neighbours.items()
+                                if self._is_kept(neighbour.name, neighbour.identity)}
+        self._send_record(list(self._neighbours))  # before the gossip that the eviction causes
+        if has_new_keys:
+            for mesh in self._meshes:
+                mesh.invitations.revoke_all()
+                mesh.evict(self._is_kept, Reason.PASSWORD_REPLACED.sentence)
+        self.on_adopted()
+
+    def has_concurrent(self) -> bool:
+        """Return whether a received record waits for `merge_concurrent`."""
+        return any(neighbour.concurrent is not None for neighbour in self._neighbours.values())
+
+    def merge_concurrent(self, secret: Secret) -> None:
+        """Merge one waiting record under a new password, unless the local record has included it in the meantime."""
+        waiting = [neighbour for neighbour in self._neighbours.values() if neighbour.concurrent is not None]
+        if not waiting:
+            return
+        received, waiting[0].concurrent = waiting[0].concurrent, None
+        local = self.keyring.active
+        if received is not None and local is not None and self.keyring.order(received) is Order.CONCURRENT:
+            self.adopt(merge(local, received, secret))
+
+    def _is_kept(self, peer: PeerName, identity: bytes) -> bool:
+        """Return whether a peer stays in the mesh after a password change."""
+        return peer not in self.keyring.revoked and self.keyring.is_member(identity)
+
+    def _receive(self, link: Link, message: Unicast) -> None:
+        neighbour = self._neighbours.get(link)
+        if neighbour is None or message.hops or not self.keyring.configured:
+            self.refused["unexpected revocation record"] += 1
+            return
+        try:
+            record = Record.decode(message.payload)
+        except RemoteError:
+            self.refused["malformed revocation record"] += 1
+            return
+        order = self.keyring.order(record)
+        if order is Order.NEWER:
+            self.adopt(record)
+        elif order is Order.CONCURRENT:
+            neighbour.concurrent = record
+            self.on_concurrent()
+        if record.secret.psk in self.keyring.psks:
+            neighbour.psk = record.secret.psk
+
+    def _send_record(self, links: Sequence[Link]) -> None:
+        """Send the active record on these connections, except to peers that must not learn the password."""
+        record = self.keyring.active
+        if record is None:
+            return
+        message = Unicast(self._me, self._me, 0, KIND, record.encode())
+        for link in links:
+            neighbour = self._neighbours[link]
+            if self.keyring.refusal(neighbour.name, neighbour.identity, neighbour.psk) is None:
+                link.send(replace(message, destination=neighbour.name))

@@ -1,0 +1,137 @@
+"""The revocation record: the network's new password, and the peers that may receive it. Pure.
+
+A router sends its record only to direct neighbours, inside the encrypted control connection. The record is never
+gossiped or relayed, so it needs no encryption of its own. The state file stores the same encoding.
+
+Records are ordered by their sets of revocation IDs. The IDs are random, and a revoked host never receives the ID of its
+revocation. So that host cannot create a record that supersedes its revocation.
+"""
+
+import hashlib
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from enum import Enum, auto
+
+from weave.errors import LocalError
+from weave.mesh.handshake.password import PSK_BYTES
+from weave.mesh.limits import MAX_PAYLOAD_BYTES
+from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
+from weave.wire import WireError, expect_bytes, expect_map, expect_str, pack, unpack
+
+ID_BYTES = 16
+"""The size of a revocation ID, of a password ID and of an identity's fingerprint."""
+MAX_RETIRED = 64
+"""The number of retired keys that a router remembers. Each adds one trial decryption to a failing handshake."""
+MAX_RECORD_BYTES = MAX_PAYLOAD_BYTES - MAX_RETIRED * PSK_BYTES
+"""The size limit of a new record, which leaves room for more retired keys. It allows about 3,500 members."""
+
+
+@dataclass(frozen=True, slots=True)
+class Secret:
+    """A password and its pre-shared key."""
+
+    password: str = field(repr=False)
+    psk: bytes = field(repr=False)
+
+    @property
+    def id(self) -> bytes:
+        """Return the ID of the password. Publish it only for a generated password, which cannot be guessed."""
+        return hashlib.sha256(b"weave password id\0" + self.psk).digest()[:ID_BYTES]
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """The result of all revocations so far."""
+
+    ids: frozenset[bytes] = field(repr=False)
+    secret: Secret
+    members: frozenset[bytes]
+    """The fingerprints of the identities that may receive the password."""
+    revoked: frozenset[PeerName]
+    """The peers that are refused even with the new password."""
+    retired: tuple[bytes, ...] = field(repr=False)
+    """The keys of replaced passwords. The first is the key that the members used before the revocation."""
+
+    def encode(self) -> bytes:
+        """Encode the record for the wire and the state file."""
+        return pack({"i": b"".join(sorted(self.ids)), "p": self.secret.password, "k": self.secret.psk,
+                     "m": b"".join(sorted(self.members)), "o": b"".join(self.retired),
+                     "r": b"".join(map(peer_name_to_bytes, sorted(self.revoked)))})
+
+    @classmethod
+    def decode(cls, data: bytes) -> "Record":
+        """Decode a record; raise `WireError` if it is invalid."""
+        body = expect_map(unpack(data, max_bytes=MAX_PAYLOAD_BYTES), "a revocation record")
+        secret = Secret(expect_str(body.get("p"), "a password"), expect_bytes(body.get("k"), "a key", size=PSK_BYTES))
+        record = cls(
+            ids=frozenset(_split(body.get("i"), "revocation IDs", ID_BYTES)), secret=secret,
+            members=frozenset(_split(body.get("m"), "members", ID_BYTES)),
+            revoked=frozenset(map(peer_name_from_bytes, _split(body.get("r"), "revoked peers", PEER_NAME_BYTES))),
+            retired=_split(body.get("o"), "retired keys", PSK_BYTES))
+        if not (record.ids and secret.password.isalnum() and any(secret.psk) and secret.psk not in record.retired):
+            raise WireError("a revocation record needs an ID and a new password of letters and digits")
+        if not 1 <= len(record.retired) <= MAX_RETIRED or not record.has_room():
+            raise WireError("a revocation record is too large, or retires no key")
+        return record
+
+    def has_room(self) -> bool:
+        """Return whether the record still fits into a message with the maximum number of retired keys."""
+        return len(self.encode()) - len(self.retired) * PSK_BYTES < MAX_RECORD_BYTES - ID_BYTES
+
+
+class Order(Enum):
+    """How a received record relates to the local record."""
+
+    NOT_NEWER = auto()
+    NEWER = auto()
+    CONCURRENT = auto()
+
+
+def compare(received: Record, local: Record) -> Order:
+    """Order two records. Two merges of the same revocations have different passwords; the lower password ID wins."""
+    if received.ids.isdisjoint(local.ids) and (local.retired[0] not in received.retired
+                                               or received.secret.psk in local.retired):
+        return Order.NOT_NEWER  # an outdated record, or the record of another network that is being joined
+    if received.ids == local.ids and received.revoked == local.revoked:
+        return Order.NEWER if received.secret.id < local.secret.id else Order.NOT_NEWER
+    if received.ids <= local.ids and received.revoked <= local.revoked:
+        return Order.NOT_NEWER
+    return Order.NEWER if received.ids > local.ids and received.revoked >= local.revoked else Order.CONCURRENT
+
+
+def merge(local: Record, received: Record, secret: Secret) -> Record:
+    """Combine concurrent records; raise `LocalError` if the result is too large.
+
+    Each record's password may have reached a host that the other record revokes. So the result has a third password,
+    which only the members of both records receive.
+    """
+    older, newer = sorted((local, received), key=lambda record: len(record.ids))
+    retired = retire([older.retired[0], older.secret.psk, newer.secret.psk, *newer.retired, *older.retired], secret)
+    return check_size(Record(local.ids | received.ids, secret, local.members & received.members,
+                             local.revoked | received.revoked, retired))
+
+
+def retire(keys: Iterable[bytes], secret: Secret) -> tuple[bytes, ...]:
+    """Return the first `MAX_RETIRED` distinct keys, without the key of the current password."""
+    return tuple(key for key in dict.fromkeys(keys) if key != secret.psk)[:MAX_RETIRED]
+
+
+def check_size(record: Record) -> Record:
+    """Return the record; raise `LocalError` if it does not fit into a message."""
+    if not record.has_room():
+        raise LocalError(f"a revocation with {len(record.members)} remaining and {len(record.revoked)} revoked hosts "
+                         "is too large; change the password with rolling restarts instead")
+    return record
+
+
+def fingerprint(identity: bytes) -> bytes:
+    """Return the hash of an encoded identity. A peer name has only 48 bits, so another key can have the same name."""
+    return hashlib.sha256(b"weave member\0" + identity).digest()[:ID_BYTES]
+
+
+def _split(value: object, what: str, size: int) -> tuple[bytes, ...]:
+    """Split a byte string into items of equal size."""
+    data = expect_bytes(value, what)
+    if len(data) % size:
+        raise WireError(f"{what} should have {size} bytes each")
+    return tuple(data[start:start + size] for start in range(0, len(data), size))

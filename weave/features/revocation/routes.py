@@ -1,0 +1,105 @@
+"""The API operations that revoke hosts and invitations."""
+
+from functools import partial
+from typing import Protocol
+
+import trio
+
+from weave.api.clusters import LEFT, UNNAMED, ClusterReport
+from weave.api.errors import FeatureOff, NotFound
+from weave.api.revocation import OpenInvitation, render_invitations, render_revocation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldShape, Operation
+from weave.api.server.replies import DONE, ApiReply
+from weave.errors import LocalError
+from weave.features.revocation.controller import Revocations
+from weave.mesh.invitations import Invitations
+from weave.names import PeerName
+
+_PEERS = "Each item has one or more comma-separated peer names or nicknames."
+
+
+class JoinedClusters(Protocol):
+    """The operations on joined clusters that the revocation of a cluster needs."""
+
+    def reports(self) -> list[ClusterReport]:
+        """Return one row for each cluster."""
+
+    def hosts(self, name: str) -> list[PeerName]:
+        """Return the known peers of a cluster."""
+
+    async def leave(self, name: str | None) -> list[str]:
+        """Remove a cluster from the network."""
+
+
+def _cluster_hosts(clusters: JoinedClusters | None, name: str) -> list[PeerName]:
+    """Return the known hosts of a cluster, which may have left already."""
+    if clusters is None:
+        raise FeatureOff(UNNAMED)
+    if all(row["Name"] != name for row in clusters.reports()):
+        raise NotFound(f"there is no cluster {name}; `weave cluster ls` lists the clusters")
+    return clusters.hosts(name)
+
+
+def _peers(controller: Revocations, call: ApiCall, name: str) -> set[PeerName]:
+    return {controller.resolve(word) for words in call.texts(name) for word in words.split(",")}
+
+
+async def _revoke(controller: Revocations, clusters: JoinedClusters | None, call: ApiCall) -> ApiReply:
+    peers, keep = _peers(controller, call, "peer"), _peers(controller, call, "keep") or None
+    cluster = call.text("cluster")
+    if cluster is not None:
+        peers.update(_cluster_hosts(clusters, cluster))
+    elif not peers:
+        raise LocalError("specify the peers or the cluster to revoke")
+    if call.flag("dry_run"):
+        report = controller.plan(peers, keep)
+    else:
+        report = await controller.revoke(peers, keep)
+        if clusters is not None and any(row["Name"] == cluster and row["State"] != LEFT for row in clusters.reports()):
+            await clusters.leave(cluster)
+    return ApiReply(render_revocation(report), report)
+
+
+async def _password(controller: Revocations, _call: ApiCall) -> ApiReply:
+    if not controller.passwords:
+        raise NotFound("this network has no password; --password-file sets one")
+    return ApiReply(controller.passwords[0], {"password": controller.passwords[0]})
+
+
+async def _list_invitations(invitations: Invitations, _call: ApiCall) -> ApiReply:
+    rows: list[OpenInvitation] = [{"id": id_, "valid_s": round(valid_s)}
+                                  for id_, valid_s in invitations.remaining_s(trio.current_time()).items()]
+    return ApiReply(render_invitations(rows), rows)
+
+
+async def _revoke_invitations(invitations: Invitations, call: ApiCall) -> ApiReply:
+    id_ = call.path.get("invitation")
+    if id_ is None:
+        invitations.revoke_all()
+    elif not invitations.revoke(id_, trio.current_time()):
+        raise NotFound("this host has no open invitation with that ID; `weave invitations ls` lists the IDs")
+    return DONE
+
+
+def operations(controller: Revocations, invitations: Invitations,
+               clusters: JoinedClusters | None) -> tuple[Operation, ...]:
+    """Return the API operations of this feature."""
+    revoke_invitations = partial(_revoke_invitations, invitations)
+    return (
+        Operation("POST", "/revoke", "Revoke hosts", partial(_revoke, controller, clusters),
+                  "the revoked, remaining, offline and unconfirmed hosts", subject="mesh", deadline_s=WAIT_DEADLINE_S,
+                  fields=(Field("peer", FieldShape.TEXTS, f"The peers to revoke. {_PEERS}", ("host3",)),
+                          Field("cluster", FieldShape.TEXT, "Revoke all hosts of this cluster, and remove the cluster.",
+                                "east"),
+                          Field("keep", FieldShape.TEXTS, f"Send the new password only to these peers. {_PEERS}",
+                                ("host1,host2",)),
+                          Field("dry_run", FieldShape.FLAG, "Only report what would happen.", example=True))),
+        Operation("GET", "/password", "Read the password in use", partial(_password, controller),
+                  "the password, which is a secret", subject="mesh"),
+        Operation("GET", "/invite", "List the open invitations of this host", partial(_list_invitations, invitations),
+                  "the ID and the remaining lifetime of each invitation", subject="mesh"),
+        Operation("DELETE", "/invite", "Revoke all open invitations of this host", revoke_invitations, "nothing",
+                  subject="mesh"),
+        Operation("DELETE", "/invite/{invitation}", "Revoke an open invitation", revoke_invitations, "nothing",
+                  subject="mesh"),
+    )

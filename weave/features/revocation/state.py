@@ -1,0 +1,122 @@
+"""Decide which passwords this router uses, which peers it admits, and which peers receive a new password. Pure.
+
+The record's password replaces every configured password that the record has retired. So a revocation survives a restart
+with the old password file. A password that the operator configures later is used unchanged. If the record's password is
+then no longer in use, the record is *inactive*: it is not sent, and it refuses no peer.
+
+Invariant: a retired key admits only the record's members, which the handshake authenticates by their identity keys.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, replace
+
+from weave.features.revocation.record import Order, Record, Secret, check_size, compare, fingerprint, retire
+from weave.mesh.handshake.reasons import Reason
+from weave.mesh.views import PeerView
+from weave.names import PeerName
+
+
+@dataclass(frozen=True, slots=True)
+class Keyring:
+    """The configured passwords of this router, and the latest revocation record."""
+
+    configured: tuple[Secret, ...]
+    """The primary password first; empty in a network without a password."""
+    record: Record | None = None
+
+    @property
+    def secrets(self) -> tuple[Secret, ...]:
+        """Return the passwords in use, the primary password first."""
+        if self.record is None:
+            return self.configured
+        new, retired = self.record.secret, self.record.retired
+        return tuple(dict.fromkeys(new if secret.psk in retired else secret for secret in self.configured))
+
+    @property
+    def psks(self) -> tuple[bytes, ...]:
+        """Return the keys of the passwords in use."""
+        return tuple(secret.psk for secret in self.secrets)
+
+    @property
+    def active(self) -> Record | None:
+        """Return the record if its password is in use."""
+        return self.record if self.record is not None and self.record.secret.psk in self.psks else None
+
+    @property
+    def password_id(self) -> bytes:
+        """Return the ID of the record's password; empty without a record."""
+        return b"" if self.record is None else self.record.secret.id
+
+    @property
+    def revoked(self) -> frozenset[PeerName]:
+        """Return the peers that the active record revokes."""
+        return frozenset() if (record := self.active) is None else record.revoked
+
+    def is_member(self, identity: bytes) -> bool:
+        """Return whether the active record lists this encoded identity."""
+        return (record := self.active) is not None and fingerprint(identity) in record.members
+
+    def refusal(self, peer: PeerName, identity: bytes, psk: bytes) -> Reason | None:
+        """Return the reason to refuse a peer whose connection uses this key; None admits the peer."""
+        if self.record is None:
+            return None
+        if peer in self.revoked:
+            return Reason.REVOKED
+        return Reason.PASSWORD_REPLACED if psk in self.record.retired and not self.is_member(identity) else None
+
+    def select_psk(self, identity: bytes, password_id: object) -> bytes:
+        """Return the key with which to dial a peer. A member that has another record gets the last common key."""
+        if self.record is not None and password_id != self.password_id and self.is_member(identity):
+            return self.record.retired[0]
+        return self.psks[0]
+
+    def order(self, received: Record) -> Order:
+        """Compare a received record with the local record. Any other record replaces an inactive record."""
+        if received.secret.id == self.password_id:
+            return Order.NOT_NEWER
+        record = self.active
+        if record is None or (received.ids.isdisjoint(record.ids) and self._is_retired_by(received)):
+            return Order.NEWER
+        return compare(received, record)
+
+    def _is_retired_by(self, record: Record) -> bool:
+        """Return whether a record retires a password in use."""
+        return not set(self.psks).isdisjoint(record.retired)
+
+    def adopt(self, record: Record) -> "Keyring":
+        """Replace the record. If it retires one local password, it retires all: a revoked host may know all of them."""
+        keys = [record.retired[0]]
+        if self.active is not None or self._is_retired_by(record):
+            keys += [*(secret.psk for secret in self.configured), *self.psks]
+        keys += [*record.retired, *(() if (last := self.active) is None else last.retired)]
+        return replace(self, record=replace(record, retired=retire(keys, record.secret)))
+
+    def revoke(self, peers: Collection[PeerName], remaining: Iterable[bytes], secret: Secret, id_: bytes) -> Record:
+        """Return the record of a new revocation. `remaining` are the encoded identities that receive the password."""
+        ids = frozenset({id_, *(() if (last := self.active) is None else last.ids)})
+        retired = retire([*self.psks, *(() if last is None else last.retired)], secret)
+        return check_size(Record(ids, secret, frozenset(map(fingerprint, remaining)), self.revoked.union(peers),
+                                 retired))
+
+
+def remaining_peers(me: PeerName, peers: Iterable[PeerView], excluded: Collection[PeerName]) -> frozenset[PeerName]:
+    """Return the peers that have a path to this peer on which no excluded peer lies.
+
+    A peer that is reachable only through a revoked host may be a second identity of that host.
+    """
+    links: dict[PeerName, set[PeerName]] = {}
+    for peer in peers:
+        if peer.reachable and peer.name not in excluded:
+            links.setdefault(peer.name, set()).update(link.peer for link in peer.links if link.established)
+    return _component(me, links)
+
+
+def _component(start: PeerName, links: Mapping[PeerName, Collection[PeerName]]) -> frozenset[PeerName]:
+    """Return the peers that are connected to `start` by links that both ends publish."""
+    found, queue = {start}, [start]
+    while queue:
+        peer = queue.pop()
+        added = {other for other in links.get(peer, ()) if other not in found and peer in links.get(other, ())}
+        found |= added
+        queue += added
+    return frozenset(found)

@@ -1,0 +1,46 @@
+"""The admission rules of a mesh: which pre-shared keys its handshakes use, and which peers may send gossip.
+
+`Gate` admits every peer that has a configured password. `weave.features.revocation` extends it, to replace the password
+while the router runs.
+"""
+
+from collections.abc import Mapping
+
+from weave.mesh.handshake.exchange import Established, Hello
+from weave.mesh.handshake.reasons import Reason
+from weave.mesh.link import Link
+from weave.mesh.messages import Message
+from weave.wire import Plain
+
+
+class Gate:
+    """Admits every peer that has one of a fixed list of pre-shared keys."""
+
+    def __init__(self, psks: tuple[bytes, ...]) -> None:
+        self._psks = psks
+
+    def psks(self) -> tuple[bytes, ...]:
+        """Return the pre-shared keys with which an inbound handshake is decrypted."""
+        return self._psks
+
+    def hello_features(self) -> Mapping[str, Plain]:
+        """Return additional keys for this peer's hello."""
+        return {}
+
+    def select_psk(self, _responder: Hello, /) -> bytes:
+        """Return the pre-shared key for an outbound handshake with this responder."""
+        return self._psks[0]
+
+    def refusal(self, _remote: Hello, _psk: bytes, /) -> Reason | None:
+        """Return the reason to refuse a peer whose handshake uses this pre-shared key; None admits the peer."""
+        return None
+
+    def opened(self, _link: Link, _established: Established, /) -> None:
+        """Register a connection before its first message; raise `HandshakeRefused` to refuse the connection."""
+
+    def closed(self, _link: Link, /) -> None:
+        """Unregister a connection that has ended."""
+
+    def accepts(self, _link: Link, _message: Message, /) -> bool:
+        """Return whether the mesh processes a received message."""
+        return True
