@@ -243,7 +243,7 @@ class ManagedTable:
                 failure = exc
                 continue
             if text != copying:
-                log.warning("reloaded an nftables table with empty dynamic sets; open connections may be reset",
+                log.warning("reloading an nftables table emptied its dynamic sets; open connections may be reset",
                             extra=fields(table=self._listed, reason=failure))
             return True
         raise failure

@@ -156,8 +156,8 @@ class Bootstrap:
     def should_publish(self, local: InitialAllocation, *, is_published: bool, in_holdoff: bool) -> bool:
         """Return whether this peer is responsible for gossiping the ring's initial allocation.
 
-        The peers with the lowest names publish the allocation immediately. Any other peer waits for a hold-off timer,
-        and then publishes the allocation only if too few copies exist.
+        The first `SEED_COPIES` peers, sorted by name, publish the allocation immediately. Any other peer waits for a
+        hold-off timer, and then publishes the allocation only if fewer than `SEED_COPIES` peers have published it.
         """
         copies = sum(peer < self._me and other.ring_id == local.ring_id for peer, other in self._published.items())
         if copies >= SEED_COPIES:
