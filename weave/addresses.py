@@ -1,7 +1,7 @@
 """Parse and format IPv4 and IPv6 addresses and prefixes. All other modules parse addresses through this module.
 
 The standard library accepts almost any text as a zone identifier (`fd00::50%eth0`) and prints that text again, so the
-text would reach nftables as syntax. The parsers here reject zone identifiers, and ruff bans the standard ones.
+text would reach nftables as syntax. These parsers reject zone identifiers; ruff bans the stdlib parsers.
 `ip_address`, `ip_network` and `ip_interface` raise `ValueError`; the `parse_` functions raise `LocalError` for users.
 """
 

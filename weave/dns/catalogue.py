@@ -3,8 +3,8 @@
 The catalogue gets the entries of the gossip channel `dns`, including the local entries, and the set of reachable peers.
 It looks up names and reverse names; it does not handle DNS messages. Invalid entries are ignored and counted.
 
-Names of unreachable peers still exist, but their addresses are left out. There is one exception: if a name has no other
-address, the addresses of recently reachable peers are used. Most likely such a peer's router is restarting, and its
+Answers omit the addresses that unreachable peers registered, but the names still exist. Exception: a name with no other
+address resolves to those of recently reachable peers. Most likely such a peer's router is restarting, and its
 containers are still running.
 
     weave.local.            the apex: SOA, NS
@@ -272,8 +272,8 @@ class Catalogue:
     def in_networks(self, name: Labels, networks: Collection[str], named: Collection[str] | None = None) -> list[Found]:
         """Resolve a name in the weave domain to its reachable addresses within these networks.
 
-        If no address is found, try the name as NAME.NETWORK, such as `db.shop_back`. `named` lists the networks that
-        may be used in that form; None allows all networks, and also the names of joined clusters.
+        If no address is found, try the name as NAME.NETWORK, such as `db.shop_back`. `named` lists the allowed values
+        of NETWORK. None allows any network, and also searches the joined clusters.
         """
         found = self._preferred(
             [(owner, address) for owner, address in self._live(name) if self.network_of(address) in networks])

@@ -5,8 +5,8 @@ seen two processes with that key, or gossip entries signed with that key overwri
 (`gossip.own_versions`).
 
 The evidence expires, so that this peer soon notices when the clone has stopped. To check that the clone still runs,
-this peer dials the addresses that the clone publishes. If those addresses are unreachable, this peer relies on the
-other two kinds of evidence, which arrive less often.
+this peer dials the clone's published addresses. If they are unreachable, this peer relies on witnesses and gossip
+entries, which arrive less often.
 """
 
 from collections.abc import Iterator

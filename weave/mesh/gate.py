@@ -1,7 +1,7 @@
 """The admission rules of a mesh: which pre-shared keys its handshakes use, and which peers may send gossip.
 
-`Gate` admits every peer that has a configured password. `weave.features.revocation` extends it, to replace the password
-while the router runs.
+`Gate` admits every peer that has a configured password. `weave.features.revocation` extends `Gate` to replace the
+password at runtime.
 """
 
 from collections.abc import Mapping

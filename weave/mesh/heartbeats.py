@@ -2,7 +2,7 @@
 
 A heartbeat carries the root hashes of all gossip channels, for anti-entropy. Heartbeats need not detect dead hosts,
 because TCP keep-alive does that (`weave.mesh.link`). So each round goes only to a few neighbours, and idle traffic
-barely grows with the number of neighbours. New connections without a measured round-trip time come first.
+barely grows with the number of neighbours. New connections with no measured RTT get heartbeats first.
 """
 
 from heapq import nsmallest

@@ -6,8 +6,8 @@
     JoinSettings, encrypted              ──────────────→    writes its configuration
 
 The handshake proves to each end that the other end has the token, before any other data is read. A token has 160 random
-bits, so it cannot be guessed online or offline. Invariant: a token admits one host. It expires after `VALID_S`, after
-`MAX_FAILED_ATTEMPTS` wrong keys, and when the router exits, because it is kept in memory only.
+bits, so it cannot be guessed online or offline. Invariant: a token admits one host. It expires after `VALID_S` or after
+`MAX_FAILED_ATTEMPTS` wrong keys. Tokens are lost when the router exits.
 """
 
 import base64

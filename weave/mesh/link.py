@@ -158,8 +158,8 @@ def _first_reason(group: BaseExceptionGroup[BaseException]) -> str:
 async def run_handshake(stream: trio.SocketStream, handshake: Handshake) -> Established:
     """Run the handshake on a new connection.
 
-    Raises `HandshakeRefused` with the reason, which both ends show, and `LinkClosed` if the other end closes the
-    connection or does not read.
+    Raise `HandshakeRefused` if either end refuses. Raise `LinkClosed` if the other end closes the connection or stops
+    reading.
     """
     try:
         with trio.fail_after(HANDSHAKE_DEADLINE_S):

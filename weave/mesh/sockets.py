@@ -20,7 +20,7 @@ ANY_IPV4, ANY_IPV6 = "0.0.0.0", "::"  # noqa: S104 - peers connect from anywhere
 def open_listeners(host: IPAddress | None, port: int) -> list[trio.SocketListener]:
     """Listen on one address, or without `host` on all addresses; raise `EnvironmentFailure` if that fails.
 
-    On all addresses, a machine without IPv6 is served over IPv4 only.
+    Without `host`, a failure to listen on IPv6 is ignored.
     """
     if host is not None:
         return [_listen(str(host), port)]

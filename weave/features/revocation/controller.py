@@ -1,7 +1,7 @@
 """Revoke peers, store the revocation record, and apply a new password to the tunnels.
 
-A router switches to a new password at once, and then stores the record and removes the tunnels of evicted peers. When
-both are done, it publishes the password's ID in its peer record. `revoke` waits for this confirmation of every member.
+A router switches to a new password at once. Next it stores the record and removes the tunnels of evicted peers. Last,
+it gossips the password's ID. `revoke` waits until every remaining peer has gossiped that ID.
 """
 
 import logging

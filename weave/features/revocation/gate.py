@@ -1,11 +1,11 @@
 """Apply the keyring to the control connections, and exchange revocation records with direct neighbours.
 
-Adopting a record is one synchronous step: switch the keys, send the record to the neighbours that are members, and
-evict all other peers. Connections between members stay up. A member that missed the record, for example in a crash,
-connects with the retired key and receives the record as the first message.
+A record lists the members: the peers that get the new password. In one synchronous step, a router switches keys, sends
+the record to neighbouring members, and evicts all non-members. Connections between members stay up. A member that
+missed the record, for example in a crash, connects with the retired key and receives the record as the first message.
 
 Invariant: after a password change, gossip and unicast messages are accepted only from neighbours that have the new
-password. A neighbour that has sent the record has also evicted the other peers, so it no longer relays their messages.
+password. A neighbour that has sent the record no longer relays messages of non-members.
 """
 
 import logging

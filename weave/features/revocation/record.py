@@ -3,8 +3,8 @@
 A router sends its record only to direct neighbours, inside the encrypted control connection. The record is never
 gossiped or relayed, so it needs no encryption of its own. The state file stores the same encoding.
 
-Records are ordered by their sets of revocation IDs. The IDs are random, and a revoked host never receives the ID of its
-revocation. So that host cannot create a record that supersedes its revocation.
+Each revocation has a random ID, and records are ordered by the sets of IDs that they contain. A revoked host
+never receives the ID of its revocation, so it cannot undo the revocation.
 """
 
 import hashlib
@@ -103,7 +103,7 @@ def merge(local: Record, received: Record, secret: Secret) -> Record:
     """Combine concurrent records; raise `LocalError` if the result is too large.
 
     Each record's password may have reached a host that the other record revokes. So the result has a third password,
-    which only the members of both records receive.
+    sent only to peers that both records list.
     """
     older, newer = sorted((local, received), key=lambda record: len(record.ids))
     retired = retire([older.retired[0], older.secret.psk, newer.secret.psk, *newer.retired, *older.retired], secret)

@@ -1,8 +1,8 @@
 """Decide which passwords this router uses, which peers it admits, and which peers receive a new password. Pure.
 
-The record's password replaces every configured password that the record has retired. So a revocation survives a restart
-with the old password file. A password that the operator configures later is used unchanged. If the record's password is
-then no longer in use, the record is *inactive*: it is not sent, and it refuses no peer.
+The revocation record lists retired passwords and one new password, which replaces them. So a revocation survives a
+restart with the old password file. A configured password that is not retired is used unchanged. If the record's
+password is not in use, the record is *inactive*: it is not sent, and it refuses no peer.
 
 Invariant: a retired key admits only the record's members, which the handshake authenticates by their identity keys.
 """

@@ -2,7 +2,7 @@
 
 All spellings of an address have the same *key*: `host:port` in lower case, with a port and without a final dot.
 Nothing is resolved here. An operator may name a host by its DNS name. Other peers may publish only IP addresses, so
-that they cannot make weave send DNS queries. Only an operator's link-local address may have a zone identifier, which is
+that they cannot make weave send DNS queries. Only a configured link-local address may have a zone (`%eth0`). Zones are
 never gossiped.
 """
 

@@ -1,8 +1,8 @@
 """Chooses the neighbours to connect to among all peers in the topology.
 
-Each chosen neighbour has a `Candidate` with its addresses and dial history, whether it is connected or not. Besides the
-regular neighbours (`neighbours`), replacements are chosen for unreachable ones. A neighbour that left the mesh is
-dialled for another day, because after a partition that may be the only chance to rejoin both sides.
+Each chosen neighbour has a `Candidate` with its addresses and dial history, whether it is connected or not. The module
+`neighbours` computes the neighbours, and replacements for unreachable ones. A neighbour that left the mesh is dialled
+for 24 more hours, because after a partition that may be the only chance to rejoin both sides.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ class Discovery:
     def choose(self, now: float, up: Collection[PeerName], user_keys: Collection[str]) -> None:
         """Select the neighbours to dial from the known peers.
 
-        Addresses in `user_keys` are left out, because they are dialled as targets of the user.
+        Skip the addresses in `user_keys`: the planner dials them as configured targets.
         """
         self.lost = {name: each for name, each in self.lost.items() if now < each.since + LOST_FOR_S}
         own = self._own_neighbours()

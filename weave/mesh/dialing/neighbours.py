@@ -1,6 +1,6 @@
 """Computes a peer's neighbours: a full mesh in a small network, and O(log N) neighbours in a large network.
 
-The links form a skip graph. The hash of its name gives each peer a position on a circle and a string of bits. The peers
+The links form a skip graph. Each peer's name is hashed to a position on a circle and a string of bits. The peers
 whose strings begin with the same i bits form the ring of level i, in the order of their positions. Each peer is linked
 to the `REACH` nearest peers on both sides of every ring that it belongs to.
 
@@ -8,10 +8,9 @@ to the `REACH` nearest peers on both sides of every ring that it belongs to.
     level 1   a ----- c - d --------- g ----- (a)      about half of the peers (chosen by bit 0)
     level 2   a --------- d ----------------- (a)      about a quarter; the links are twice as long again
 
-Why not Chord, with links at the distances 2^-k? Its paths are as short. But a peer that follows a gap on the circle
-gets the links of all peers that point into the gap: up to 90 links where the mean is 20. In a skip graph both ends
-agree on each link. With a thousand peers each has about 20 links, and none more than 30. When a peer joins or leaves,
-only the links of its neighbours change.
+Chord has equally short paths, but spreads links unevenly: the first peer after a large gap on the circle gets up to 90
+links where the mean is 20. In a skip graph both ends agree on each link. With a thousand peers each has about 20 links,
+and none more than 30. When a peer joins or leaves, only the links of its neighbours change.
 
 The functions depend only on the set of names, so all peers compute the same graph.
 """
@@ -97,7 +96,7 @@ def desired_links(sides: Sequence[Side]) -> list[PeerName]:
 def replacements(sides: Sequence[Side], unreachable: Collection[PeerName]) -> list[PeerName]:
     """Return a replacement for each unreachable neighbour: the next reachable peer in the same skip graph ring.
 
-    Peers that are neighbours in another ring already are left out.
+    A peer that is already a neighbour in another ring is omitted.
     """
     chosen: dict[PeerName, None] = {}
     for side in sides:

@@ -5,8 +5,8 @@ what to do now, and `deadline` when to call `plan` again. The planner does not r
 that when it dials.
 
 Invariants: a configured target is dialled forever, unless its peer is connected or it is this peer's own address. The
-maximum backoff is `LONGEST_RETRY_S`, plus `YIELD_S` if the target is dialling this peer. Without discovery, nothing
-else is dialled. The planner never closes inbound connections or connections to configured targets.
+maximum backoff is `LONGEST_RETRY_S`, plus `YIELD_S` if the target is dialling this peer. Without discovery, only
+targets are dialled. The planner never closes inbound connections or connections to configured targets.
 """
 
 from __future__ import annotations
@@ -135,8 +135,8 @@ class Planner:
     def forget(self, addresses: Sequence[str], now: float) -> None:
         """Stop dialling these addresses, whether they were configured or discovered.
 
-        Live connections stay. A discovered address is dialled again after its peer has left the mesh, or when
-        `add_targets` names it.
+        Live connections stay. A discovered address stays blocked until its peer leaves the mesh or `add_targets` names
+        the address.
         """
         up = self._links.peers()
         for text in addresses:

@@ -6,8 +6,8 @@
     | -- Want, Delta..., Delta(root) > |
     | <- Delta..., Delta(root) ------- |
 
-For each owner, the peer with the higher top version sends the entries above the other peer's top version. If both have
-the same top version but different hashes, one peer lacks an older entry, and both send all entries of that owner. A
+An owner is the peer that wrote an entry. For each owner, the peer with newer versions sends the entries that the other
+lacks. If the highest versions match but the hashes differ, both peers send all entries of that owner. A
 lost message only causes a timeout. The number of concurrent exchanges is limited. Exchanges that bring no new entries
 back off exponentially, so that an entry which one peer rejects is not resent continuously.
 """

@@ -1,8 +1,8 @@
 """One replica of a gossip channel: the entries of all owners, with hashes for comparing two replicas.
 
-`put` merges an entry. It is a join: commutative, associative and idempotent, and it returns only what was new. The
-caller must have verified the entry. The hashes are updated with every entry. The hashes cover the entries of reachable
-peers, or of all peers in a durable channel. So if two replicas have the same reachable peers, their root hashes are
+`put` merges a verified entry, updates the hashes, and returns only what was new. Merging is commutative, associative
+and idempotent. In a durable (persisted) channel, the hashes cover all entries; in other channels, only the entries of
+reachable peers. So if two replicas have the same reachable peers, their root hashes are
 equal exactly when their entries are equal.
 """
 

@@ -1,9 +1,9 @@
 """Entries, the unit of replicated state. Each entry is written and signed by one owner.
 
-An entry is never changed, only replaced by one with a higher version. A version has the owner's incarnation in the
-upper bits and a counter in the lower 32 bits, so entries of a newer router process replace those of previous processes.
-A value of None is a tombstone. The entry under `FLOOR_KEY` is the owner's floor in the channel: it removes all other
-entries of the owner whose versions are not above the floor's. `Signer` and `Verifier` keep cryptography out of this
+An entry is never changed, only replaced by one with a higher version. A version has the owner's incarnation (restart
+count) in the upper bits and a counter in the lower 32 bits, so entries written after a restart replace older ones.
+A value of None is a tombstone. The entry under `FLOOR_KEY` is the owner's floor: it deletes the owner's other entries
+in the channel, up to and including the floor's version. `Signer` and `Verifier` keep cryptography out of this
 module.
 """
 

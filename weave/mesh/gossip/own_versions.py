@@ -1,7 +1,7 @@
 """Choose version numbers for this peer's gossip entries that supersede the entries of previous processes.
 
-Versions start at the incarnation, which grows with each start. If entries with higher versions arrive under the local
-key, there are two possible causes:
+Versions begin at the incarnation number, a restart counter. Received entries with this peer's signature and a higher
+version have two possible causes:
 
 * The state file was restored from a backup, so it is older than what this peer has published.
 * A clone runs with the same key.

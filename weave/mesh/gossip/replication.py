@@ -1,6 +1,6 @@
 """The replicated gossip channels of this peer: publishes, receives, merges and forwards entries.
 
-Entries come from this router or in a delta from another peer. Received entries are verified one by one, then merged.
+Entries are written locally or received in a batch (a delta). Received entries are verified one by one, then merged.
 New entries are queued for the next hops, reported to the listeners and, in durable channels, stored. An invalid entry
 is counted and skipped; the other entries of the delta are not affected. The core chooses the next hops (`NextHops`).
 """
@@ -280,7 +280,7 @@ class Gossip:
     ) -> list[Entry]:
         """Process entries that a previous process or a clone signed with the local key; return the entries to merge.
 
-        Only durable channels merge these entries. In other channels, this peer overwrites or deletes them.
+        Durable (persisted) channels merge the entries. Elsewhere, this peer overwrites or deletes them.
         """
         own, top = self.own_versions, max(entry.version for entry in fresh)
         if replica.channel.durable:

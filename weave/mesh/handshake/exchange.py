@@ -8,8 +8,8 @@
     established                                    ←──────────   VERDICT {…}                        established
 
 Parts in braces are encrypted. After the preamble, everything is sent in records: kind (1 byte), length (2 bytes), body.
-Until both ends have keys, either may send REFUSAL in plain text; a wrong password never produces keys. Afterwards a
-peer refuses in its VERDICT. The initiator's preamble is the Noise prologue, and both ends repeat their preamble
+Without session keys, as after a wrong password, a peer refuses with a plain-text REFUSAL. With session keys, it refuses
+in its VERDICT. The initiator's preamble is the Noise prologue, and both ends repeat their preamble
 encrypted, which reveals downgrade attacks. A client without the password learns the hello of the responder, and nothing
 else. The caller enforces deadlines, and `authorize` may apply further rules.
 """
@@ -102,9 +102,9 @@ class Handshake:
     ) -> None:
         """Prepare a handshake; `ephemeral` must be 32 fresh random bytes.
 
-        An initiator uses `psks[0]`; a responder accepts any of `psks`. `authorize` may reject a peer after
-        authentication, based on state outside this handshake. With `select_psk`, an initiator chooses its key after it
-        has authenticated the responder. `check_psk` may reject a peer because of the key that the peer used.
+        A responder accepts any of `psks`. An initiator uses `psks[0]`, or the key that `select_psk` returns for the
+        authenticated responder. `authorize` may reject an authenticated peer, based on state outside this handshake.
+        `check_psk` may reject a peer because of the key that the peer used.
         """
         if hello.identity != identity.public:
             raise LocalError("the identity in the hello message differs from the local handshake identity")

@@ -2,8 +2,8 @@
 
     | w e a v e | lowest version | highest version | flags |        flags: 1 password accepted, 2 open accepted
 
-It selects the protocol version, and whether a password is used, before any secret is involved. Routers of Weave Net
-send the same first seven bytes (with versions 1 to 2), so each end can report a version mismatch. Later both ends
+It selects the protocol version, and whether a password is used, before any secret is involved. The original Weave Net
+(versions 1 to 2) lays out its first seven bytes alike, so both ends report a version mismatch. Later both ends
 compare the preamble with an encrypted copy. So an attacker cannot make them use an older version.
 """
 
@@ -56,9 +56,9 @@ class Preamble:
         return self.protocol_min, self.protocol_max
 
     def agree(self, other: "Preamble") -> int:
-        """Return the common protocol version; raise `HandshakeRefused` if there is none. No reply is sent.
+        """Return the common protocol version.
 
-        Also raise it if only one end has a password.
+        Raise `HandshakeRefused`, with no reply to the peer, if no version is common or only one end has a password.
         """
         version = agree_version(self.versions, other.versions)
         if (self.accepts_password and other.accepts_password) or (self.accepts_open and other.accepts_open):

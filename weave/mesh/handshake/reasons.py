@@ -1,7 +1,7 @@
 """The reasons for refusing a connection. Each has a wire code and an error message with advice for the operator.
 
-`weave status connections` shows the message on both hosts. A code is worded from the perspective of the host that
-refuses. The refused host shows the `mirrored` reason, in which "this end" and "the other end" are swapped.
+`weave status connections` shows the message on both hosts. In a reason, "this end" is the host that refuses. The
+refused host shows the `mirrored` reason, in which "this end" and "the other end" are swapped.
 """
 
 from enum import Enum

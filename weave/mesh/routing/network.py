@@ -1,8 +1,8 @@
 """This peer's view of the mesh graph: which peers are reachable, and through which next hop.
 
-It is built from the records in the channel `topology` (`apply`) and from the current local links (`set_own_links`).
-`refresh` recomputes it, which takes milliseconds with a thousand peers. The results depend only on the records, so the
-many peers of a simulation share them through a `Memo`.
+The view comes from the records in the channel `topology` (`apply`) and from the current local links (`set_own_links`).
+`refresh` recomputes the view, in milliseconds for a thousand peers. The results depend only on the records, so
+simulated peers share one result cache (`Memo`).
 """
 
 from collections.abc import Iterable

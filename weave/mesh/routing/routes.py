@@ -1,8 +1,8 @@
 """The graph of peers and the shortest paths in it. Peers that know the same links compute the same paths.
 
-A link counts if both of its peers publish it as established. All paths come from one tree for each peer, found by
-breadth-first search. The search visits the neighbours of a peer in the order of their XOR distance to it. Any fixed
-order would do; with this one, different peers relay for different roots.
+A link counts if both of its peers publish it as established. Each peer is the root of one shortest-path tree, found by
+breadth-first search. The search visits a peer's neighbours by XOR distance from that peer's name. This order spreads
+the load: different trees use different relays.
 
     tree(s)        s            a broadcast of s goes down the tree: from b to b's children
                   / \\
@@ -44,7 +44,7 @@ class Graph:
     def updated(self, claims: Claims, rewired: Iterable[PeerName]) -> "Graph":
         """Return an updated graph, given the published links and the peers whose links have changed.
 
-        It keeps the neighbours of the other peers, and the trees that the change does not affect.
+        Neighbour lists and shortest-path trees that the change does not affect are reused.
         """
         neighbours = dict(self.neighbours)
         gained: set[Edge] = set()
