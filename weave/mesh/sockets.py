@@ -1,16 +1,20 @@
 """TCP sockets for control connections: listening, connecting, and readable error messages."""
 
+import errno
+import logging
 import os
 import socket
-from contextlib import suppress
 
 import trio
 
 from weave.addresses import IPAddress, ip_address, join_host_port
 from weave.errors import EnvironmentFailure
+from weave.logs import fields
 from weave.mesh.dialing.dial_address import split_key
 from weave.mesh.link import LinkClosed
 from weave.system.sockets import listen_tcp
+
+log = logging.getLogger("weave.mesh")
 
 DIAL_DEADLINE_S = 10.0
 LISTEN_BACKLOG = 256
@@ -20,13 +24,16 @@ ANY_IPV4, ANY_IPV6 = "0.0.0.0", "::"  # noqa: S104 - peers connect from anywhere
 def open_listeners(host: IPAddress | None, port: int) -> list[trio.SocketListener]:
     """Listen on one address, or without `host` on all addresses; raise `EnvironmentFailure` if that fails.
 
-    Without `host`, a failure to listen on IPv6 is ignored.
+    Without `host`, the router works without the IPv6 listener, and logs a warning unless the kernel lacks IPv6.
     """
     if host is not None:
         return [_listen(str(host), port)]
     listeners = [_listen(ANY_IPV4, port)]
-    with suppress(EnvironmentFailure):
+    try:
         listeners.append(_listen(ANY_IPV6, port))
+    except EnvironmentFailure as exc:
+        if getattr(exc.__cause__, "errno", None) != errno.EAFNOSUPPORT:
+            log.warning("peers cannot connect to this router over IPv6", extra=fields(reason=exc))
     return listeners
 
 
