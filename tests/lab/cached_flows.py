@@ -1,6 +1,7 @@
 """Sockets in the namespaces of a lab, with which a test sends single packets and captures them, without processes."""
 
 import socket
+from array import array
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
@@ -10,20 +11,12 @@ from tests.lab.world import SETTLE_S, World
 from weave.lab import kernel
 from weave.lab.names import namespace
 from weave.net.host import namespace as namespaces
-from weave.system import bpf
 
 ETH_P_ALL, SO_RCVBUFFORCE = 3, 33
 BUFFER_BYTES = 1 << 22
 BURST = 100
 """Enough datagrams to make a port and a flow busy."""
 _numbers = count()
-
-
-def can_use_tcx() -> bool:
-    try:
-        return bpf.is_supported_machine() and bpf.has_tcx()
-    except OSError:
-        return False
 
 
 def family_of(address: str) -> int:
@@ -81,6 +74,12 @@ class UdpFlow:
     def send(self, payload: bytes, number: int = BURST) -> None:
         for _ in range(number):
             self.sender.send(payload)
+
+    def send_uncached(self, payload: bytes, number: int) -> None:
+        """Send a datagram on the normal path. Its TTL depends on `number`, and each TTL is a flow that is not busy."""
+        option = ((socket.IPPROTO_IP, socket.IP_TTL) if self.sender.family == socket.AF_INET
+                  else (socket.IPPROTO_IPV6, socket.IPV6_HOPLIMIT))
+        self.sender.sendmsg([payload], [(*option, array("i", [100 + number % 100]))])
 
     def deliver(self, number: int = BURST, padding: int = 0) -> list[int]:
         """Send datagrams and wait for all of them; return how many took the normal path at each capture."""

@@ -4,30 +4,36 @@
         client   near                far                    app labels are the names
 """
 
+import fcntl
 import os
 import signal
 import socket
 import struct
-from collections.abc import Iterator
+from array import array
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from itertools import count
 
 import pytest
 
-from tests.lab.cached_flows import BURST, Sockets, UdpFlow, can_use_tcx, captured, family_of, new_payload
+from tests.lab.cached_flows import BURST, Sockets, UdpFlow, captured, family_of, new_payload
 from tests.lab.policy import Controllers, controllers, from_app, policy
 from tests.lab.world import LAB, SECRET, World
 from weave.api.report import MODE_NONE, MODE_VXLAN
+from weave.features.flow_cache.controller import reason_unsupported
 from weave.lab.names import SWITCH, namespace
 from weave.net.naming import host_interface
 from weave.system.checksum import checksum
 
-pytestmark = [*LAB, pytest.mark.skipif(not can_use_tcx(), reason="the kernel has no tcx hooks, or forbids eBPF")]
+pytestmark = [*LAB, pytest.mark.skipif(bool(reason_unsupported()), reason=reason_unsupported())]
 HOSTS = {"client": "h1", "near": "h1", "far": "h2"}
 RANGES = "--ipalloc-range=10.32.0.0/12,fd00:77::/64"
 VXLAN = "vxlan-6784"
 CHUNK = bytes(range(256)) * 128
+ROUND_S = 0.01
+SIOCETHTOOL, ETHTOOL_STXCSUM, UDP_SEGMENT = 0x8946, 0x17, 103
 EVERY_PATH = pytest.mark.parametrize(("server", "version"), [("near", 4), ("near", 6), ("far", 4), ("far", 6)])
 _ports = count(7000)
 
@@ -66,6 +72,12 @@ class Network:
         flow.wait_until_cached()
         return flow
 
+    def all_cached_udp(self, paths: Sequence[tuple[str, int]]) -> list[UdpFlow]:
+        """Return a UDP flow for each server and IP version. All flows are cached at the same time."""
+        flows = [self.cached_udp(*path) for path in paths]
+        self.world.until(lambda: [flow.deliver() for flow in flows], lambda seen: not any(map(any, seen)), "not cached")
+        return flows
+
     def cached_tcp(self, server: str, version: int) -> tuple[socket.socket, socket.socket, int]:
         """Return both ends of a TCP connection that the server's host caches, and the number of bytes sent so far."""
         client, listener = self.ends(server, version, socket.SOCK_STREAM)
@@ -78,6 +90,20 @@ class Network:
 
             self.world.until(normal_frames, lambda seen: not seen, "the connection still takes the normal path")
         return client, accepted, sum(sent)
+
+    @contextmanager
+    def without_offloads(self, host: str) -> Iterator[None]:
+        """Make the kernel segment the packets of a host's NIC, and compute their checksums."""
+        def set_checksum_offload(value: int) -> None:
+            request = array("I", [ETHTOOL_STXCSUM, value])
+            fcntl.ioctl(control, SIOCETHTOOL, struct.pack("16sP16x", b"eth0", request.buffer_info()[0]))
+
+        control = self.sockets.open([host], socket.AF_INET, socket.SOCK_DGRAM)
+        set_checksum_offload(0)
+        try:
+            yield
+        finally:
+            set_checksum_offload(1)
 
     @contextmanager
     def suspended(self, host: str) -> Iterator[None]:
@@ -99,7 +125,7 @@ def transfer(client: socket.socket, server: socket.socket) -> int:
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Controllers]:
-    with controllers("flowcache", 2, tmp_path_factory.mktemp("policies"), options=("--flow-cache",)) as made:
+    with controllers("flowcache", 2, tmp_path_factory.mktemp("policies")) as made:
         yield made
 
 
@@ -127,13 +153,48 @@ def allow_client(running: Controllers) -> None:
 
 
 def test_no_frame_passes_once_a_policy_denies_the_flow(network: Network) -> None:
-    flows = [network.cached_udp(server, version) for server in ("near", "far") for version in (4, 6)]
-    network.world.until(lambda: [flow.deliver() for flow in flows], lambda seen: not any(map(any, seen)), "not cached")
-    network.running.set(*(policy(name, name, ingress=[]) for name in ("near", "far")))
-    for flow in flows:
-        flow.send(b"denied")
+    """Each round sends an uncached datagram, then cached ones. None may arrive after the first that was dropped."""
+    flows = network.all_cached_udp([(server, version) for server in ("near", "far") for version in (4, 6)])
+    sent: list[bytes] = []
+    with ThreadPoolExecutor(1) as pool:
+        applied = pool.submit(network.running.set, *(policy(name, name, ingress=[]) for name in ("near", "far")))
+        is_last = False
+        while not is_last:
+            is_last = bool(wait([applied], ROUND_S).done)
+            sent += (uncached := new_payload(), *[cached := new_payload()] * 3)
+            for flow in flows:
+                flow.send_uncached(uncached, len(sent) // 4)
+                flow.send(cached, 3)
+        applied.result()
     allow_client(network.running)
-    assert [flow.arrivals() for flow in flows] == [[]] * len(flows)
+    for flow in flows:
+        arrived = sorted(flow.arrivals())
+        assert arrived == sent[:len(arrived)]
+        assert uncached not in arrived
+
+
+def test_all_flows_expire_together(network: Network) -> None:
+    """Otherwise conntrack could see a reply first after a flush, and policy would evaluate a connection in reverse."""
+    first, second = network.all_cached_udp([("near", 4), ("near", 6)])
+    before, _ = network.world.until(lambda: (second.deliver(), first.deliver()), lambda seen: any(seen[1]),
+                                    "the verdict does not expire")
+    assert any(before + second.deliver())
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_segments_are_valid_if_the_nic_has_no_offloads(network: Network, version: int) -> None:
+    with network.without_offloads("h1"):
+        network.cached_tcp("far", version)
+        flow = network.cached_udp("far", version)
+        flow.sender.setsockopt(socket.SOL_UDP, UDP_SEGMENT, len(segment := new_payload()))
+
+        def normal_frames() -> list[bytes]:
+            for _ in range(BURST):
+                flow.send(segment * 3, 1)
+                assert [flow.receiver.recv(2048) for _ in range(3)] == [segment] * 3
+            return captured(flow.taps[0], segment)
+
+        network.world.until(normal_frames, lambda seen: not seen, "UDP with GSO still takes the normal path")
 
 
 @pytest.mark.parametrize(("host", "family", "hook", "match"), [

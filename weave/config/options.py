@@ -12,7 +12,7 @@ DEFAULT_METRICS_ADDRESS = "127.0.0.1:6782"
 DEFAULT_RANGE = "10.32.0.0/12"
 DEFAULT_DNS_DOMAIN = "weave.local."
 DEFAULT_STATE_DIR = "/var/lib/weave"
-DEFAULT_FLOW_CACHE = "off"
+DEFAULT_FLOW_CACHE = "on"
 SHARED_OPTIONS = ("--ipalloc-range", "--ipalloc-default-subnet", "--dns-domain", "--dns-address", "--vxlan-port",
                   "--cluster-name", "--network-range", "--cluster-peer")
 """The options that are the same on all hosts of a cluster."""

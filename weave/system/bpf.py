@@ -23,6 +23,7 @@ _LOG_BYTES = 1 << 14
 """The kernel keeps the end of the verifier's log, which has the reason for a rejection."""
 _RECORD = Struct("=I4x")
 _IS_BUSY = 1 << 31
+_RETURN_ZERO = bytes.fromhex("b700000000000000 9500000000000000")
 SO_ATTACH_BPF = 50
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -162,6 +163,11 @@ def has_tcx() -> bool:
             raise
         return False
     return True
+
+
+def check_permission() -> None:
+    """Raise `OSError` if the kernel does not let this process load tc programs, by loading an empty program."""
+    os.close(load_program("weave_probe", ProgramType.TC, _RETURN_ZERO, ()))
 
 
 def attach(program: int, device: int, hook: Hook) -> int:

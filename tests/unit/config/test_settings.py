@@ -159,7 +159,7 @@ def test_an_empty_password_in_the_environment_is_refused_unless_a_file_gives_ano
 
 
 @pytest.mark.parametrize(("words", "variable", "expected"), [
-    ([], "", False), ([], " On\r", True), ([], "0", False), (["--flow-cache"], "off", True),
+    ([], "", True), ([], " On\r", True), ([], "0", False), (["--flow-cache"], "off", True),
     (["--no-flow-cache"], "on", False), (["--no-flow-cache", "--flow-cache"], "", True)])
 def test_the_flow_cache_option_overrides_its_variable(words, variable, expected):
     assert parse(*words, WEAVE_FLOW_CACHE=variable).flow_cache is expected

@@ -1,61 +1,59 @@
 """Add busy flows to the flow cache, remove idle flows, and attach the eBPF programs to the busy devices.
 
 The programs report a busy flow through a ring buffer, and the next reconcile pass adds the flow to the cache. Once a
-second, a pass also reads the packet counters of the cached flows and of the container ports. These passes affect only
-performance, never whether a packet is allowed.
+second, a pass also reads the packet counters of the cached flows. These passes affect only performance, never whether a
+packet is allowed.
 """
 
 import errno
 from collections import Counter
-from collections.abc import Callable, Collection
-from pathlib import Path
+from collections.abc import Collection
+from contextlib import ExitStack, closing
 
 import trio
 
 from weave.addresses import ip_address
-from weave.errors import EnvironmentFailure
 from weave.features.flow_cache import conntrack, state
 from weave.features.flow_cache.kernel import KernelCache
-from weave.features.flow_cache.state import Admitted, Flow, PortActivity, Qdiscs, Usage
+from weave.features.flow_cache.state import Admitted, Flow, Qdiscs, Usage
 from weave.net.bridge.ports import BridgePorts
 from weave.net.host import inspection
 from weave.net.model import Packed
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.conntrack import FiveTuple
+from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.qdiscs import dump_qdiscs, read_qdisc
 from weave.netlink.replies import read_route
-from weave.system.reconciler import Reconciler
 
-DEBOUNCE_S = 0.01
-"""The delay from a proposal to its admission, in which the opposite direction is usually proposed too."""
 MAX_UNREPORTED = 16384
 """The maximum number of flows whose cached bytes wait for `take_bytes`. The bytes of further flows are not reported."""
-DEVICE_COUNTERS = Path("/proc/self/net/dev")
 _NO_ROUTE = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENODEV, errno.EINVAL, errno.EACCES)
 
 
 class ActiveCache:
     """Owns the entries of a loaded flow cache."""
 
-    def __init__(self, kernel: KernelCache, route: Netlink, netfilter: Netlink, ports: Callable[[], BridgePorts],
-                 udp_port: int) -> None:
-        self.reconciler = Reconciler("flow-cache", self._reconcile, impact="the flow cache admits no new flows",
-                                     debounce_s=DEBOUNCE_S, watch=self._proposed)
+    def __init__(self, udp_port: int) -> None:
+        """Load the programs; raise `EnvironmentFailure` with the reason if this host cannot run them. Blocks."""
+        with ExitStack() as stack:
+            self._kernel = stack.enter_context(closing(KernelCache()))
+            self._route = stack.enter_context(Netlink())
+            self._netfilter = stack.enter_context(Netlink(NETLINK_NETFILTER))
+            conntrack.check_support(self._netfilter)
+            self._resources = stack.pop_all()
         self.entries: dict[bytes, Admitted] = {}
         self.packets = 0
         """The number of packets that the cache has forwarded, as of the last sweep."""
-        self._kernel, self._route, self._netfilter = kernel, route, netfilter
-        self._ports, self._udp_port = ports, udp_port
-        self._activity = PortActivity()
+        self._udp_port = udp_port
         self._qdiscs: Qdiscs | None = None
-        self._attached_ports: set[int] = set()
         self._nics: dict[Packed, int | None] = {}
         """The NIC towards each VTEP with a cached flow; None if the VXLAN device cannot be skipped."""
         self._attached_nics: set[int] = set()
         self._unreported = Counter[FiveTuple]()
         self._admissions = 0
-        self._sweep_at = 0.0
+        self.sweep_at = 0.0
+        """The time of the next sweep. A sweep is needed only while there are entries."""
 
     def take_bytes(self) -> Counter[FiveTuple]:
         """Return the bytes that the cache has forwarded for each flow since the last call."""
@@ -64,30 +62,30 @@ class ActiveCache:
         unreported, self._unreported = self._unreported, Counter()
         return unreported
 
-    def retire_all(self) -> None:
-        """Remove all flows from the cache, so that their packets pass the bridge and nftables again."""
-        self._retire(list(self.entries))
+    def close(self) -> None:
+        """Remove all flows from the cache, and unload the eBPF programs. Blocks."""
+        with self._resources:
+            self._retire(list(self.entries))
 
-    async def _proposed(self) -> None:
+    async def wait_for_proposal(self) -> None:
+        """Wait until the programs have proposed a flow."""
         await trio.lowlevel.wait_readable(self._kernel.proposals_descriptor)
 
-    async def _reconcile(self) -> None:
-        proposals, ports, now = self._kernel.take_proposals(), self._ports(), trio.current_time()
-        try:
-            if now >= self._sweep_at:
-                self._sweep_at = round(now + 1)
-                self._sweep(ports, now)
-            self._admit(proposals, ports)
-            if not self._kernel.has_devices(self._attached_ports, self._attached_nics):
-                self._kernel.set_tunnel(ports.vxlan.get(4, 0), self._udp_port)
-                await trio.to_thread.run_sync(self._kernel.set_devices, self._attached_ports, self._attached_nics)
-        except OSError as exc:
-            raise EnvironmentFailure(f"cannot update the eBPF maps and links: {exc.strerror}; to run without the flow "
-                                     "cache, start the router with --no-flow-cache") from exc
-        if ports.containers or self._attached_ports or self.entries:
-            self.reconciler.trigger_at(self._sweep_at)
+    async def reconcile(self, ports: BridgePorts, busy: Collection[int], now: float) -> None:
+        """Admit the proposed flows, sweep if a sweep is due, and attach the programs to the `busy` container ports."""
+        proposals = self._kernel.take_proposals()
+        if now >= self.sweep_at:
+            self.sweep_at = round(now + 1)
+            self._sweep(ports)
+        self._admit(proposals, ports)
+        attached_ports = {*busy, *ports.vxlan.values()} if busy else set()
+        if not busy:
+            self._attached_nics = set()
+        if not self._kernel.has_devices(attached_ports, self._attached_nics):
+            self._kernel.set_tunnel(ports.vxlan.get(4, 0), self._udp_port)
+            await trio.to_thread.run_sync(self._kernel.set_devices, attached_ports, self._attached_nics)
 
-    def _sweep(self, ports: BridgePorts, now: float) -> None:
+    def _sweep(self, ports: BridgePorts) -> None:
         self._admissions = 0
         retired = []
         for key, entry in self.entries.items():
@@ -98,13 +96,7 @@ class ActiveCache:
             entry.swept_packets = usage.packets
         self._retire(retired)
         conntrack.relax(self._netfilter, [entry.flow for entry in self.entries.values()])
-        counts = state.read_packet_counts(DEVICE_COUNTERS.read_text(encoding="utf-8", errors="replace"))
-        busy = {*self._activity.update({index: counts.get(veth.attachment.host_interface, 0)
-                                        for index, veth in ports.containers.items()}, now)}
-        self._attached_ports = busy | {*ports.vxlan.values()} if busy else set()
         self._nics = {}
-        if not busy:
-            self._attached_nics = set()
 
     def _admit(self, proposals: Collection[tuple[bytes, int]], ports: BridgePorts) -> None:
         for key, egress in proposals:

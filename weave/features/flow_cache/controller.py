@@ -1,11 +1,13 @@
 """Run the flow cache if it is enabled and the host supports it, and report its state.
 
 The cache exists only while the router runs. Without the cache, every packet takes the normal path.
+The programs are loaded when a container port first becomes busy, so an idle host only polls its ports' counters.
 """
 
+import errno
 import logging
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, closing
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import trio
@@ -14,18 +16,36 @@ from weave.api.report import FlowCacheReport
 from weave.api.samples import Sample, SampleKind
 from weave.controllers.part import Part
 from weave.errors import EnvironmentFailure
+from weave.features.flow_cache.activity import PortActivity, read_packet_counts
 from weave.logs import fields
 from weave.net.bridge.ports import BridgePorts
-from weave.netlink.connection import Netlink
 from weave.netlink.conntrack import FiveTuple
-from weave.netlink.constants import NETLINK_NETFILTER
+from weave.system import bpf
+from weave.system.reconciler import Reconciler
 
 if TYPE_CHECKING:
     from weave.features.flow_cache.cache import ActiveCache
 
 log = logging.getLogger("weave.flow_cache")
 
-DISABLED = "not enabled; start the router with --flow-cache"
+DISABLED = "disabled by --no-flow-cache or WEAVE_FLOW_CACHE"
+DEBOUNCE_S = 0.01
+"""The delay from a proposal to its admission, in which the opposite direction is usually proposed too."""
+DEVICE_COUNTERS = Path("/proc/self/net/dev")
+
+
+def reason_unsupported() -> str:
+    """Return why this host cannot run the flow cache, or an empty string. The check does not load the programs."""
+    if not bpf.is_supported_machine():
+        return "weave has no eBPF loader for this CPU architecture"
+    try:
+        if not bpf.has_tcx():
+            return "the kernel has no tcx hooks; the flow cache needs Linux 6.6 or newer"
+        bpf.check_permission()
+    except OSError as exc:
+        advice = "; the router needs CAP_SYS_ADMIN outside of a user namespace" * (exc.errno == errno.EPERM)
+        return f"cannot use the bpf system call: {exc.strerror}{advice}"
+    return ""
 
 
 class FlowCache:
@@ -35,13 +55,16 @@ class FlowCache:
         """`ports` returns the current ports of the bridge. `udp_port` is the VXLAN port."""
         self._ports, self._udp_port = ports, udp_port
         self._active: ActiveCache | None = None
-        self._reason = "the router is starting" if enabled else DISABLED
-        self.part = Part(name="flow cache", tasks=(self._run,) if enabled else (), metrics=self._metrics)
+        self._reason = reason_unsupported() if enabled else DISABLED
+        """Why the cache is off; empty while it is on."""
+        self._activity = PortActivity()
+        self._reconciler = Reconciler("flow-cache", self._reconcile, impact="the flow cache admits no new flows",
+                                      debounce_s=DEBOUNCE_S, watch=self._wait_for_proposal)
+        self.part = Part(name="flow cache", tasks=() if self._reason else (self._run,), metrics=self._metrics)
 
     def containers_changed(self) -> None:
-        """Reconcile the flow cache, because a container was attached or detached."""
-        if self._active is not None:
-            self._active.reconciler.trigger()
+        """Schedule a poll of the container ports' counters, because a container was attached or detached."""
+        self._reconciler.trigger_at(self._activity.poll_at)
 
     def take_bytes(self) -> Mapping[FiveTuple, int]:
         """Return the bytes that have bypassed the nftables counters since the last call, by flow."""
@@ -49,44 +72,64 @@ class FlowCache:
 
     def report(self) -> FlowCacheReport:
         """Return whether the cache is on, or why it is off."""
-        if self._active is None:
-            return {"Enabled": False, "Reason": self._reason, "Flows": 0, "Packets": 0}
-        return {"Enabled": True, "Reason": "", "Flows": len(self._active.entries), "Packets": self._active.packets}
+        flows, packets = (0, 0) if self._active is None else (len(self._active.entries), self._active.packets)
+        return {"Enabled": not self._reason, "Reason": self._reason, "Flows": flows, "Packets": packets}
 
     def _metrics(self) -> Iterator[Sample]:
-        if self._active is not None:
+        if (report := self.report())["Enabled"]:
             yield Sample("weave_flow_cache_flows", "Flows in the flow cache, one for each direction of a connection.",
-                         SampleKind.GAUGE, len(self._active.entries))
+                         SampleKind.GAUGE, report["Flows"])
             yield Sample("weave_flow_cache_packets_total", "Packets that the flow cache has forwarded.",
-                         SampleKind.COUNTER, self._active.packets)
+                         SampleKind.COUNTER, report["Packets"])
 
     async def _run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        with ExitStack() as stack:
-            try:
-                self._active = self._open(stack)
-            except EnvironmentFailure as exc:
-                self._reason = str(exc)
-                log.info("the flow cache is off", extra=fields(reason=exc))
-                task_status.started()
-                return
-            try:
-                await self._active.reconciler.run(task_status)
-            finally:
-                self._stop(self._active)
-
-    def _open(self, stack: ExitStack) -> "ActiveCache":
-        from weave.features.flow_cache import conntrack  # imported late: a disabled cache costs no memory
-        from weave.features.flow_cache.cache import ActiveCache
-        from weave.features.flow_cache.kernel import KernelCache
-
-        kernel = stack.enter_context(closing(KernelCache()))
-        route, netfilter = stack.enter_context(Netlink()), stack.enter_context(Netlink(NETLINK_NETFILTER))
-        conntrack.check_support(netfilter)
-        return ActiveCache(kernel, route, netfilter, self._ports, self._udp_port)
-
-    def _stop(self, active: "ActiveCache") -> None:
-        self._active, self._reason = None, "the router is stopping"
         try:
-            active.retire_all()
+            await self._reconciler.run(task_status)
+        finally:
+            self._unload()
+
+    async def _wait_for_proposal(self) -> None:
+        if self._active is None:
+            await trio.sleep_forever()
+        await self._active.wait_for_proposal()
+
+    async def _reconcile(self) -> None:
+        if self._reason:
+            return
+        try:
+            self._poll_ports()
+            if self._active is None and self._activity.selected:
+                await self._load()
+            if self._active is not None:
+                await self._active.reconcile(self._ports(), self._activity.selected, trio.current_time())
+        except OSError as exc:
+            raise EnvironmentFailure(f"cannot update the eBPF maps and links: {exc.strerror}; to run without the flow "
+                                     "cache, start the router with --no-flow-cache") from exc
+        if self._ports().containers or self._activity.selected:
+            self._reconciler.trigger_at(self._activity.poll_at)
+        if self._active is not None and self._active.entries:
+            self._reconciler.trigger_at(self._active.sweep_at)
+
+    def _poll_ports(self) -> None:
+        if (now := trio.current_time()) >= self._activity.poll_at:
+            counts = read_packet_counts(DEVICE_COUNTERS.read_text(encoding="utf-8", errors="replace"))
+            self._activity.update({index: counts.get(veth.attachment.host_interface, 0)
+                                   for index, veth in self._ports().containers.items()}, now)
+
+    async def _load(self) -> None:
+        from weave.features.flow_cache.cache import ActiveCache  # imported late: an idle host needs none of it
+
+        try:
+            self._active = await trio.to_thread.run_sync(ActiveCache, self._udp_port)
+        except EnvironmentFailure as exc:
+            self._reason = str(exc)
+            log.info("the flow cache is off", extra=fields(reason=exc))
+
+    def _unload(self) -> None:
+        active, self._active, self._reason = self._active, None, "the router is stopping"
+        if active is None:
+            return
+        try:
+            active.close()
         except (EnvironmentFailure, OSError) as exc:
             log.warning("cannot restore the conntrack timeouts of cached connections", extra=fields(reason=exc))

@@ -55,16 +55,11 @@ class KernelCache:
     def __init__(self, bytecode: Path = BYTECODE) -> None:
         """Load the programs; raise `EnvironmentFailure` with the reason if this host cannot run them."""
         self._links: dict[tuple[int, str], int] = {}
-        if not bpf.is_supported_machine():
-            raise EnvironmentFailure("weave has no eBPF loader for this CPU architecture")
         with ExitStack() as stack:
             try:
-                if not bpf.has_tcx():
-                    raise EnvironmentFailure("the kernel has no tcx hooks; the flow cache needs Linux 6.6 or newer")
                 self._load(stack, bytecode)
             except OSError as exc:
-                advice = "; the router needs CAP_SYS_ADMIN outside of a user namespace" * (exc.errno == errno.EPERM)
-                raise EnvironmentFailure(f"cannot load the eBPF programs: {exc.strerror}{advice}") from exc
+                raise EnvironmentFailure(f"cannot load the eBPF programs: {exc.strerror}") from exc
             self._resources = stack.pop_all()
 
     def _load(self, stack: ExitStack, bytecode: Path) -> None:

@@ -8,7 +8,7 @@
 //                 `--> a cached frame goes directly to the container
 //
 // The programs contain no policy and drop no valid frame. A frame that takes the normal path leaves a `trace` at
-// ingress. If the frame reaches egress unchanged, the trace becomes a `verdict`, which is valid for LIFETIME_NS.
+// ingress. If the frame reaches egress unchanged, the trace becomes a `verdict`, valid until the `epoch` ends.
 // A frame that is dropped, translated, marked or redirected produces no verdict. A cached frame leaves no trace,
 // so it cannot renew a verdict.
 #include <linux/bpf.h>
@@ -24,10 +24,10 @@
 #define PROGRAM(name) __attribute__((section(#name), used)) int run_##name(struct __sk_buff *skb)
 #define SWAP(value) __builtin_bswap16(value)  // the bytecode is little-endian
 
-#define LIFETIME_NS 980000000ULL  // one second, minus two ticks of the coarse clock
+#define EPOCH_NS 980000000ULL     // one second, minus two ticks of the coarse clock
 #define SETTLE_NS 2000000ULL      // the kernel announces the deletion of a route or FDB entry before it deletes it
 #define SAMPLING 8                // one in so many frames of an unknown flow is traced
-#define BUSY_SAMPLES 8            // a flow with so many samples within LIFETIME_NS is proposed to the router
+#define BUSY_SAMPLES 8            // a flow with so many samples within EPOCH_NS is proposed to the router
 #define NEXT (-1)                 // TCX_NEXT: the frame takes the normal path
 #define DROP 2                    // TCX_DROP
 #define DNS_PORT 53
@@ -75,9 +75,9 @@ struct outer {
 } __attribute__((aligned(8)));
 #define OUTER_BYTES 50
 
-// The normal path forwarded a frame at `time`. Larger frames are not covered, because they may exceed an MTU.
+// The normal path forwarded a frame in `epoch`. Larger frames are not covered, because they may exceed an MTU.
 struct verdict {
-    __u64 time;
+    __u64 epoch;
     __u32 size, gso_size;
 };
 
@@ -98,7 +98,7 @@ enum { BRIDGING, SENDING, RECEIVING };
 struct trace {
     struct flow flow;
     struct outer outer;
-    __u64 time;
+    __u64 epoch;
     __u32 priority;
     __u16 is_active;
     __u16 tag;  // also in the packet's tc_index, where the outer headers do not identify the packet
@@ -106,7 +106,7 @@ struct trace {
 
 struct candidate { __u64 since, samples; };
 struct proposal { struct flow flow; __u64 port; };
-struct changes { __u64 clock_offset, qdiscs, settled_at; };
+struct changes { __u64 invalidations, qdiscs, settled_at; };
 struct tunnel { __u32 index; __u16 udp_port, padding; };
 
 _Static_assert(sizeof(struct flow) == 56 && sizeof(struct entry) == 128 && sizeof(struct trace) == 128, "see state.py");
@@ -116,28 +116,30 @@ extern char flows, candidates, proposals, traces, changes, tunnel;
 
 INLINE void *element(void *array, __u32 index) { return map_lookup(array, &index); }
 
-// Invalidation advances this clock by LIFETIME_NS, which expires all verdicts and all traces at once.
-INLINE __u64 cache_clock(struct changes *seen) { return coarse_ns() + *(volatile __u64 *)&seen->clock_offset; }
+// All verdicts and traces expire together, every EPOCH_NS and at each invalidation. If the two directions of a
+// connection expired separately, conntrack could pick up a reply as the original direction after a flush, and policy
+// would then evaluate the connection in reverse.
+INLINE __u64 current_epoch(struct changes *seen) {
+    return coarse_ns() / EPOCH_NS + *(volatile __u64 *)&seen->invalidations + 1;  // 0 is the epoch of no verdict
+}
 
 INLINE void expire_all(struct changes *seen) {
     *(volatile __u64 *)&seen->settled_at = precise_ns() + SETTLE_NS;
-    __sync_fetch_and_add(&seen->clock_offset, LIFETIME_NS);
+    __sync_fetch_and_add(&seen->invalidations, 1);
 }
 
 // No trace starts immediately after an invalidation, because the change may be incomplete.
 INLINE int is_settled(struct changes *seen) { return precise_ns() >= *(volatile __u64 *)&seen->settled_at; }
 
-INLINE int is_valid(struct verdict *verdict, __u64 now) { return now - verdict->time < LIFETIME_NS; }
-
 INLINE int covers(struct verdict *verdict, struct frame *frame, __u64 now) {
-    return is_valid(verdict, now) && frame->size <= (frame->is_gso ? verdict->gso_size : verdict->size);
+    return verdict->epoch == now && frame->size <= (frame->is_gso ? verdict->gso_size : verdict->size);
 }
 
-INLINE void record(struct verdict *verdict, struct frame *frame, __u64 time) {
-    if (!is_valid(verdict, time)) {
+INLINE void record(struct verdict *verdict, struct frame *frame, __u64 epoch) {
+    if (verdict->epoch != epoch) {
         verdict->size = verdict->gso_size = 0;
         asm volatile("" ::: "memory");
-        verdict->time = time;
+        verdict->epoch = epoch;
     }
     __u32 *largest = frame->is_gso ? &verdict->gso_size : &verdict->size;
     if (frame->size > *largest) *largest = frame->size;
@@ -239,8 +241,8 @@ INLINE void count(struct entry *entry, __u32 frame_bytes) {
 }
 
 // Start a trace that follows one packet through the VXLAN device.
-INLINE void tag_packet(struct __sk_buff *skb, struct trace *trace, struct flow *flow, __u64 time) {
-    trace->flow = *flow, trace->time = time, trace->is_active = 1;
+INLINE void tag_packet(struct __sk_buff *skb, struct trace *trace, struct flow *flow, __u64 epoch) {
+    trace->flow = *flow, trace->epoch = epoch, trace->is_active = 1;
     trace->tag = (trace->tag + 2) | 1;
     skb->tc_index = trace->tag;
 }
@@ -249,11 +251,11 @@ INLINE void tag_packet(struct __sk_buff *skb, struct trace *trace, struct flow *
 INLINE void record_outer(struct trace *trace, struct entry *entry, struct frame *frame, struct outer *outer) {
     trace->is_active = 0;
     if (!is_equal(&entry->outer, outer, sizeof *outer)) {
-        entry->tunneled.time = trace->time - LIFETIME_NS;
+        entry->tunneled.epoch = 0;
         asm volatile("" ::: "memory");
         entry->outer = *outer;
     }
-    record(&entry->tunneled, frame, trace->time);
+    record(&entry->tunneled, frame, trace->epoch);
 }
 
 INLINE int encapsulate(struct __sk_buff *skb, struct entry *entry, struct flow *flow) {
@@ -287,12 +289,12 @@ INLINE int decapsulate(struct __sk_buff *skb, struct entry *entry, struct frame 
     return redirect_peer(entry->port, 0);
 }
 
-// Count a sample of a flow without an entry. A busy flow is proposed at most once per LIFETIME_NS.
+// Count a sample of a flow without an entry. A busy flow is proposed at most once per EPOCH_NS.
 INLINE void sample(struct flow *flow, __u32 port) {
     struct candidate first = {coarse_ns(), 1}, *known = map_lookup(&candidates, flow);
     if (!known) {
         map_update(&candidates, flow, &first, BPF_NOEXIST);
-    } else if (first.since - known->since >= LIFETIME_NS) {
+    } else if (first.since - known->since >= EPOCH_NS) {
         *known = first;
     } else if (++known->samples == BUSY_SAMPLES) {
         struct proposal proposal = {*flow, port};
@@ -310,7 +312,7 @@ PROGRAM(port_ingress) {
     struct entry *entry = map_lookup(&flows, &frame.flow);
     if (entry && frame.is_control) entry->is_closed = 1;  // the next connection has a new conntrack entry
     if (frame.is_control || (entry ? entry->is_closed : random_u32() % SAMPLING)) return NEXT;
-    __u64 now = cache_clock(seen);
+    __u64 now = current_epoch(seen);
     if (entry && skb->tc_index) {
         struct trace *received = element(&traces, RECEIVING);
         if (received && received->is_active && received->tag == skb->tc_index
@@ -318,7 +320,7 @@ PROGRAM(port_ingress) {
             record_outer(received, entry, &frame, &received->outer);
     }
     if (!entry || !covers(&entry->bridged, &frame, now)) {
-        trace->flow = frame.flow, trace->time = now, trace->priority = skb->priority;
+        trace->flow = frame.flow, trace->epoch = now, trace->priority = skb->priority;
         trace->is_active = is_settled(seen);
         return NEXT;
     }
@@ -345,8 +347,8 @@ PROGRAM(port_egress) {
     struct changes *seen = element(&changes, 0);
     struct trace *sent = element(&traces, SENDING);
     if (!seen || !sent || entry->port != skb->ifindex || entry->qdisc_changes != (__u32)seen->qdiscs) return NEXT;
-    record(&entry->bridged, &frame, trace->time);
-    if (entry->is_to_tunnel && entry->vtep) tag_packet(skb, sent, &frame.flow, trace->time);
+    record(&entry->bridged, &frame, trace->epoch);
+    if (entry->is_to_tunnel && entry->vtep) tag_packet(skb, sent, &frame.flow, trace->epoch);
     return NEXT;
 }
 
@@ -376,7 +378,7 @@ PROGRAM(nic_ingress) {
     if (!parse(skb, OUTER_BYTES, vxlan->index, &frame) || frame.is_control) return NEXT;
     struct entry *entry = map_lookup(&flows, &frame.flow);
     if (!entry || entry->is_closed || entry->vtep != outer.ip.saddr || has_ipsec(skb)) return NEXT;
-    __u64 now = cache_clock(seen);
+    __u64 now = current_epoch(seen);
     if (covers(&entry->tunneled, &frame, now) && is_equal(&entry->outer, &outer, sizeof outer))
         return covers(&entry->bridged, &frame, now) ? decapsulate(skb, entry, &frame) : NEXT;
     struct trace *received = element(&traces, RECEIVING);

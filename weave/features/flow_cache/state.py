@@ -1,15 +1,16 @@
-"""Decide which flows are added to and removed from the flow cache, and which bridge ports run its programs. Pure.
+"""Decide which flows are added to and removed from the flow cache. Pure.
 
 Caching a flow never allows additional traffic: the eBPF programs forward only what the bridge and nftables have just
 forwarded. A flow is cached only if skipping the bridge and nftables has no side effect. The structures match those in
 `programs.c`.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection
 from dataclasses import dataclass
 from struct import Struct
 from typing import NamedTuple, Self
 
+from weave.features.flow_cache.activity import BUSY_PACKETS
 from weave.net.bridge.ports import BridgePorts
 from weave.net.model import Mac, Packed
 from weave.netlink.conntrack import FiveTuple
@@ -19,12 +20,6 @@ MAX_FLOWS = 1024
 """The maximum number of cached flows. The router reads each entry once a second."""
 MAX_ADMISSIONS = 256
 """The maximum number of admissions per second. The limit bounds the router's CPU time."""
-MAX_PORTS = 32
-"""The maximum number of container ports with programs. Detaching takes an RCU grace period, and delays the exit."""
-BUSY_PACKETS = 50
-"""The number of packets per second from which a port gets the programs, and below which a flow is retired."""
-IDLE_PORT_S = 60.0
-"""A port loses the programs after it has not been busy for this long."""
 TCP = 6
 
 FLOW = Struct("=I6s6s16s16s2s2sBB2x")
@@ -150,32 +145,3 @@ def is_retired(entry: Admitted, usage: Usage, ports: BridgePorts, qdiscs: Qdiscs
     is_slow = entry.swept_packets is not None and usage.packets - entry.swept_packets < BUSY_PACKETS
     return (bool(usage.is_closed) or is_slow or entry.qdisc_changes != qdiscs.changes
             or target_of(entry.flow, entry.target.port, ports, qdiscs) != entry.target)
-
-
-class PortActivity:
-    """Selects the busy container ports, from the packet counters of their devices."""
-
-    def __init__(self) -> None:
-        self._packets: Mapping[int, int] = {}
-        self._busy_at: dict[int, float] = {}
-
-    def update(self, packets: Mapping[int, int], now: float) -> Iterable[int]:
-        """Record the packet counters of all bridge ports, and return the ports that should run the eBPF programs.
-
-        For hysteresis, the packet rate of a port that already runs the programs is doubled in the ranking.
-        """
-        rates = {port: count - self._packets.get(port, count) for port, count in packets.items()}
-        busy = sorted((port for port, rate in rates.items() if rate >= BUSY_PACKETS),
-                      key=lambda port: (-rates[port] * (2 if port in self._busy_at else 1), port))
-        idle = sorted((port for port, at in self._busy_at.items()
-                       if port in rates and rates[port] < BUSY_PACKETS and now - at < IDLE_PORT_S),
-                      key=lambda port: (-self._busy_at[port], port))
-        selected = [*((port, now) for port in busy), *((port, self._busy_at[port]) for port in idle)]
-        self._packets, self._busy_at = packets, dict(selected[:MAX_PORTS])
-        return self._busy_at.keys()
-
-
-def read_packet_counts(text: str) -> dict[str, int]:
-    """Return the sum of received and sent packets for each device in the text of /proc/net/dev."""
-    rows = (line.replace(":", " ").split() for line in text.splitlines()[2:])
-    return {row[0]: int(row[2]) + int(row[10]) for row in rows}

@@ -3,14 +3,19 @@
 import errno
 import json
 import os
+from collections.abc import Callable
 from hashlib import sha256
+from pathlib import Path
 
 import pytest
 import trio
 
+from tests.unit.features.flow_cache.test_state import PORTS, WEB
 from weave.api.text.status import flow_cache_state
+from weave.features.flow_cache import controller
 from weave.features.flow_cache.controller import FlowCache
 from weave.features.flow_cache.kernel import BYTECODE
+from weave.system.reconciler import running_reconcilers
 
 
 def test_the_shipped_bytecode_was_compiled_from_the_current_source() -> None:
@@ -18,19 +23,48 @@ def test_the_shipped_bytecode_was_compiled_from_the_current_source() -> None:
     assert json.loads(BYTECODE.read_text())["source_sha256"] == digest, "run `make bytecode`"
 
 
-@pytest.mark.parametrize(("code", "reason"), [(errno.EINVAL, "needs Linux 6.6"), (errno.EPERM, "needs CAP_SYS_ADMIN")])
-async def test_the_router_starts_without_the_cache_if_the_kernel_refuses_it(
-        monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, code: int, reason: str) -> None:
-    def refuse(*_: object) -> int:
+def refuse(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
+    """Make every bpf system call fail."""
+    def call(*_: object) -> int:
         raise OSError(code, os.strerror(code))
 
-    monkeypatch.setattr("weave.system.bpf._call", refuse)
+    monkeypatch.setattr("weave.system.bpf._call", call)
     monkeypatch.setattr("weave.system.bpf.is_supported_machine", lambda: True)
+
+
+@pytest.mark.parametrize(("code", "reason"), [
+    (errno.EINVAL, "needs Linux 6.6"), (errno.EPERM, "needs CAP_SYS_ADMIN"), (errno.ENOSYS, "bpf system call")])
+def test_the_router_starts_without_the_cache_if_the_kernel_refuses_it(
+        monkeypatch: pytest.MonkeyPatch, code: int, reason: str) -> None:
+    refuse(monkeypatch, code)
     cache = FlowCache(pytest.fail, 6784, enabled=True)
-    await nursery.start(*cache.part.tasks)
+    assert cache.part.tasks == ()
     assert flow_cache_state(cache.report()).startswith("off (")
     assert reason in cache.report()["Reason"]
     assert cache.take_bytes() == {}
+
+
+async def test_the_programs_are_loaded_for_the_first_busy_port_and_a_failure_turns_the_cache_off(
+        monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: trio.abc.Clock, tmp_path: Path) -> None:
+    def count(packets: int) -> None:
+        (tmp_path / "dev").write_text(f"\n\n{PORTS.containers[WEB].attachment.host_interface}:" + f" {packets}" * 16)
+
+    async def without_thread(function: Callable[[int], object], argument: int) -> object:
+        return function(argument)  # the mock clock does not wait for a thread
+
+    refuse(monkeypatch, errno.ENOMEM)
+    monkeypatch.setattr(trio.to_thread, "run_sync", without_thread)
+    monkeypatch.setattr(controller, "reason_unsupported", str)
+    monkeypatch.setattr(controller, "DEVICE_COUNTERS", tmp_path / "dev")
+    count(0)
+    cache = FlowCache(lambda: PORTS, 6784, enabled=True)
+    await nursery.start(*cache.part.tasks)
+    await trio.sleep(10)
+    assert cache.report()["Enabled"]
+    count(1000)
+    await trio.sleep(10)
+    assert "cannot load the eBPF programs" in cache.report()["Reason"]
+    assert [reconciler.error for reconciler in running_reconcilers()] == [None]
 
 
 def test_a_disabled_cache_has_no_task_and_names_its_option() -> None:

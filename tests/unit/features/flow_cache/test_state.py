@@ -1,4 +1,4 @@
-"""Admission and retirement of flows, and the selection of busy ports."""
+"""Admission and retirement of flows."""
 
 from dataclasses import replace
 from ipaddress import ip_address, ip_interface
@@ -6,7 +6,8 @@ from ipaddress import ip_address, ip_interface
 import pytest
 
 from weave.features.flow_cache import state
-from weave.features.flow_cache.state import Admitted, Flow, PortActivity, Qdiscs, Target, Usage
+from weave.features.flow_cache.activity import BUSY_PACKETS
+from weave.features.flow_cache.state import Admitted, Flow, Qdiscs, Target, Usage
 from weave.net.bridge.ports import BridgePorts
 from weave.net.containers.registry import VethRecord
 from weave.net.model import SLEEVE, Attachment
@@ -67,31 +68,10 @@ def test_a_flow_through_a_port_with_a_qdisc_is_not_admitted(qdisc: Qdisc) -> Non
 
 def test_a_flow_is_retired_when_it_closes_slows_down_or_moves() -> None:
     new = Admitted(flow(WEB, WEB, FAR), Target(VXLAN, True, VTEP), 0)
-    swept, busy = replace(new, swept_packets=7), Usage(packets=7 + state.BUSY_PACKETS)
+    swept, busy = replace(new, swept_packets=7), Usage(packets=7 + BUSY_PACKETS)
     assert not state.is_retired(new, Usage(), PORTS, NO_QDISCS)
     assert not state.is_retired(swept, busy, PORTS, NO_QDISCS)
     assert state.is_retired(swept, Usage(packets=8), PORTS, NO_QDISCS)
     assert state.is_retired(swept, busy._replace(is_closed=1), PORTS, NO_QDISCS)
     assert state.is_retired(swept, busy, PORTS, Qdiscs.of(1, []))
     assert state.is_retired(swept, busy, replace(PORTS, vteps={mac(FAR): bytes([192, 0, 2, 3])}), NO_QDISCS)
-
-
-def test_a_port_has_the_programs_from_its_first_busy_second_until_it_is_idle_or_gone() -> None:
-    activity = PortActivity()
-    assert [*activity.update({WEB: 1000, DB: 0}, 0)] == []
-    assert {*activity.update({WEB: 1100, DB: 100}, 1)} == {WEB, DB}
-    assert [*activity.update({WEB: 1101}, 2)] == [WEB]
-    assert [*activity.update({WEB: 1102}, 1 + state.IDLE_PORT_S)] == []
-
-
-def test_at_the_limit_a_busy_port_replaces_only_a_much_slower_port() -> None:
-    activity, first, late = PortActivity(), range(state.MAX_PORTS), state.MAX_PORTS
-    activity.update(dict.fromkeys([*first, late], 0), 0)
-    activity.update({**dict.fromkeys(first, 100), late: 0}, 1)
-    assert {*activity.update({**dict.fromkeys(first, 200), late: 150}, 2)} == {*first}
-    assert {*activity.update({**dict.fromkeys(first, 300), 0: 260, late: 300}, 3)} == {*first[1:], late}
-
-
-def test_packet_counts_are_the_sum_of_both_directions() -> None:
-    assert state.read_packet_counts("Inter-|\n face |\nvethwe1:9000 30 0 0 0 0 0 0 8000 12 0 0 0 0 0 0\n") == {
-        "vethwe1": 42}

@@ -1,0 +1,50 @@
+"""Decide which container ports run the eBPF programs of the flow cache, and when to poll their counters. Pure."""
+
+from collections.abc import Collection, Mapping
+
+MAX_PORTS = 32
+"""The maximum number of container ports with programs. Detaching takes an RCU grace period, and delays the exit."""
+BUSY_PACKETS = 50
+"""The number of packets per second from which a port gets the programs, and below which a flow is retired."""
+IDLE_PORT_S = 60.0
+"""A port loses the programs after it has not been busy for this long."""
+POLLED_PORTS_PER_S = 50
+"""The polling interval grows by a second for every so many ports, so that the cost of polling stays constant."""
+
+
+class PortActivity:
+    """Selects the busy container ports, from the packet counters of their devices."""
+
+    def __init__(self) -> None:
+        self.poll_at = 0.0
+        """The time of the next `update`. It is a whole second, so that all periodic tasks share one CPU wake-up."""
+        self._polled_at = 0.0
+        self._packets: Mapping[int, int] = {}
+        self._busy_at: dict[int, float] = {}
+
+    @property
+    def selected(self) -> Collection[int]:
+        """Return the ports that should have the programs."""
+        return self._busy_at.keys()
+
+    def update(self, packets: Mapping[int, int], now: float) -> None:
+        """Record the counters of all ports, and select the busy ports.
+
+        For hysteresis, the packet rate of a port that already runs the programs is doubled in the ranking.
+        """
+        elapsed_s = max(now - self._polled_at, 1.0)
+        rates = {port: (count - self._packets.get(port, count)) / elapsed_s for port, count in packets.items()}
+        busy = sorted((port for port, rate in rates.items() if rate >= BUSY_PACKETS),
+                      key=lambda port: (-rates[port] * (2 if port in self._busy_at else 1), port))
+        idle = sorted((port for port, at in self._busy_at.items()
+                       if port in rates and rates[port] < BUSY_PACKETS and now - at < IDLE_PORT_S),
+                      key=lambda port: (-self._busy_at[port], port))
+        selected = [*((port, now) for port in busy), *((port, self._busy_at[port]) for port in idle)]
+        self._packets, self._busy_at = packets, dict(selected[:MAX_PORTS])
+        self._polled_at, self.poll_at = now, round(now) + 1 + len(packets) // POLLED_PORTS_PER_S
+
+
+def read_packet_counts(text: str) -> dict[str, int]:
+    """Return the sum of received and sent packets for each device in the text of /proc/net/dev."""
+    rows = (line.replace(":", " ").split() for line in text.splitlines()[2:])
+    return {row[0]: int(row[2]) + int(row[10]) for row in rows}
