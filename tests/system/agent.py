@@ -19,6 +19,9 @@ LARGE_BYTES = 4000
 RESEND_S = 0.3
 """A large datagram is lost once while the sender learns the path MTU."""
 PUSHES = 4
+BUSY_BURST, BUSY_INTERVAL_S = 30, 0.1
+"""A busy connection sends 300 packets per second, which is enough for the flow cache."""
+FILLER = b"."
 SO_RCVBUFFORCE, UDP_BUFFER_BYTES = 33, 1 << 22
 """The default receive buffer has no room for one large datagram from every cell."""
 FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
@@ -38,6 +41,8 @@ class Agent:
         self._streams: set[asyncio.StreamWriter] = set()
         self._held: dict[str, tuple[socket.socket, bytearray]] = {}
         self._sequence = 0
+        self._busy: list[socket.socket] = []
+        self._next_burst: asyncio.TimerHandle | None = None
 
     async def serve(self) -> None:
         """Listen on all ports."""
@@ -66,6 +71,18 @@ class Agent:
             for writer in self._streams:
                 writer.write(line)
             await asyncio.sleep(0.05)
+
+    async def keep_busy(self, ids: list[str]) -> None:
+        """Send bursts of packets on these held connections, and no longer on others. The servers do not reply."""
+        if self._next_burst is not None:
+            self._next_burst.cancel()
+        for sock in self._busy:
+            sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)  # clears an ICMP error that a burst has caused
+        self._busy = [self._held[name][0] for name in ids if name in self._held]
+        for sock in self._busy:
+            if sock.type == socket.SOCK_STREAM:
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._send_bursts()
 
     async def release(self) -> None:
         """Close the connections that were held open."""
@@ -110,10 +127,19 @@ class Agent:
     def _on_datagram(self) -> None:
         with suppress(OSError):  # the client sends again
             data, destination, _, peer = self._udp.recvmsg(65535, 100)
+            if data == FILLER:
+                return
             source = [(level, kind, info[:16] + bytes(4)) for level, kind, info in destination]
             self._udp.sendmsg([(data[:8] + self._identify(peer)).ljust(len(data))], source, 0, peer)
 
     # -- client -----------------------------------------------------------------------------------------------------
+
+    def _send_bursts(self) -> None:
+        for sock in self._busy:
+            with suppress(OSError):  # the event interrupts the connection; the probes evaluate the outcome
+                for _ in range(BUSY_BURST):
+                    sock.send(FILLER)
+        self._next_burst = self._loop.call_later(BUSY_INTERVAL_S, self._send_bursts) if self._busy else None
 
     async def _attempt(self, probe: Probe, timeout_s: float) -> str:
         connected = asyncio.Event()

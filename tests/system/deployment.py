@@ -176,7 +176,8 @@ class Deployment:
 
     def _start_routers(self) -> None:
         options = [f"--ipalloc-range={RANGES}", f"--ipalloc-default-subnet={','.join(DEFAULT_SUBNETS)}",
-                   f"--bgp={LAN.address(GATEWAY, 4)},as=64512", f"--mtu={MTU}", *LINK_OPTIONS[self.setup.link]]
+                   f"--bgp={LAN.address(GATEWAY, 4)},as=64512", f"--mtu={MTU}", *LINK_OPTIONS[self.setup.link],
+                   *["--no-flow-cache"] * self.setup.no_flow_cache]
         if self.setup.docker:
             self.lab.up(len(HOSTS) - 1, options=options)
             options.append(f"--docker={self._directory}/docker.sock")

@@ -52,6 +52,8 @@ class Setup:
     """c2, web2 and the service of web2 are in a second subnet."""
     br_netfilter: bool = False
     strict_rp_filter: bool = False
+    no_flow_cache: bool = False
+    """The routers run with `--no-flow-cache`. Otherwise some open connections are cached when each event starts."""
     forward_drop: bool = False
     oldest_nft: bool = False
 

@@ -45,11 +45,16 @@ def broadcast(site: Deployment, command: str) -> None:
         process.receive()
 
 
+def connection_id(cell: Cell) -> str:
+    """Return the name under which the client's agent holds the connection of a cell."""
+    return f"{cell.target} {cell.backend} {cell.traffic} {cell.family}"
+
+
 def _probe(site: Deployment, case: Case, hold: bool) -> dict[str, Any]:
     cell, port = case.cell, PORTS[case.cell.traffic]
     is_ecmp = case.event is Event.SHUTDOWN and case.uses_spare and cell.is_balanced_by_bgp
     return {
-        "id": f"{cell.target} {cell.backend} {cell.traffic} {cell.family}",
+        "id": connection_id(cell),
         "address": _destination(site, cell),
         "resolver": site.resolvers[cell.client.host or ""] if cell.target is Target.NAME else None,
         "port": SERVICE_PORTS[port] if cell.target in BALANCED else port,

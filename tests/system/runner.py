@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 
-from tests.system import events, faults, invariants, prober
+from tests.system import busy, events, faults, invariants, prober
 from tests.system.deployment import Deployment, deployment
 from tests.system.known_failures import CHECK_MISSES_LOSS
 from tests.system.matrix import HOSTS, Case, Event, Phase, Setup
@@ -67,12 +67,14 @@ class Runner:
             events.add_spares(site, event)
         if event is Event.EXIT:
             self._await_spares(by_phase[Phase.RACING])
-            events.close_ports(site)
-        racing = prober.launch(site, by_phase[Phase.RACING], self._grace_s)
-        time.sleep(RACE_S if racing else 0.0)
-        recovered_at = time.monotonic() + RECOVERY_S.get(event, 0.0)
-        events.trigger(site, event)
-        results = prober.collect(site, racing)
+        with busy.cached_connections(site, event, [] if event is Event.NONE else self._working):
+            if event is Event.EXIT:
+                events.close_ports(site)
+            racing = prober.launch(site, by_phase[Phase.RACING], self._grace_s)
+            time.sleep(RACE_S if racing else 0.0)
+            recovered_at = time.monotonic() + RECOVERY_S.get(event, 0.0)
+            events.trigger(site, event)
+            results = prober.collect(site, racing)
         results |= self._converge(by_phase[Phase.NEW], recovered_at)
         prober.broadcast(site, "push")
         results |= self._converge(by_phase[Phase.OPEN], 0.0)
