@@ -25,6 +25,14 @@ class ClusterReport(TypedDict):
     """The version of the cluster's entry in the registry."""
 
 
+class LocalCluster(TypedDict):
+    """The local cluster in the response to `GET /endpoints`."""
+
+    name: str
+    ranges: list[str]
+    network_ranges: list[str]
+
+
 def render_clusters(clusters: Sequence[ClusterReport]) -> str:
     """Return the table of `weave cluster ls`."""
     rows = [(row["Name"], ",".join(row["Ranges"]) or "-", row["State"],

@@ -17,6 +17,7 @@ from typing import Protocol
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import DEFAULT_REQUEST, AddressRequest
 from weave.api.check import CheckReport
+from weave.api.clusters import LocalCluster
 from weave.api.flows import FlowQuery, FlowsReport
 from weave.api.networks import NetworkReport
 from weave.api.report import EndpointReport, Report
@@ -375,6 +376,9 @@ class Control(Protocol):
 
         A change of these IPs increments the generation that `endpoints` returns.
         """
+
+    def cluster(self) -> LocalCluster | None:
+        """Return the name and the ranges of the local cluster; None without `--cluster-name`."""
 
     async def release(self, ident: str, address: IPAddress | None) -> None:
         """Release one address of a container, or all; raise `NotFound` if the address is not allocated."""

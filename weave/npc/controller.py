@@ -223,7 +223,8 @@ class Controller:
         known = self._fail_closed.apply(self.store.cluster, knows_hosts=hosts.is_complete,
                                         knows_services=self.store.state.knows_services)
         placed = self._placement.place(known, endpoints, hosts.hosts)
-        placed = replace(placed, cluster=replace(placed.cluster, domains=self.names.addresses.known))
+        placed = replace(placed, cluster=replace(
+            placed.cluster, domains=self.names.addresses.known, identity=self.endpoint_store.identity))
         plan = plan_requests(placed.cluster, placed.local)
         self._proxied_domains = plan.domains
         steering = await self.http.follow(plan, endpoints)

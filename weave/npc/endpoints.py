@@ -3,10 +3,10 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from weave.addresses import IPAddress, ip_address, ip_interface
+from weave.addresses import IPAddress, ip_address, ip_interface, ip_network
 from weave.errors import RemoteError
 from weave.labels import POD_NAME, namespaced, pod_of
-from weave.npc.policy.model import Key, Labels
+from weave.npc.policy.model import ClusterIdentity, Key, Labels
 
 HOST = "weave:expose"
 """The container id under which the router lists a host's own addresses."""
@@ -84,6 +84,19 @@ def read_hosts(value: object) -> MeshHosts:
                           "weave-npc") from exc
 
 
+def read_identity(value: object) -> ClusterIdentity:
+    """Parse the cluster in the response to `GET /endpoints` or `GET /policy/state`. Only a named router sends one."""
+    try:
+        assert isinstance(value, Mapping)
+        item = value.get("cluster")
+        return ClusterIdentity() if item is None else ClusterIdentity(
+            str(item["name"]), *(tuple(ip_network(str(one)) for one in item[key])
+                                 for key in ("ranges", "network_ranges")))
+    except (AssertionError, KeyError, TypeError, ValueError) as exc:
+        raise RemoteError(f"the router sent an invalid cluster ({exc!r}); run the same version of the router and "
+                          "weave-npc") from exc
+
+
 def read_endpoints(value: object) -> tuple[int, list[RouterEndpoint]]:
     """Parse the response to `GET /endpoints` into generation and endpoints; raise `RemoteError` if it is invalid."""
     if not isinstance(value, Mapping) or not isinstance(value.get("endpoints"), list):
@@ -119,6 +132,7 @@ class EndpointStore:
     is_synced: bool = False
     """The router has reported its endpoints at least once."""
     hosts: MeshHosts = MeshHosts()
+    identity: ClusterIdentity = field(default_factory=ClusterIdentity)
     _current: dict[str, RouterEndpoint] = field(default_factory=dict)
     _before: dict[str, RouterEndpoint] = field(default_factory=dict)
     """The remote endpoints from before the router's restart."""

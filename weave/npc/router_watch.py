@@ -6,7 +6,7 @@ rules stay in force.
 
 import json
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
@@ -16,7 +16,7 @@ import trio
 from weave.api.http1 import HttpResponse, ResponseReader, encode_request, request_path
 from weave.errors import EnvironmentFailure, RemoteError, WeaveError
 from weave.logs import fields
-from weave.npc.endpoints import EndpointStore, MeshHosts, RouterEndpoint, read_endpoints, read_hosts
+from weave.npc.endpoints import EndpointStore, read_endpoints, read_hosts, read_identity
 from weave.system.router_command import start_command
 
 log = logging.getLogger("weave.npc")
@@ -44,14 +44,15 @@ class RouterWatch:
         """Watch the router; never returns."""
         while True:
             try:
-                generation, endpoints, hosts = await self._poll()
+                self._update(await self._poll())
             except WeaveError as exc:
                 self._disconnected(str(exc))
                 await trio.sleep(RETRY_S)
-                continue
-            self._update(generation, endpoints, hosts)
 
-    def _update(self, generation: int, endpoints: Sequence[RouterEndpoint], hosts: MeshHosts) -> None:
+    def _update(self, response: object) -> None:
+        """Store a response of the router; raise `RemoteError` and store nothing if the response is invalid."""
+        generation, endpoints = read_endpoints(response)
+        hosts, identity = read_hosts(response), read_identity(response)
         if self.error:
             self.error = ""
             self.endpoint_store.restarted(trio.current_time())
@@ -59,7 +60,7 @@ class RouterWatch:
         if generation != self._generation:
             self._generation = generation
             self.endpoint_store.apply(endpoints)
-            self.endpoint_store.hosts = hosts
+            self.endpoint_store.hosts, self.endpoint_store.identity = hosts, identity
             self.changed()
 
     def _disconnected(self, reason: str) -> None:
@@ -69,7 +70,7 @@ class RouterWatch:
                     "cannot get the router's endpoints; the current rules stay in force", extra=fields(reason=reason))
         self.error = reason
 
-    async def _poll(self) -> tuple[int, list[RouterEndpoint], MeshHosts]:
+    async def _poll(self) -> object:
         query = {} if self._generation is None else {"after": str(self._generation)}
         with trio.move_on_after(RESPONSE_DEADLINE_S):
             if self.error:  # it may have restarted with other options
@@ -80,10 +81,9 @@ class RouterWatch:
                 raise RemoteError(f"cannot list the router's endpoints (status {response.status}); run the same "
                                   "version of the router and weave-npc")
             try:
-                value = json.loads(response.body)
+                return json.loads(response.body)
             except (ValueError, RecursionError) as exc:
                 raise RemoteError("the router's response is not JSON") from exc
-            return *read_endpoints(value), read_hosts(value)
         raise EnvironmentFailure(f"the router at {self.socket} did not respond within {RESPONSE_DEADLINE_S:g} s")
 
 

@@ -180,8 +180,17 @@ def _state(controller: Controller, _: Request) -> object:
     cluster = controller.store.cluster if controller.placed is None else controller.placed.cluster
     return {"synced": controller.store.synced,
             "manifests": [*_manifests(cluster), *controller.store.originals.values()],
-            "services": list(_service_manifests(cluster)),
+            "services": list(_service_manifests(cluster)), **_joined_clusters(cluster),
             "domains": {name: sorted(map(str, found)) for name, found in cluster.domains.items()}}
+
+
+def _joined_clusters(cluster: Cluster) -> Mapping[str, object]:
+    """Return the state of joined clusters, in the format of the router's `GET /endpoints`."""
+    identity = cluster.identity
+    if not identity.name:
+        return {}
+    return {"cluster": {"name": identity.name, "ranges": list(map(str, identity.ranges)),
+                        "network_ranges": list(map(str, identity.network_ranges))}}
 
 
 def _manifests(cluster: Cluster) -> Iterator[object]:

@@ -11,6 +11,7 @@ from typing import Protocol
 import trio
 
 from weave.addresses import IPAddress, IPInterface, ip_interface
+from weave.api.clusters import LocalCluster
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, HostAddresses, Invitation
 from weave.api.errors import Conflict, NotFound, NotReady
 from weave.api.report import EndpointReport, Report
@@ -144,6 +145,13 @@ class RouterControl:
     def hosts(self) -> tuple[Sequence[HostAddresses], bool]:
         """Return the addresses of all hosts, and whether the list is complete."""
         return self.parts.hosts.report()
+
+    def cluster(self) -> LocalCluster | None:
+        """Return the name and the ranges of the local cluster; None without `--cluster-name`."""
+        settings = self.parts.settings
+        return None if settings.cluster is None else {
+            "name": settings.cluster.name, "ranges": list(map(str, settings.cluster.ranges)),
+            "network_ranges": list(map(str, settings.network_range))}
 
     async def name_service(self) -> IPAddress:
         """Return the address of the DNS server, which is an address of the bridge."""

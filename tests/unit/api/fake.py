@@ -14,6 +14,7 @@ import trio
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddress
 from weave.api.check import CheckReport, PacketsReport, PathReport, conclude, finding
+from weave.api.clusters import LocalCluster
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, ExtraAttachment, HostAddresses, Invitation
 from weave.api.egress import EgressReport, EgressRule
 from weave.api.errors import Conflict, FeatureOff, NotFound
@@ -414,6 +415,9 @@ class FakeControl:
 
     def hosts(self) -> tuple[Sequence[HostAddresses], bool]:
         return [], True
+
+    def cluster(self) -> LocalCluster | None:
+        return None
 
     async def expose(self, requests: Sequence[AddressRequest], fqdn: str | None, *,
                      masquerade: bool) -> Sequence[IPInterface]:

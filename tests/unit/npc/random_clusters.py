@@ -1,5 +1,6 @@
 """Small random clusters in which much overlaps: few labels, few addresses, few ports, every kind of rule."""
 
+from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
 from hypothesis import strategies as st
@@ -10,6 +11,7 @@ from weave.npc.policy.model import (
     AnyPort,
     BlockPeer,
     Cluster,
+    ClusterIdentity,
     ClusterPolicy,
     ContainerPort,
     EndpointSlice,
@@ -32,6 +34,7 @@ from weave.npc.policy.model import (
     Protocol,
     RequestPattern,
     Requirement,
+    Selector,
     ServicePeer,
     Tier,
     TierRule,
@@ -45,6 +48,10 @@ NODES = {f"n{number}": ip_address(f"198.51.100.{number}") for number in (1, 2)}
 MESH_ADDRESSES = {name: (ip_address(f"10.32.0.{number}"), ip_address("172.17.0.1"), ip_address(f"fd00::{number}"))
                   for number, name in enumerate(NODES, 6)}
 """Each node has bridge addresses, and the same address on docker0."""
+WEST = ClusterIdentity("west", (ip_network("10.32.0.0/12"), ip_network("fd00::/64")),
+                       (ip_network("10.32.0.0/11"), ip_network("fd00::/48")))
+REMOTE = (ip_address("10.48.0.1"), ip_address("fd00:0:0:1::1"), ip_address("10.56.0.1"))
+"""Addresses in the ranges of other clusters."""
 
 labels = st.dictionaries(st.sampled_from(("app", "tier", SERVICE_ACCOUNT_LABEL)), st.sampled_from(("a", "b")))
 requirements = st.builds(
@@ -69,10 +76,11 @@ blocks = st.builds(
              max_size=2).map(tuple))
 pod_peers = st.builds(PodPeer, st.none() | selectors, selectors)
 other_peers = st.one_of(
-    blocks, st.builds(NodePeer, selectors), st.builds(OutsidePeer, blocks, st.booleans()),
+    blocks, st.builds(NodePeer, selectors), st.builds(OutsidePeer, blocks, st.booleans(), st.booleans()),
     st.builds(HostPeer, st.booleans()), st.just(Invalid("peer")),
     st.builds(ServicePeer, st.sampled_from((None, "x")), st.sampled_from((None, "s0")), selectors))
 tier_peers = st.builds(PodPeer, selectors, selectors) | other_peers
+joined_peers = st.builds(OutsidePeer, blocks, st.booleans(), st.booleans())
 rules = st.builds(
     PolicyRule, st.none() | st.lists(pod_peers | other_peers, min_size=1, max_size=2).map(tuple),
     st.none() | st.lists(ports, min_size=1, max_size=2).map(tuple),
@@ -118,3 +126,12 @@ def clusters(draw: st.DrawFn) -> Cluster:
     )
 
 
+@st.composite
+def joined_clusters(draw: st.DrawFn) -> Cluster:
+    """Draw a cluster that may be named, with one more policy whose peers depend on joined clusters."""
+    peers = st.lists(joined_peers, min_size=1, max_size=2).map(tuple)
+    denials = st.tuples(st.builds(TierRule, st.just(""), st.just(Action.DENY), peers, st.none()))
+    policy = ClusterPolicy("joined", Tier.ADMIN, -1, Selector(), Selector(), draw(denials), draw(denials))
+    cluster = draw(clusters())
+    return replace(cluster, cluster_policies={**cluster.cluster_policies, policy.name: policy},
+                   identity=draw(st.sampled_from((WEST, WEST, ClusterIdentity()))))

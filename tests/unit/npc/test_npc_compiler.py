@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 
 from tests.conformance.policy.runner import passes
-from tests.unit.npc.random_clusters import OUTSIDE, PORTS, clusters
+from tests.unit.npc.random_clusters import OUTSIDE, PORTS, REMOTE, clusters, joined_clusters
 from weave.addresses import IPAddress
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.matching import PodConnection, Policies
@@ -45,6 +45,7 @@ def compiled(cluster: Cluster) -> PolicyRuleset:
 
 def ends(cluster: Cluster) -> list[IPAddress]:
     found = [address for pod in cluster.pods.values() for address in pod.addresses]
+    found += REMOTE if cluster.identity.name else ()
     return [*dict.fromkeys([*found, *OUTSIDE, *(one for node in cluster.nodes.values() for one in node.all_addresses)])]
 
 
@@ -62,7 +63,7 @@ def packets(cluster: Cluster) -> Iterator[FirstPacket]:
 
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None)
-@given(clusters())
+@given(clusters() | joined_clusters())
 def test_rules_decide_as_the_evaluator_does(cluster: Cluster) -> None:
     policies = Policies(cluster)
     hosts = {node: Compiler().compile(cluster, LocalPods(
@@ -80,12 +81,13 @@ def test_rules_decide_as_the_evaluator_does(cluster: Cluster) -> None:
 
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None)
-@given(clusters(), clusters(), clusters())
+@given(clusters(), clusters(), joined_clusters())
 def test_a_compiler_that_knew_other_clusters_makes_the_same_rules(one: Cluster, two: Cluster, three: Cluster) -> None:
     compiler = Compiler()
     for cluster in (one, replace(one, pods=two.pods), replace(two, policies=one.policies), three,
                     replace(three, namespaces=one.namespaces), replace(three, nodes={}),
-                    replace(three, services=one.services), replace(three, endpoint_slices={}), three):
+                    replace(three, services=one.services), replace(three, endpoint_slices={}), three,
+                    replace(three, identity=one.identity)):
         assert compiler.compile(cluster, everything_local(cluster)) == compiled(cluster)
 
 

@@ -152,7 +152,9 @@ async def _endpoints(call: ApiCall) -> ApiReply:
         found = await call.control.endpoints(after)
     generation, endpoints = found or await call.control.endpoints(None)
     hosts, is_complete = call.control.hosts()
+    cluster = call.control.cluster()
     return ApiReply(value={
+        **({} if cluster is None else {"cluster": cluster}),
         "generation": generation, "endpoints": [_endpoint_value(item) for item in endpoints],
         "hosts": [{"peer": host.peer, "nickname": host.nickname, "local": host.is_local,
                    "addresses": list(host.addresses)} for host in hosts], "hosts_complete": is_complete})

@@ -36,6 +36,7 @@ def query_controller(path: str, *words: str, **query: str) -> dict[str, object]:
 
 def running(path: str) -> "Cluster":
     """Return the pods, namespaces and policies that the running controller has loaded."""
+    from weave.npc.endpoints import read_identity
     from weave.npc.policy.manifests import gather, parse
 
     state = query_controller(path, "state")
@@ -45,4 +46,5 @@ def running(path: str) -> "Cluster":
         raise RemoteError(f"weave-npc at {path} did not return its manifests; restart it, so that it runs the same "
                           "version as this CLI")
     return replace(gather([parse(manifest) for manifest in (*manifests, *services)]), domains={
-        name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()})
+        name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()},
+        identity=read_identity(state))

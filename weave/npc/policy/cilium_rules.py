@@ -104,7 +104,13 @@ def _denied_peers(read: Fields, where: str, direction: str, problems: list[str])
     if "host" in items(read.get("fromEntities"), where):
         problems.append(f"{where}.fromEntities has 'host', but a node always reaches its own pods; this entry matches "
                         "nothing.")
-    return tuple(_with_hosts(peer) or peer for peer in peers)
+    return tuple(map(_as_denied, peers))
+
+
+def _as_denied(peer: Peer) -> Peer:
+    """Return the peer for a deny rule. A CIDR other than /0 also denies its IPs of hosts and of other clusters."""
+    block = _with_hosts(peer)
+    return peer if block is None else replace(block, matches_other_clusters=True)
 
 
 def _denied_ports(read: Fields, where: str, problems: list[str]) -> tuple[Port, ...] | None:

@@ -93,6 +93,8 @@ class Mentions:
     ranges: set[PortRange] = field(default_factory=set)
     names: set[NamedPort] = field(default_factory=set)
     has_nodes: bool = False
+    has_other_clusters: bool = False
+    """A rule distinguishes the ranges of other clusters from other addresses."""
     has_own_node: bool = False
     """A rule distinguishes the node of the selected pod from the other nodes."""
     domains: set[str] = field(default_factory=set)
@@ -114,6 +116,8 @@ def mentions_of(clusters: Iterable[Cluster]) -> Mentions:
             found.namespace_keys |= _keys(tiered.namespaces)
             for tier_rule in (*tiered.ingress, *tiered.egress):
                 _add(found, tier_rule.peers, tier_rule.ports or ())
+        if found.has_other_clusters:
+            found.blocks.update(cluster.identity.ranges, cluster.identity.network_ranges)
         for backends in (backends_of(peer, cluster) for peer in found.services):
             found.blocks.update(map(ip_network, backends.addresses))
             found.namespaces.update(namespace for namespace, _ in backends.pods)
@@ -139,7 +143,7 @@ def _add(found: Mentions, peers: Iterable[Peer], ports: Iterable[Port | Invalid]
             case DomainPeer(names):
                 found.domains.update(names)
             case OutsidePeer(addresses):
-                found.has_nodes = True
+                found.has_nodes = found.has_other_clusters = True
                 _add(found, [addresses], ())
     found.ranges |= {port for port in ports if isinstance(port, PortRange)}
     found.names |= {port for port in ports if isinstance(port, NamedPort)}

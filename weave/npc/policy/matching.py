@@ -185,9 +185,15 @@ def matches_peer(policies: Policies, peer: Peer, end: ConnectionEnd, *, own_name
         case OutsidePeer(addresses):
             is_node = any(not peer.matches_mesh_addresses or end.address in node.addresses
                           for node in policies.nodes_at(end.address))
-            return end.pod is None and not is_node and matches_peer(policies, addresses, end, own_namespace=None)
+            is_excluded = is_node or (not peer.matches_other_clusters and _is_in_other_cluster(policies, end))
+            return end.pod is None and not is_excluded and matches_peer(policies, addresses, end, own_namespace=None)
         case Invalid():
             return False
+
+
+def _is_in_other_cluster(policies: Policies, end: ConnectionEnd) -> bool:
+    return end.address is not None and any(
+        in_block(block, end.address) for block in policies.cluster.identity.other_ranges)
 
 
 def _is_backend(policies: Policies, backends: ServiceBackends, end: ConnectionEnd) -> bool:

@@ -239,11 +239,13 @@ class DomainPeer:
 
 @dataclass(frozen=True, slots=True)
 class OutsidePeer:
-    """A CIDR or domain peer that excludes the addresses of pods and nodes (CiliumNetworkPolicy)."""
+    """A CIDR or domain peer that excludes pods, nodes and the ranges of other clusters (CiliumNetworkPolicy)."""
 
     addresses: BlockPeer | DomainPeer
     matches_mesh_addresses: bool = False
     """The peer excludes only the addresses in Node objects, and not `Node.mesh_addresses`."""
+    matches_other_clusters: bool = False
+    """The peer does not exclude the ranges of other clusters."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -389,6 +391,21 @@ class Key:
 
 
 @dataclass(frozen=True, slots=True)
+class ClusterIdentity:
+    """The local cluster's place among joined clusters. All fields are empty without `--cluster-name`."""
+
+    name: str = ""
+    ranges: tuple[IPNetwork, ...] = ()
+    network_ranges: tuple[IPNetwork, ...] = ()
+    """The router's `--network-range`: at most one range per IP family."""
+
+    @property
+    def other_ranges(self) -> tuple[BlockPeer, ...]:
+        """Return the addresses that are reserved for other clusters, whether or not a cluster has joined."""
+        return tuple(BlockPeer(network, self.ranges) for network in self.network_ranges)
+
+
+@dataclass(frozen=True, slots=True)
 class Cluster:
     """A snapshot of everything that policy evaluation depends on."""
 
@@ -402,3 +419,4 @@ class Cluster:
     domains: Mapping[str, frozenset[IPAddress]] = field(default_factory=dict)
     """The learned addresses for each domain name or wildcard in the policies."""
     endpoint_slices: Mapping[Key, EndpointSlice] = field(default_factory=dict)
+    identity: ClusterIdentity = ClusterIdentity()

@@ -15,6 +15,7 @@ from weave.npc.policy.model import (
     Action,
     AnyPort,
     BlockPeer,
+    ClusterIdentity,
     ClusterPolicy,
     Direction,
     DomainPeer,
@@ -86,9 +87,9 @@ class Compiled:
     """The target chains that deny packets, by their tags."""
 
 
-def compile_policy(policy: NetworkPolicy, direction: Direction, family: int) -> Compiled:
+def compile_policy(policy: NetworkPolicy, direction: Direction, family: int, identity: ClusterIdentity) -> Compiled:
     """Return the chain that accepts the packets that a policy allows."""
-    writer = _Writer(direction, family)
+    writer = _Writer(direction, family, identity)
     for rule in (policy.egress if direction is Direction.EGRESS else policy.ingress) or ():
         is_proxied = rule.requests is not None and direction is Direction.EGRESS
         for more in writer.proxy_conditions(rule.peers) if is_proxied else [MATCH_ALL]:
@@ -96,9 +97,10 @@ def compile_policy(policy: NetworkPolicy, direction: Direction, family: int) -> 
     return writer.compiled("np")
 
 
-def compile_tier(policies: Sequence[ClusterPolicy], direction: Direction, family: int) -> Compiled:
+def compile_tier(policies: Sequence[ClusterPolicy], direction: Direction, family: int,
+                 identity: ClusterIdentity) -> Compiled:
     """Compile the cluster policies of one tier to a chain. `policies` must be in evaluation order."""
-    writer = _Writer(direction, family)
+    writer = _Writer(direction, family, identity)
     for policy in policies:
         for rule in policy.egress if direction is Direction.EGRESS else policy.ingress:
             policy_names = f"{policy.tier.value} {policy.name}" + (f" rule {rule.name}" if rule.name else "")
@@ -132,7 +134,8 @@ def deny_rules(direction: Direction, family: int, policy_names: str) -> tuple[st
 class _Writer:
     """Writes the rules of one chain."""
 
-    def __init__(self, direction: Direction, family: int) -> None:
+    def __init__(self, direction: Direction, family: int, identity: ClusterIdentity) -> None:
+        self._identity = identity
         self._direction = direction
         self._family = family
         self._rules: list[NftRule] = []
@@ -175,6 +178,8 @@ class _Writer:
             nodes = NODE_OBJECTS if peer.matches_mesh_addresses else ALL_NODES
             inside = [NotInSet(peer_of(self._direction), self._require_set(prefix, ADDRESS[self._family], contents))
                       for prefix, contents in (("pods", ALL_PODS), ("nodes", nodes))]
+            if not peer.matches_other_clusters:
+                inside += [NotInSet(peer_of(self._direction), name) for name in self._other_ranges()]
             yield from ((*matches, *inside) for matches in self._peer(peer.addresses, None))
             return
         if isinstance(peer, HostPeer):
@@ -184,14 +189,9 @@ class _Writer:
                 InSet(side, self._require_set("nodes", ADDRESS[self._family], ALL_NODES)), NotInSet(side, local))
             return
         if isinstance(peer, BlockPeer):
-            if peer.block.version != self._family:
-                return
-            ranges = ranges_of(peer)
-            if not ranges:
-                return
-            name = f"block{self._family}-{digest(ranges)}"
-            self._constant[name] = NftSet(ADDRESS[self._family], frozenset(ranges), interval=True)
-        elif isinstance(peer, PodPeer):
+            yield from ((InSet(peer_of(self._direction), name),) for name in self._block_set(peer))
+            return
+        if isinstance(peer, PodPeer):
             home = namespace if peer.namespaces is None else None
             name = self._require_set("pods", ADDRESS[self._family], PodAddresses(home, peer.namespaces, peer.pods))
         elif isinstance(peer, NodePeer):
@@ -203,6 +203,17 @@ class _Writer:
         else:
             return
         yield (InSet(peer_of(self._direction), name),)
+
+    def _block_set(self, peer: BlockPeer) -> Iterator[str]:
+        """Yield the name of a CIDR block's set; nothing if the block has no address of the chain's IP family."""
+        if peer.block.version == self._family and (ranges := ranges_of(peer)):
+            name = f"block{self._family}-{digest(ranges)}"
+            self._constant[name] = NftSet(ADDRESS[self._family], frozenset(ranges), interval=True)
+            yield name
+
+    def _other_ranges(self) -> list[str]:
+        """Return the name of the set with the ranges of other clusters; no name if there are no such ranges."""
+        return [name for block in self._identity.other_ranges for name in self._block_set(block)]
 
     def _ports(self, ports: Sequence[Port | Invalid]) -> Iterator[tuple[Match, ...]]:
         for protocol in Protocol:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from weave.addresses import IPAddress
 from weave.npc.policy.model import (
     Cluster,
+    ClusterIdentity,
     ClusterPolicy,
     Direction,
     DomainPeer,
@@ -124,6 +125,7 @@ class Compiler:
     def __init__(self) -> None:
         self._membership = SetMembership()
         self._structure = _Structure()
+        self._identity = ClusterIdentity()
         self._sets: Mapping[str, NftSet] = {}
         self._indexed: tuple[object, ...] = ()
         self._by_namespace: dict[str, list[NetworkPolicy]] = {}
@@ -134,6 +136,8 @@ class Compiler:
     def compile(self, cluster: Cluster, local: LocalPods) -> PolicyRuleset:
         """Return the ruleset for this host."""
         self._membership.update(cluster, local.node)
+        if cluster.identity != self._identity:  # the compiled chains depend on it
+            self._identity, self._structure = cluster.identity, _Structure()
         self._index(cluster)
         self._local = dict(self._local_pods(cluster, local))
         governed = [entry for pod in self._local.values() for entry in pod.governed]
@@ -254,12 +258,14 @@ class Compiler:
     def _policy(self, made: _Structure, policy: NetworkPolicy, direction: Direction, family: int) -> Compiled:
         at = (direction, family, id(policy))
         known = made.compiled.get(at) or self._structure.compiled.get(at)
-        return _enter(made, at, policy, known[1] if known else compile_policy(policy, direction, family))
+        compiled = known[1] if known else compile_policy(policy, direction, family, self._identity)
+        return _enter(made, at, policy, compiled)
 
     def _tier(self, made: _Structure, policies: Sequence[ClusterPolicy], direction: Direction, family: int) -> str:
         at = (direction, family, *map(id, policies))
         known = made.compiled.get(at) or self._structure.compiled.get(at)
-        tier = _enter(made, at, policies, known[1] if known else compile_tier(policies, direction, family))
+        compiled = known[1] if known else compile_tier(policies, direction, family, self._identity)
+        tier = _enter(made, at, policies, compiled)
         made.chains[tier.name] = tier.chain
         return tier.name
 
