@@ -33,6 +33,17 @@ class LocalCluster(TypedDict):
     network_ranges: list[str]
 
 
+class JoinedEndpointReport(TypedDict):
+    """An interface of another cluster in the response to `GET /endpoints`."""
+
+    cluster: str
+    """The cluster of the router that announces the interface."""
+    addresses: list[str]
+    labels: dict[str, str]
+    host: bool
+    """The interface is a host's bridge."""
+
+
 def render_clusters(clusters: Sequence[ClusterReport]) -> str:
     """Return the table of `weave cluster ls`."""
     rows = [(row["Name"], ",".join(row["Ranges"]) or "-", row["State"],

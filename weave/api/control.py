@@ -17,7 +17,7 @@ from typing import Protocol
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import DEFAULT_REQUEST, AddressRequest
 from weave.api.check import CheckReport
-from weave.api.clusters import LocalCluster
+from weave.api.clusters import JoinedEndpointReport, LocalCluster
 from weave.api.flows import FlowQuery, FlowsReport
 from weave.api.networks import NetworkReport
 from weave.api.report import EndpointReport, Report
@@ -379,6 +379,12 @@ class Control(Protocol):
 
     def cluster(self) -> LocalCluster | None:
         """Return the name and the ranges of the local cluster; None without `--cluster-name`."""
+
+    async def joined_generation(self, after: int | None) -> int:
+        """Return the generation of the endpoints of other clusters, as soon as it differs from `after` (long poll)."""
+
+    def joined_endpoints(self) -> Sequence[JoinedEndpointReport]:
+        """Return the interfaces of other clusters."""
 
     async def release(self, ident: str, address: IPAddress | None) -> None:
         """Release one address of a container, or all; raise `NotFound` if the address is not allocated."""

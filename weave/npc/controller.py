@@ -224,7 +224,8 @@ class Controller:
                                         knows_services=self.store.state.knows_services)
         placed = self._placement.place(known, endpoints, hosts.hosts)
         placed = replace(placed, cluster=replace(
-            placed.cluster, domains=self.names.addresses.known, identity=self.endpoint_store.identity))
+            placed.cluster, domains=self.names.addresses.known, identity=self.endpoint_store.identity,
+            joined_endpoints=self.endpoint_store.joined_endpoints))
         plan = plan_requests(placed.cluster, placed.local)
         self._proxied_domains = plan.domains
         steering = await self.http.follow(plan, endpoints)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from weave.addresses import IPAddress, ip_address, ip_interface, ip_network
 from weave.errors import RemoteError
 from weave.labels import POD_NAME, namespaced, pod_of
-from weave.npc.policy.model import ClusterIdentity, Key, Labels
+from weave.npc.policy.model import ClusterIdentity, JoinedEndpoint, Key, Labels
 
 HOST = "weave:expose"
 """The container id under which the router lists a host's own addresses."""
@@ -97,6 +97,19 @@ def read_identity(value: object) -> ClusterIdentity:
                           "weave-npc") from exc
 
 
+def read_joined(value: object) -> tuple[int | None, tuple[JoinedEndpoint, ...] | None]:
+    """Parse the generation and the list of the endpoints of other clusters; each is None if the response omits it."""
+    try:
+        assert isinstance(value, Mapping)
+        generation, listed = value.get("joined_generation"), value.get("joined_endpoints")
+        return None if generation is None else int(generation), None if listed is None else tuple(JoinedEndpoint(
+            str(item["cluster"]), tuple(ip_address(str(one)) for one in item["addresses"]),
+            {str(key): str(text) for key, text in item["labels"].items()}, bool(item["host"])) for item in listed)
+    except (AssertionError, AttributeError, KeyError, TypeError, ValueError) as exc:
+        raise RemoteError(f"the router sent an invalid endpoint of another cluster ({exc!r}); run the same version of "
+                          "the router and weave-npc") from exc
+
+
 def read_endpoints(value: object) -> tuple[int, list[RouterEndpoint]]:
     """Parse the response to `GET /endpoints` into generation and endpoints; raise `RemoteError` if it is invalid."""
     if not isinstance(value, Mapping) or not isinstance(value.get("endpoints"), list):
@@ -133,6 +146,7 @@ class EndpointStore:
     """The router has reported its endpoints at least once."""
     hosts: MeshHosts = MeshHosts()
     identity: ClusterIdentity = field(default_factory=ClusterIdentity)
+    joined_endpoints: tuple[JoinedEndpoint, ...] = ()
     _current: dict[str, RouterEndpoint] = field(default_factory=dict)
     _before: dict[str, RouterEndpoint] = field(default_factory=dict)
     """The remote endpoints from before the router's restart."""

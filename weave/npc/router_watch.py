@@ -16,7 +16,7 @@ import trio
 from weave.api.http1 import HttpResponse, ResponseReader, encode_request, request_path
 from weave.errors import EnvironmentFailure, RemoteError, WeaveError
 from weave.logs import fields
-from weave.npc.endpoints import EndpointStore, read_endpoints, read_hosts, read_identity
+from weave.npc.endpoints import EndpointStore, read_endpoints, read_hosts, read_identity, read_joined
 from weave.system.router_command import start_command
 
 log = logging.getLogger("weave.npc")
@@ -39,6 +39,8 @@ class RouterWatch:
     has_dns: bool = True
     """The router serves DNS, unless it was started with `--no-dns`."""
     _generation: int | None = field(default=None)
+    _joined_generation: int | None = field(default=None)
+    """The generation of the endpoints of other clusters; None if the router has no `--cluster-name`."""
 
     async def run(self) -> None:
         """Watch the router; never returns."""
@@ -53,10 +55,14 @@ class RouterWatch:
         """Store a response of the router; raise `RemoteError` and store nothing if the response is invalid."""
         generation, endpoints = read_endpoints(response)
         hosts, identity = read_hosts(response), read_identity(response)
+        joined_generation, joined = read_joined(response)
         if self.error:
             self.error = ""
             self.endpoint_store.restarted(trio.current_time())
             log.info("watching the router's endpoints", extra=fields(endpoints=len(endpoints)))
+        if joined_generation != self._joined_generation or self._generation is None:
+            self._joined_generation, self.endpoint_store.joined_endpoints = joined_generation, joined or ()
+            self.changed()
         if generation != self._generation:
             self._generation = generation
             self.endpoint_store.apply(endpoints)
@@ -72,6 +78,8 @@ class RouterWatch:
 
     async def _poll(self) -> object:
         query = {} if self._generation is None else {"after": str(self._generation)}
+        if query and self._joined_generation is not None:  # older routers reject this parameter
+            query["joined_after"] = str(self._joined_generation)
         with trio.move_on_after(RESPONSE_DEADLINE_S):
             if self.error:  # it may have restarted with other options
                 response = await http_get(self.socket, request_path("dns-address"))

@@ -1,13 +1,15 @@
 """Connect the feature `clusters` to the router's controllers. A router that was never named loads none of it."""
 
+import secrets
 from typing import TYPE_CHECKING
 
 from weave.api.clusters import ClusterReport
 from weave.api.control import ContainerAttachment
+from weave.controllers.change_counter import ChangeCounter
 from weave.controllers.containers import names
 from weave.controllers.part import Part
 from weave.features.docker.networks import Networks
-from weave.router.controllers import Controllers
+from weave.router.controllers import GENERATION_BITS, Controllers
 from weave.router.state import SelfState
 
 if TYPE_CHECKING:
@@ -20,12 +22,14 @@ class JoinedClusters:
 
     def __init__(self, router: Controllers, state: SelfState, networks: Networks) -> None:
         self.controller: Clusters | None = None
+        self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
+        """Counts the changes of the endpoints of other clusters."""
         self.base_parts: list[Part] = []
         self.parts: list[Part] = []
         self._routes: ClusterRoutes | None = None
         if router.settings.cluster is not None:
             self._routes = _cluster_routes(router)
-            self.controller = _controller(router, self._routes, networks)
+            self.controller = _controller(router, self._routes, networks, self.endpoint_watch)
             self.base_parts, self.parts = [self.controller.base_part], [self.controller.part]
         elif any(state.inter_cluster_rows.values()):
             from weave.features.clusters.cleanup import cleanup_part
@@ -53,9 +57,13 @@ def _cluster_routes(router: Controllers) -> "ClusterRoutes":
     return ClusterRoutes(interfaces, router.settings.ipalloc_default_subnet)
 
 
-def _controller(router: Controllers, routes: "ClusterRoutes", networks: Networks) -> "Clusters":
+def _controller(router: Controllers, routes: "ClusterRoutes", networks: Networks, watch: ChangeCounter) -> "Clusters":
     from weave.features.clusters.controller import ClusterHost, Clusters
     from weave.features.clusters.exchange import Imports
+
+    def endpoints_changed() -> None:
+        links.peers_changed()
+        watch.advance()
 
     settings, links = router.settings, router.link_manager
     assert settings.cluster is not None
@@ -63,7 +71,7 @@ def _controller(router: Controllers, routes: "ClusterRoutes", networks: Networks
     controller = Clusters(settings.cluster, settings.network_range, settings.cluster_peer, ClusterHost(
         me=router.me, mesh=router.mesh, inter_cluster=router.inter_cluster, store=router.disk,
         persister=router.persister, linked=router.linked, routes=routes, network_of=networks.network_of,
-        imports=Imports(links.joined_table, router.catalogue, router.multicast.entries_changed, links.peers_changed),
+        imports=Imports(links.joined_table, router.catalogue, router.multicast.entries_changed, endpoints_changed),
         routes_into=router.datapath.routes_into))
     networks.on_changed.append(lambda: controller.exporter.channel_changed(names.CHANNEL))
     router.exposure.on_addresses.append(lambda _addresses: routes.reconciler.trigger())

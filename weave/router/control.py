@@ -11,7 +11,7 @@ from typing import Protocol
 import trio
 
 from weave.addresses import IPAddress, IPInterface, ip_interface
-from weave.api.clusters import LocalCluster
+from weave.api.clusters import JoinedEndpointReport, LocalCluster
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, HostAddresses, Invitation
 from weave.api.errors import Conflict, NotFound, NotReady
 from weave.api.report import EndpointReport, Report
@@ -152,6 +152,15 @@ class RouterControl:
         return None if settings.cluster is None else {
             "name": settings.cluster.name, "ranges": list(map(str, settings.cluster.ranges)),
             "network_ranges": list(map(str, settings.network_range))}
+
+    async def joined_generation(self, after: int | None) -> int:
+        """Long poll: return the generation of the endpoints of other clusters as soon as it differs from `after`."""
+        return await self.parts.clusters.endpoint_watch.beyond(after)
+
+    def joined_endpoints(self) -> Sequence[JoinedEndpointReport]:
+        """Return the interfaces of other clusters."""
+        controller = self.parts.clusters.controller
+        return [] if controller is None else controller.endpoints()
 
     async def name_service(self) -> IPAddress:
         """Return the address of the DNS server, which is an address of the bridge."""

@@ -14,7 +14,7 @@ import trio
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddress
 from weave.api.check import CheckReport, PacketsReport, PathReport, conclude, finding
-from weave.api.clusters import LocalCluster
+from weave.api.clusters import JoinedEndpointReport, LocalCluster
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, ExtraAttachment, HostAddresses, Invitation
 from weave.api.egress import EgressReport, EgressRule
 from weave.api.errors import Conflict, FeatureOff, NotFound
@@ -418,6 +418,14 @@ class FakeControl:
 
     def cluster(self) -> LocalCluster | None:
         return None
+
+    async def joined_generation(self, after: int | None) -> int:
+        if after == 3:
+            await trio.sleep_forever()
+        return 3
+
+    def joined_endpoints(self) -> Sequence[JoinedEndpointReport]:
+        return []
 
     async def expose(self, requests: Sequence[AddressRequest], fqdn: str | None, *,
                      masquerade: bool) -> Sequence[IPInterface]:

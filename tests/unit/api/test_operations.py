@@ -243,6 +243,20 @@ def test_masquerading_is_the_default() -> None:
     assert control.masquerade is False
 
 
+@pytest.mark.parametrize(("query", "waited_s", "is_listed"), [
+    ("", 0, True), ("?after=6", 0, False), ("?after=7", 25, False), ("?after=6&joined_after=3", 0, False),
+    ("?after=7&joined_after=3", 25, False), ("?after=7&joined_after=2", 0, True)])
+async def test_a_watcher_gets_the_endpoints_of_other_clusters_only_on_request(
+        query: str, waited_s: int, is_listed: bool, autojump_clock: object) -> None:
+    class Named(FakeControl):
+        def cluster(self) -> Any:
+            return {"name": "west", "ranges": [], "network_ranges": []}
+
+    began = trio.current_time()
+    response = await ask_app(Named(), "GET", f"/endpoints{query}")
+    assert (round(trio.current_time() - began), "joined_endpoints" in response.json) == (waited_s, is_listed)
+
+
 def test_an_endpoint_watcher_gets_the_current_state_when_nothing_changes() -> None:
     async def main() -> Any:
         began = trio.current_time()

@@ -6,18 +6,21 @@ from ipaddress import ip_address, ip_network
 from hypothesis import strategies as st
 
 from weave.npc.policy.model import (
+    CLUSTER_LABEL,
     SERVICE_ACCOUNT_LABEL,
     Action,
     AnyPort,
     BlockPeer,
     Cluster,
     ClusterIdentity,
+    ClusterPeer,
     ClusterPolicy,
     ContainerPort,
     EndpointSlice,
     HostPeer,
     IcmpType,
     Invalid,
+    JoinedEndpoint,
     Key,
     NamedPort,
     Namespace,
@@ -80,7 +83,14 @@ other_peers = st.one_of(
     st.builds(HostPeer, st.booleans()), st.just(Invalid("peer")),
     st.builds(ServicePeer, st.sampled_from((None, "x")), st.sampled_from((None, "s0")), selectors))
 tier_peers = st.builds(PodPeer, selectors, selectors) | other_peers
-joined_peers = st.builds(OutsidePeer, blocks, st.booleans(), st.booleans())
+cluster_selectors = st.lists(st.builds(
+    Requirement, st.just(CLUSTER_LABEL), st.sampled_from((Operator.IN, Operator.NOT_IN)),
+    st.frozensets(st.sampled_from(("west", "east", "north")), min_size=1)), max_size=1).map(make_selector)
+joined_peers = st.builds(OutsidePeer, blocks, st.booleans(), st.booleans()) | st.builds(
+    ClusterPeer, cluster_selectors, st.builds(PodPeer, st.just(Selector()) | selectors, selectors), st.booleans())
+joined_endpoints = st.lists(st.builds(
+    JoinedEndpoint, st.sampled_from(("east", "north")), st.sampled_from((REMOTE[:2], REMOTE[2:])), labels,
+    st.sampled_from((False, False, True))), max_size=3).map(tuple)
 rules = st.builds(
     PolicyRule, st.none() | st.lists(pod_peers | other_peers, min_size=1, max_size=2).map(tuple),
     st.none() | st.lists(ports, min_size=1, max_size=2).map(tuple),
@@ -134,4 +144,5 @@ def joined_clusters(draw: st.DrawFn) -> Cluster:
     policy = ClusterPolicy("joined", Tier.ADMIN, -1, Selector(), Selector(), draw(denials), draw(denials))
     cluster = draw(clusters())
     return replace(cluster, cluster_policies={**cluster.cluster_policies, policy.name: policy},
-                   identity=draw(st.sampled_from((WEST, WEST, ClusterIdentity()))))
+                   identity=draw(st.sampled_from((WEST, WEST, ClusterIdentity()))),
+                   joined_endpoints=draw(joined_endpoints))

@@ -9,25 +9,36 @@ from tests.conformance.policy.runner import passes
 from tests.unit.npc.test_cilium_peers import ALL, manifest
 from weave.addresses import ip_address, ip_network
 from weave.errors import RemoteError
-from weave.npc.endpoints import read_identity
+from weave.labels import NAMESPACE, POD_NAME, POD_NAMESPACE
+from weave.npc.endpoints import read_identity, read_joined
+from weave.npc.explain.unmatched import ineffective_peers
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.groups import GroupKind, PortGroup, group_ends, mentions_of
 from weave.npc.policy.manifests import gather, parse, with_implied_namespaces
 from weave.npc.policy.matching import PodConnection, Policies
 from weave.npc.policy.matrix import Matrix
-from weave.npc.policy.model import Cluster, Key, Protocol
+from weave.npc.policy.model import CLUSTER_LABEL, Cluster, Key, Protocol
 from weave.npc.ruleset.compiler import Compiler, LocalPods
 from weave.npc.ruleset.interpreter import FirstPacket
 
 WEB = ip_address("10.32.0.2")
-ENDS = {"db": "10.32.0.3", "east db": "10.48.0.1", "unknown": "10.63.0.1", "world": "198.51.100.1"}
-NAMED = {"cluster": {"name": "west", "ranges": ["10.32.0.0/12"], "network_ranges": ["10.32.0.0/11"]}}
+ENDS = {"db": "10.32.0.3", "east db": "10.48.0.1", "unknown": "10.63.0.1", "world": "198.51.100.1",
+        "east job": "10.48.0.2", "east shop": "10.48.0.3", "east host": "10.48.0.4", "north db": "10.56.0.1",
+        "south pod": "10.60.0.1"}
+LABELS = {"east db": {"app": "db"}, "east job": {"app": "job"}, "east shop": {"app": "db", NAMESPACE: "shop"},
+          "east host": {}, "north db": {"app": "db", CLUSTER_LABEL: "east"},
+          "south pod": {POD_NAME: "db", POD_NAMESPACE: "default"}}
+"""The endpoints of other clusters. The container in north claims to be in east."""
+NAMED = {"cluster": {"name": "west", "ranges": ["10.32.0.0/12"], "network_ranges": ["10.32.0.0/11"]},
+         "joined_endpoints": [{"cluster": name.split()[0], "addresses": [ENDS[name]], "labels": labels,
+                               "host": name == "east host"} for name, labels in LABELS.items()]}
 
 
 def cluster(policy: Any, response: Any = NAMED) -> Cluster:
     objects = [manifest("Pod", "web", labels={"app": "web"}, status={"podIP": str(WEB)}),
                manifest("Pod", "db", labels={"app": "db"}, status={"podIP": ENDS["db"]}), policy]
     return replace(with_implied_namespaces(gather([parse(one) for one in objects])), identity=read_identity(response),
+                   joined_endpoints=read_joined(response)[1] or (),
                    domains={"db.example": frozenset(map(ip_address, ENDS.values()))})
 
 
@@ -92,3 +103,48 @@ def test_without_a_cluster_name_every_other_address_is_world() -> None:
 def test_an_invalid_cluster_is_an_error(value: Any) -> None:
     with pytest.raises(RemoteError, match="invalid cluster"):
         read_identity({"cluster": value})
+
+
+def selector(name: str, **labels: str) -> Any:
+    return {"matchLabels": {f"k8s:{CLUSTER_LABEL}": name, **labels}}
+
+
+EVERY_CLUSTER = {"matchExpressions": [{"key": CLUSTER_LABEL, "operator": "Exists"}]}
+TEAM = {"io.cilium.k8s.namespace.labels.team": "a"}
+
+
+@pytest.mark.parametrize(("peer", "matched", "warning"), [
+    (selector("east", app="db"), {"east db"}, ""), (selector("east"), {"east db", "east job"}, ""),
+    (selector("east", **{POD_NAMESPACE: "shop"}), {"east shop"}, ""), (selector("west"), {"db"}, ""),
+    (selector("north"), {"north db"}, ""), (selector("south"), {"south pod"}, ""),
+    ({"matchLabels": {"app": "db"}}, {"db"}, ""),
+    (EVERY_CLUSTER, {"db", "east db", "east job", "north db", "south pod"}, ""),
+    ({"matchExpressions": [{"key": CLUSTER_LABEL, "operator": "NotIn", "values": ["west", "east"]},
+                           {"key": "app", "operator": "NotIn", "values": ["job"]}]}, {"north db"}, "Kubernetes pods"),
+    (selector("east", **TEAM), set(), "namespace labels"), (selector("typo"), set(), "no selected cluster")])
+def test_selectors_with_a_cluster(peer: Any, matched: set[str], warning: str) -> None:
+    known = cluster(cilium(egress=[{"toEndpoints": [peer]}]))
+    assert allowed(known) == matched
+    assert allowed(cluster(cilium(ingress=[{"fromEndpoints": [peer]}])), is_ingress=True) == matched
+    assert [warning in text for _, text in ineffective_peers(known)] == ([True] if warning else [])
+
+
+@pytest.mark.parametrize(("peer", "denied"), [
+    (selector("east", app="db"), {"east db", "unknown"}), (selector("west"), {"db"}),
+    (selector("south", app="job"), {"south pod", "unknown"}),
+    (selector("east", **TEAM), {"east db", "east job", "east shop", "unknown"})])
+def test_a_deny_rule_also_matches_unknown_labels_and_addresses(peer: Any, denied: set[str]) -> None:
+    assert set(ENDS) - allowed(cluster(cilium(egress=[ALL], egressDeny=[{"toEndpoints": [peer]}]))) == denied
+
+
+def test_required_labels_apply_to_other_clusters() -> None:
+    rule = {"toEndpoints": [EVERY_CLUSTER], "toRequires": [{"matchLabels": {"app": "db"}}]}
+    assert allowed(cluster(cilium(egress=[rule]))) == {"db", "east db", "north db"}
+
+
+def test_without_a_cluster_name_a_selector_for_a_cluster_fails_closed() -> None:
+    rule = {"toEndpoints": [selector("east")]}
+    known = cluster(cilium(egress=[rule]), {})
+    assert allowed(known) == allowed(cluster(cilium(egress=[ALL], egressDeny=[rule]), {})) == set()
+    assert ["no --cluster-name" in text for _, text in ineffective_peers(known)] == [True]
+    assert allowed(cluster(cilium(egress=[{"toEndpoints": [EVERY_CLUSTER]}]), {})) == {"db"}

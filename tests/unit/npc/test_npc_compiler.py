@@ -87,7 +87,7 @@ def test_a_compiler_that_knew_other_clusters_makes_the_same_rules(one: Cluster, 
     for cluster in (one, replace(one, pods=two.pods), replace(two, policies=one.policies), three,
                     replace(three, namespaces=one.namespaces), replace(three, nodes={}),
                     replace(three, services=one.services), replace(three, endpoint_slices={}), three,
-                    replace(three, identity=one.identity)):
+                    replace(three, joined_endpoints=()), replace(three, identity=one.identity)):
         assert compiler.compile(cluster, everything_local(cluster)) == compiled(cluster)
 
 

@@ -88,6 +88,26 @@ async def test_the_router_is_followed_through_its_absence(tmp_path: Path) -> Non
     assert asked[:3] == ["/endpoints", "/endpoints?after=1", "/endpoints?after=2"]
 
 
+async def test_the_endpoints_of_other_clusters_are_kept_until_the_router_lists_them_again(tmp_path: Path) -> None:
+    db = {"cluster": "east", "addresses": ["10.48.0.1"], "labels": {}, "host": False}
+    responses = [{"joined_generation": 1, "joined_endpoints": [db]}, {"joined_generation": 1},
+                 {"joined_generation": 2, "joined_endpoints": [db, db]}]
+    store, asked = EndpointStore(), list[tuple[str, int]]()
+
+    def answers(path: str) -> tuple[int, object]:
+        if path == "/dns-address":
+            return 404, {}
+        asked.append((path.partition("after=1")[2], len(store.joined_endpoints)))
+        return 200, {"generation": 1, "endpoints": [], **(responses.pop(0) if responses else {})}
+
+    async with trio.open_nursery() as nursery:
+        async with fake_router(tmp_path / "s", answers):
+            nursery.start_soon(RouterWatch(tmp_path / "s", store, lambda: None).run)
+            await until(lambda: len(asked) >= 5)
+        nursery.cancel_scope.cancel()
+    assert asked[:5] == [("", 0), ("&joined_after=1", 1), ("&joined_after=1", 1), ("&joined_after=2", 2), ("", 0)]
+
+
 @pytest.mark.parametrize(("status", "value"), [(404, {}), (200, {"what": 1}), (200, [])])
 async def test_invalid_router_response_is_an_error(tmp_path: Path, status: int, value: object) -> None:
     watch = RouterWatch(tmp_path / "s", EndpointStore(), lambda: None)

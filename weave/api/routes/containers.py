@@ -146,18 +146,38 @@ def _extra_value(extra: ExtraAttachment) -> dict[str, object]:
 
 
 async def _endpoints(call: ApiCall) -> ApiReply:
-    after = call.number("after")
+    after, joined_after = call.number("after"), call.number("joined_after")
     found: tuple[int, Sequence[EndpointReport]] | None = None
-    with trio.move_on_after(WATCH_S):
-        found = await call.control.endpoints(after)
+    with trio.move_on_after(WATCH_S) as waiting:
+        async with trio.open_nursery() as nursery:
+            if joined_after is not None:
+                nursery.start_soon(_cancel_on_joined_change, call, joined_after, waiting)
+            found = await call.control.endpoints(after)
+            waiting.cancel()
     generation, endpoints = found or await call.control.endpoints(None)
     hosts, is_complete = call.control.hosts()
-    cluster = call.control.cluster()
     return ApiReply(value={
-        **({} if cluster is None else {"cluster": cluster}),
+        **await _clusters_value(call, after, joined_after),
         "generation": generation, "endpoints": [_endpoint_value(item) for item in endpoints],
         "hosts": [{"peer": host.peer, "nickname": host.nickname, "local": host.is_local,
                    "addresses": list(host.addresses)} for host in hosts], "hosts_complete": is_complete})
+
+
+async def _cancel_on_joined_change(call: ApiCall, joined_after: int, waiting: trio.CancelScope) -> None:
+    await call.control.joined_generation(joined_after)
+    waiting.cancel()
+
+
+async def _clusters_value(call: ApiCall, after: int | None, joined_after: int | None) -> dict[str, object]:
+    """Describe joined clusters. A watcher gets their endpoints only if it sends an outdated `joined_after`."""
+    cluster = call.control.cluster()
+    if cluster is None:
+        return {}
+    generation = await call.control.joined_generation(None)
+    value: dict[str, object] = {"cluster": cluster, "joined_generation": generation}
+    if after is None or joined_after not in (None, generation):
+        value["joined_endpoints"] = call.control.joined_endpoints()
+    return value
 
 
 def _endpoint_value(endpoint: EndpointReport) -> dict[str, object]:
@@ -228,6 +248,8 @@ OPERATIONS = (
               deadline_s=WAIT_DEADLINE_S, waits=True, fields=(
                   Field("after", FieldShape.NUMBER, "Wait until the generation differs from this value.", 1,
                         maximum=MAX_GENERATION),
+                  Field("joined_after", FieldShape.NUMBER, "Also stop waiting when `joined_generation` differs from "
+                        "this value, and then list the endpoints of other clusters.", 1, maximum=MAX_GENERATION),
               )),
     Operation("POST", "/expose", "Expose the host on the network", _expose, _ADDRESSES_ANSWER,
               subject="containers", deadline_s=WAIT_DEADLINE_S, waits=True, fields=(

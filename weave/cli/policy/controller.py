@@ -36,7 +36,7 @@ def query_controller(path: str, *words: str, **query: str) -> dict[str, object]:
 
 def running(path: str) -> "Cluster":
     """Return the pods, namespaces and policies that the running controller has loaded."""
-    from weave.npc.endpoints import read_identity
+    from weave.npc.endpoints import read_identity, read_joined
     from weave.npc.policy.manifests import gather, parse
 
     state = query_controller(path, "state")
@@ -47,4 +47,4 @@ def running(path: str) -> "Cluster":
                           "version as this CLI")
     return replace(gather([parse(manifest) for manifest in (*manifests, *services)]), domains={
         name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()},
-        identity=read_identity(state))
+        identity=read_identity(state), joined_endpoints=read_joined(state)[1] or ())

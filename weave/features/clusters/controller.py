@@ -13,9 +13,10 @@ import trio
 
 from store import Store
 from weave.addresses import IPAddress, IPNetwork
-from weave.api.clusters import UNREACHABLE, ClusterReport
+from weave.api.clusters import UNREACHABLE, ClusterReport, JoinedEndpointReport
 from weave.api.errors import Conflict, NotFound
 from weave.clusters import CLUSTER, JOIN_VERSION, Cluster
+from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.controllers.containers.range_watch import is_inside
 from weave.controllers.disk import Persister
 from weave.controllers.links.linked_peers import LinkedPeers
@@ -118,6 +119,14 @@ class Clusters:
     def reports(self) -> list[ClusterReport]:
         """Return one row for each cluster, the local cluster first."""
         return self.state.reports(self._inter.core.reachable())
+
+    def endpoints(self) -> list[JoinedEndpointReport]:
+        """Return the interfaces of the joined clusters. An interface belongs to the cluster of its router."""
+        table, peers = self._host.imports.endpoints, self.state.joined_peers()
+        table.reachable(self._host.linked.reachable())
+        return [{"cluster": peers[one.peer].name, "addresses": [str(address.ip) for address in one.addresses],
+                 "labels": dict(one.labels), "host": one.container == EXPOSE_IDENT}
+                for one in table.endpoints() if one.peer in peers]
 
     def hosts(self, name: str) -> list[PeerName]:
         """Return the known peers of a cluster, reachable or not, sorted."""

@@ -1,8 +1,8 @@
 """Copy endpoints, names and multicast groups between this router and the inter-cluster mesh.
 
 A router exports only its own entries, and imports only the entries of joined clusters. Imported entries go to the links
-and to DNS. They never reach IPAM, services, VIPs, egress rules or network policy, so a selector cannot match a
-container of another cluster. An imported address must lie in the range of its cluster.
+and to DNS. They never reach IPAM, services, VIPs or egress rules. Network policy receives them separately from the
+local cluster's endpoints. An imported address must lie in the range of its cluster.
 """
 
 from collections import Counter

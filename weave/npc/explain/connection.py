@@ -14,6 +14,7 @@ from weave.npc.policy.matching import ConnectionEnd, PodConnection, Policies, ru
 from weave.npc.policy.model import (
     AnyPort,
     BlockPeer,
+    ClusterPeer,
     Direction,
     DomainPeer,
     HostPeer,
@@ -175,6 +176,9 @@ def describe_peer(peer: Peer) -> str:
                 return f"{which} of its namespace"
             return f"{which} of namespaces {describe(namespaces)}" if namespaces.requirements else (
                 f"{which} of all namespaces")
+        case ClusterPeer(clusters, local):
+            return f"{describe_peer(local)} in " + (
+                f"clusters {describe(clusters)}" if clusters.requirements else "all clusters")
         case BlockPeer(block, excepts):
             return f"{block}" + (f" except {', '.join(map(str, excepts))}" if excepts else "")
         case DomainPeer(names):

@@ -7,11 +7,13 @@ from itertools import chain
 
 from weave.npc.explain.connection import PREPOSITIONS, describe_peer
 from weave.npc.policy.cilium_peers import CONTROL_PLANE
+from weave.npc.policy.joined import why_unresolved
 from weave.npc.policy.matching import Policies, rules_of, tier_rules_of
 from weave.npc.policy.model import (
     DNS_PORT,
     BlockPeer,
     Cluster,
+    ClusterPeer,
     ClusterPolicy,
     Direction,
     Labels,
@@ -61,7 +63,7 @@ def unmatched(cluster: Cluster, namespaces: Collection[str] | None = None) -> It
 
 
 def ineffective_peers(cluster: Cluster) -> Iterator[tuple[str, str]]:
-    """Yield a policy name and a warning for each node, service or CIDR peer that matches nothing in this cluster."""
+    """Yield a policy name and a warning for each node, service, CIDR or cluster peer that cannot match as written."""
     policies = Policies(cluster)
     named: list[tuple[object, NetworkPolicy | ClusterPolicy]] = [
         *cluster.policies.items(), *cluster.cluster_policies.items()]
@@ -70,6 +72,9 @@ def ineffective_peers(cluster: Cluster) -> Iterator[tuple[str, str]]:
         for peer in dict.fromkeys(peer for rule in rules for peer in rule.peers or ()):
             if reason := _why_ineffective(policies, peer, rules):
                 yield str(name), f"{reason}, so the rule for {describe_peer(peer)} matches nothing."
+            elif isinstance(peer, ClusterPeer) and (reason := why_unresolved(peer, cluster)):
+                effect = "also denies" if peer.is_denied else "does not allow"
+                yield str(name), f"{reason}, so the rule for {describe_peer(peer)} {effect} peers that it cannot check."
 
 
 def _why_ineffective(policies: Policies, peer: Peer, rules: Sequence[PolicyRule | TierRule]) -> str:

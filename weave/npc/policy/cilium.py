@@ -28,10 +28,12 @@ from weave.npc.policy.fields import Fields, ManifestError, fields, quoted, requi
 from weave.npc.policy.model import (
     Action,
     Cluster,
+    ClusterPeer,
     ClusterPolicy,
     CombinedPolicy,
     NetworkPolicy,
     Operator,
+    Peer,
     PodPeer,
     PolicyRule,
     Requirement,
@@ -97,7 +99,16 @@ class _Policy:
     def _at_home(self, rule: TierRule) -> TierRule:
         return replace(rule, peers=tuple(
             PodPeer(self.home, peer.pods) if isinstance(peer, PodPeer) and peer.namespaces is None else peer
-            for peer in rule.peers))
+            for peer in map(self._in_clusters, rule.peers)))
+
+    def _in_clusters(self, peer: Peer) -> Peer:
+        if isinstance(peer, ClusterPeer) and peer.pods.namespaces is None:
+            return replace(peer, pods=PodPeer(self.home, peer.pods.pods))
+        return peer
+
+    def with_namespaces(self, rules: Sequence[PolicyRule]) -> tuple[PolicyRule, ...]:
+        """Return the rules with a namespace selector in each `ClusterPeer`; the default is the policy's namespace."""
+        return tuple(replace(rule, peers=rule.peers and tuple(map(self._in_clusters, rule.peers))) for rule in rules)
 
     def accepting(self, direction: str, rules: Sequence[PolicyRule], reason: str) -> Sequence[TierRule]:
         """Convert Cilium allow rules to ClusterNetworkPolicy rules, omitting the unsupported HTTP rules."""
@@ -203,7 +214,8 @@ def _combined(policy: _Policy, opened: Mapping[str, Sequence[PolicyRule]], denie
             parts.append(policy.in_tier(Tier.BASELINE, FIRST, _ISOLATES, {
                 direction: _ISOLATING for direction, is_isolated in isolated.items() if is_isolated}))
     else:
-        ingress, egress = (tuple(opened[direction]) if isolated[direction] else None for direction in DIRECTIONS)
+        ingress, egress = (policy.with_namespaces(opened[direction]) if isolated[direction] else None
+                           for direction in DIRECTIONS)
         parts.append(NetworkPolicy(policy.namespace, f"{_PREFIX}{policy.name}", policy.pods, ingress, egress))
         accepted = {direction: policy.accepting(direction, rules, "beside enableDefaultDeny: false")
                     for direction, rules in opened.items() if not isolated[direction]}

@@ -12,8 +12,10 @@ from weave.addresses import ip_network
 from weave.npc.policy.domains import parse_domain, parse_name_pattern
 from weave.npc.policy.fields import Fields, ManifestError, fields, items, only_one, plain_name, quoted, text
 from weave.npc.policy.model import (
+    CLUSTER_LABEL,
     SERVICE_ACCOUNT_LABEL,
     BlockPeer,
+    ClusterPeer,
     DomainPeer,
     HostPeer,
     Invalid,
@@ -37,7 +39,7 @@ _RESERVED = "reserved:"
 _KINDS = ("Endpoints", "Entities", "CIDR", "CIDRSet", "Nodes")
 PEER_FIELDS = {"ingress": tuple(f"from{kind}" for kind in _KINDS),
                "egress": tuple(f"to{kind}" for kind in (*_KINDS, "Services", "FQDNs"))}
-_ALWAYS = [{"key": f"{source}io.cilium.k8s.policy.cluster", "operator": "Exists"} for source in ("", *_SOURCES)]
+_ALWAYS = [{"key": f"{source}{CLUSTER_LABEL}", "operator": "Exists"} for source in ("", *_SOURCES)]
 """The selector expressions that match every pod, because they only test that Cilium's cluster label exists."""
 _ALL_ADDRESSES = (BlockPeer(ip_network("0.0.0.0/0")), BlockPeer(ip_network("::/0")))
 _ALL_PODS, _ALL_NODES = PodPeer(EVERYTHING, EVERYTHING), NodePeer(EVERYTHING)
@@ -80,7 +82,9 @@ def parse_peers(read: Fields, where: str, direction: str, problems: list[str]) -
                             "nothing.")
             continue
         try:
-            peers += _entity(entry, where) if kind == "Entities" else [_READERS[kind](entry, f"{where}[{index}]")]
+            place = f"{where}[{index}]"
+            peers += (_entity(entry, where) if kind == "Entities" else _endpoints(entry, place) if kind == "Endpoints"
+                      else [_READERS[kind](entry, place)])
         except ManifestError as exc:
             peers.append(Invalid(str(exc)))
     merged = _with_one_domain_peer(list(dict.fromkeys(peers)))
@@ -137,18 +141,26 @@ def _service(value: object, where: str) -> ServicePeer:
     return ServicePeer(namespace, plain_name(read[key], f"{where}.{key}"))
 
 
-def _endpoints(value: object, where: str) -> PodPeer:
+def _endpoints(value: object, where: str) -> tuple[Peer, ...]:
+    """Parse an endpoint selector of a rule. A selector without `CLUSTER_LABEL` selects only the local cluster."""
     if value is None:
         raise ManifestError(f"{where} is null")
-    pods, namespaces = parse_endpoints(value, where)
-    return PodPeer(namespaces, pods)
+    pods, namespaces = parse_endpoints(value, where, allows_clusters=True)
+    clusters = [one for one in pods.requirements if one.key == CLUSTER_LABEL]
+    local = PodPeer(namespaces, make_selector([one for one in pods.requirements if one.key != CLUSTER_LABEL]))
+    if not clusters:
+        return (local,)
+    if all(one.operator is Operator.EXISTS for one in clusters):  # this also holds without --cluster-name
+        return local, ClusterPeer(EVERYTHING, local)
+    return (ClusterPeer(make_selector(clusters), local),)
 
 
-def parse_endpoints(value: object, where: str, *, is_subject: bool = False) -> tuple[Selector, Selector | None]:
+def parse_endpoints(value: object, where: str, *, is_subject: bool = False,
+                    allows_clusters: bool = False) -> tuple[Selector, Selector | None]:
     """Parse an endpoint selector into a pod selector and a namespace selector (None if absent).
 
     With `is_subject`, conditions that exclude Cilium's internal endpoints, such as its health endpoints, are dropped,
-    because these endpoints are not pods.
+    because these endpoints are not pods. With `allows_clusters`, the pod selector keeps conditions on `CLUSTER_LABEL`.
     """
     read = fields(value, where, ("matchLabels", "matchExpressions"))
     pods: dict[str, object] = {}
@@ -157,7 +169,7 @@ def parse_endpoints(value: object, where: str, *, is_subject: bool = False) -> t
     if labels is not None and not isinstance(labels, Mapping):
         raise ManifestError(f"{where}.matchLabels should be an object")
     for key, label in (labels or {}).items():
-        place, name = _placed(key, where, pods, namespaces)
+        place, name = _placed(key, where, pods, namespaces, allows_clusters=allows_clusters)
         known = place.setdefault("matchLabels", {})
         assert isinstance(known, dict)
         if name in known:
@@ -165,9 +177,9 @@ def parse_endpoints(value: object, where: str, *, is_subject: bool = False) -> t
         known[name] = label
     for index, entry in enumerate(items(read.get("matchExpressions"), f"{where}.matchExpressions")):
         expression = fields(entry, f"{where}.matchExpressions[{index}]")
-        if expression in _ALWAYS or (is_subject and _excludes_others(expression)):
+        if (expression in _ALWAYS and not allows_clusters) or (is_subject and _excludes_others(expression)):
             continue
-        place, name = _placed(expression.get("key"), where, pods, namespaces)
+        place, name = _placed(expression.get("key"), where, pods, namespaces, allows_clusters=allows_clusters)
         expressions = place.setdefault("matchExpressions", [])
         assert isinstance(expressions, list)
         expressions.append({**expression, "key": name})
@@ -198,8 +210,8 @@ def _excludes_others(expression: Fields) -> bool:
             and expression.get("operator") in (Operator.NOT_IN.value, Operator.DOES_NOT_EXIST.value))
 
 
-def _placed(key: object, where: str, pods: dict[str, object],
-            namespaces: dict[str, object]) -> tuple[dict[str, object], str]:
+def _placed(key: object, where: str, pods: dict[str, object], namespaces: dict[str, object], *,
+            allows_clusters: bool) -> tuple[dict[str, object], str]:
     """Return the selector (`pods` or `namespaces`) that a label key belongs in, and the key without prefixes."""
     name = text(key, f"a key of {where}")
     if name.startswith(_RESERVED):
@@ -210,12 +222,13 @@ def _placed(key: object, where: str, pods: dict[str, object],
         return namespaces, NAMESPACE_NAME
     if name.startswith(_NAMESPACE_LABEL):
         return namespaces, name.removeprefix(_NAMESPACE_LABEL)
-    if name.startswith("io.cilium.") and name != SERVICE_ACCOUNT_LABEL:
+    is_supported = name == SERVICE_ACCOUNT_LABEL or (allows_clusters and name == CLUSTER_LABEL)
+    if name.startswith("io.cilium.") and not is_supported:
         raise ManifestError(f"{where} has the label {quoted(name)}, which only Cilium sets")
     return pods, name
 
 
 _READERS: Mapping[str, Callable[[object, str], Peer]] = {
-    "Endpoints": _endpoints, "Nodes": _nodes, "Services": _service, "FQDNs": _domain,
+    "Nodes": _nodes, "Services": _service, "FQDNs": _domain,
     "CIDR": lambda value, where: OutsidePeer(BlockPeer(parse_block(value, where))),
     "CIDRSet": lambda value, where: OutsidePeer(parse_block_peer(value, where))}

@@ -16,6 +16,7 @@ from weave.npc.policy.model import (
     Action,
     AnyPort,
     BlockPeer,
+    ClusterPeer,
     Invalid,
     Operator,
     OutsidePeer,
@@ -109,6 +110,8 @@ def _denied_peers(read: Fields, where: str, direction: str, problems: list[str])
 
 def _as_denied(peer: Peer) -> Peer:
     """Return the peer for a deny rule. A CIDR other than /0 also denies its IPs of hosts and of other clusters."""
+    if isinstance(peer, ClusterPeer):
+        return replace(peer, is_denied=True)
     block = _with_hosts(peer)
     return peer if block is None else replace(block, matches_other_clusters=True)
 
@@ -149,7 +152,8 @@ def parse_requirements(read: Fields, direction: str, where: str, home: Selector,
                 pods, namespaces = parse_endpoints(value, f"{place}[{count}]")
                 lacking = (*(PodPeer(EVERYTHING, one) for one in _opposites(pods)),
                            *(PodPeer(one, EVERYTHING) for one in _opposites(namespaces or home)))
-                found += [replace(_deny(lacking, None), place=place)] if lacking else []
+                joined = tuple(ClusterPeer(EVERYTHING, peer, is_denied=True) for peer in lacking)
+                found += [replace(_deny(peers, None), place=place) for peers in (lacking, joined) if peers]
         except ManifestError as exc:
             problems.append(f"{exc}; this rule denies everything.")
             found.append(replace(_deny((Invalid(str(exc)),), None), place=place))

@@ -13,11 +13,13 @@ from itertools import pairwise
 
 from weave.addresses import EVERYWHERE, IPAddress, IPNetwork, address_at, ip_network
 from weave.defaults import MAX_PORT
+from weave.npc.policy.joined import listed_addresses
 from weave.npc.policy.matching import ConnectionEnd, end_of, resolve
 from weave.npc.policy.model import (
     ICMP_TYPES,
     BlockPeer,
     Cluster,
+    ClusterPeer,
     DomainPeer,
     HostPeer,
     IcmpType,
@@ -99,6 +101,7 @@ class Mentions:
     """A rule distinguishes the node of the selected pod from the other nodes."""
     domains: set[str] = field(default_factory=set)
     services: set[ServicePeer] = field(default_factory=set)
+    cluster_peers: set[ClusterPeer] = field(default_factory=set)
     icmp_types: set[int] = field(default_factory=set)
 
 
@@ -118,6 +121,8 @@ def mentions_of(clusters: Iterable[Cluster]) -> Mentions:
                 _add(found, tier_rule.peers, tier_rule.ports or ())
         if found.has_other_clusters:
             found.blocks.update(cluster.identity.ranges, cluster.identity.network_ranges)
+        for peer in found.cluster_peers:
+            found.blocks.update(map(ip_network, listed_addresses(peer, cluster)))
         for backends in (backends_of(peer, cluster) for peer in found.services):
             found.blocks.update(map(ip_network, backends.addresses))
             found.namespaces.update(namespace for namespace, _ in backends.pods)
@@ -131,6 +136,10 @@ def _add(found: Mentions, peers: Iterable[Peer], ports: Iterable[Port | Invalid]
             case PodPeer(namespaces, pods):
                 found.pod_keys |= _keys(pods)
                 found.namespace_keys |= set() if namespaces is None else _keys(namespaces)
+            case ClusterPeer():
+                found.has_other_clusters = True
+                found.cluster_peers.add(peer)
+                _add(found, [peer.pods], ())
             case BlockPeer(block, excepts):
                 found.blocks |= {block, *excepts}
             case NodePeer(nodes):

@@ -6,11 +6,13 @@ from functools import cached_property
 
 from weave.addresses import IPAddress
 from weave.npc.policy.domains import matches_domain
+from weave.npc.policy.joined import listed_addresses, local_peers, may_select_others
 from weave.npc.policy.model import (
     ECHO_REQUEST,
     AnyPort,
     BlockPeer,
     Cluster,
+    ClusterPeer,
     ClusterPolicy,
     Direction,
     DomainPeer,
@@ -80,6 +82,7 @@ class Policies:
     _tiers_by_namespace: dict[tuple[str, bool], Sequence[ClusterPolicy]] = field(default_factory=dict, init=False)
     """The tier policies by (namespace, is Admin). Cilium policies can produce many tier policies per namespace."""
     _backends: dict[ServicePeer, ServiceBackends] = field(default_factory=dict, init=False)
+    _listed: dict[ClusterPeer, frozenset[IPAddress]] = field(default_factory=dict, init=False)
 
     @cached_property
     def _by_namespace(self) -> Mapping[str, Sequence[NetworkPolicy]]:
@@ -115,6 +118,12 @@ class Policies:
         if peer not in self._backends:
             self._backends[peer] = backends_of(peer, self.cluster)
         return self._backends[peer]
+
+    def listed(self, peer: ClusterPeer) -> frozenset[IPAddress]:
+        """Return the cached result of `listed_addresses`."""
+        if peer not in self._listed:
+            self._listed[peer] = listed_addresses(peer, self.cluster)
+        return self._listed[peer]
 
     def end(self, address: IPAddress) -> ConnectionEnd:
         """Return the connection endpoint for an IP address, with the pod that owns the address, if any."""
@@ -167,6 +176,8 @@ def matches_peer(policies: Policies, peer: Peer, end: ConnectionEnd, *, own_name
     match peer:
         case PodPeer():
             return end.pod is not None and _is_among(policies, peer, end.pod, own_namespace)
+        case ClusterPeer():
+            return _is_in_clusters(policies, peer, end)
         case BlockPeer():
             if end.domain:
                 return peer.block.prefixlen == 0 and not peer.excepts  # matches the name regardless of its addresses
@@ -189,6 +200,14 @@ def matches_peer(policies: Policies, peer: Peer, end: ConnectionEnd, *, own_name
             return end.pod is None and not is_excluded and matches_peer(policies, addresses, end, own_namespace=None)
         case Invalid():
             return False
+
+
+def _is_in_clusters(policies: Policies, peer: ClusterPeer, end: ConnectionEnd) -> bool:
+    identity = policies.cluster.identity
+    if any(matches_peer(policies, one, end, own_namespace=None) for one in local_peers(peer, identity)):
+        return True
+    return (may_select_others(peer, identity) and _is_in_other_cluster(policies, end)
+            and (end.address in policies.listed(peer)) != peer.is_denied)
 
 
 def _is_in_other_cluster(policies: Policies, end: ConnectionEnd) -> bool:

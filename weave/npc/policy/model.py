@@ -17,6 +17,8 @@ Labels = Mapping[str, str]
 SERVICE_ACCOUNT_LABEL = "io.cilium.k8s.policy.serviceaccount"
 """The label with a pod's service account, as in Cilium. Without the label, a pod has the default service account."""
 DEFAULT_SERVICE_ACCOUNT = "default"
+CLUSTER_LABEL = "io.cilium.k8s.policy.cluster"
+"""The selector key for a cluster's name, as in Cilium. The value comes from the router, never from a pod's labels."""
 ICMP_TYPES = {4: (1, 127), 6: (128, 255)}
 """The range of ICMP types that can start a connection, by IP family. The ranges are disjoint."""
 ECHO_REQUEST = {4: 8, 6: 128}
@@ -197,6 +199,17 @@ class PodPeer:
 
 
 @dataclass(frozen=True, slots=True)
+class ClusterPeer:
+    """The pods that match a `PodPeer` in the selected clusters, which may include the local cluster."""
+
+    clusters: Selector
+    """The conditions on `CLUSTER_LABEL`."""
+    pods: PodPeer
+    is_denied: bool = False
+    """The peer is in a deny rule, so it also matches where the labels of another cluster are unknown."""
+
+
+@dataclass(frozen=True, slots=True)
 class BlockPeer:
     """A CIDR block with exceptions."""
 
@@ -259,7 +272,7 @@ class Invalid:
     reason: str
 
 
-Peer = PodPeer | BlockPeer | NodePeer | HostPeer | ServicePeer | DomainPeer | OutsidePeer | Invalid
+Peer = PodPeer | ClusterPeer | BlockPeer | NodePeer | HostPeer | ServicePeer | DomainPeer | OutsidePeer | Invalid
 
 
 @dataclass(frozen=True, slots=True)
@@ -406,6 +419,17 @@ class ClusterIdentity:
 
 
 @dataclass(frozen=True, slots=True)
+class JoinedEndpoint:
+    """An interface of a container, pod or host of another cluster. No local policy has it as its subject."""
+
+    cluster: str
+    addresses: tuple[IPAddress, ...]
+    labels: Labels
+    """The labels that the endpoint's router announces. For a Kubernetes pod, these are only its name and namespace."""
+    is_host: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Cluster:
     """A snapshot of everything that policy evaluation depends on."""
 
@@ -420,3 +444,4 @@ class Cluster:
     """The learned addresses for each domain name or wildcard in the policies."""
     endpoint_slices: Mapping[Key, EndpointSlice] = field(default_factory=dict)
     identity: ClusterIdentity = ClusterIdentity()
+    joined_endpoints: tuple[JoinedEndpoint, ...] = ()

@@ -10,12 +10,14 @@ from dataclasses import dataclass, field
 
 from weave.addresses import EVERYWHERE
 from weave.defaults import MAX_PORT
+from weave.npc.policy.joined import local_peers, may_select_others
 from weave.npc.policy.model import (
     ICMP_TYPES,
     Action,
     AnyPort,
     BlockPeer,
     ClusterIdentity,
+    ClusterPeer,
     ClusterPolicy,
     Direction,
     DomainPeer,
@@ -182,6 +184,9 @@ class _Writer:
                 inside += [NotInSet(peer_of(self._direction), name) for name in self._other_ranges()]
             yield from ((*matches, *inside) for matches in self._peer(peer.addresses, None))
             return
+        if isinstance(peer, ClusterPeer):
+            yield from self._in_clusters(peer)
+            return
         if isinstance(peer, HostPeer):
             side = peer_of(self._direction)
             local = self._require_set("nodes", ADDRESS[self._family], LOCAL_NODE)
@@ -203,6 +208,15 @@ class _Writer:
         else:
             return
         yield (InSet(peer_of(self._direction), name),)
+
+    def _in_clusters(self, peer: ClusterPeer) -> Iterator[tuple[Match, ...]]:
+        """Yield the nftables matches for the selected pods of the local cluster, and then of other clusters."""
+        for local in local_peers(peer, self._identity):
+            yield from self._peer(local, None)
+        side = peer_of(self._direction)
+        for ranges in self._other_ranges() if may_select_others(peer, self._identity) else ():
+            listed = self._require_set("joined", ADDRESS[self._family], peer)
+            yield InSet(side, ranges), (NotInSet if peer.is_denied else InSet)(side, listed)
 
     def _block_set(self, peer: BlockPeer) -> Iterator[str]:
         """Yield the name of a CIDR block's set; nothing if the block has no address of the chain's IP family."""
@@ -266,6 +280,8 @@ def _canonical(spec: SetContents) -> object:
         return _terms(spec.nodes), spec.is_local, spec.has_mesh_addresses
     if isinstance(spec, ServicePeer):
         return spec.namespace, spec.name, _terms(spec.services)
+    if isinstance(spec, ClusterPeer):
+        return _terms(spec.clusters), _terms(spec.pods.namespaces or EVERYTHING), _terms(spec.pods.pods), spec.is_denied
     if isinstance(spec, DomainAddresses):
         return spec.names
     return (spec.namespace, None if spec.namespaces is None else _terms(spec.namespaces), _terms(spec.pods))

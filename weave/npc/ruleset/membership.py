@@ -11,9 +11,11 @@ from dataclasses import dataclass, field
 from operator import is_
 from typing import TypeVar
 
+from weave.npc.policy.joined import listed_addresses
 from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
     Cluster,
+    ClusterPeer,
     Key,
     Labels,
     Node,
@@ -70,7 +72,7 @@ class DomainAddresses:
 
 
 Counted = PodAddresses | NodeAddresses | NamedPortAddresses
-SetContents = Counted | DomainAddresses | ServicePeer
+SetContents = Counted | DomainAddresses | ServicePeer | ClusterPeer
 
 
 @dataclass(eq=False, slots=True)
@@ -106,7 +108,7 @@ class SetMembership:
         self._pods: dict[str, dict[Pair | None, dict[Key, None]]] = {}
         """The pods by namespace and label. The label None lists all pods of the namespace."""
         self._resolved: dict[tuple[SetContents, int], tuple[list[object], frozenset[str]]] = {}
-        """For each set of domain names or services: the parts of the set, and the elements built from the parts."""
+        """For each set of domain names, services or other clusters: its inputs, and the elements built from them."""
         self._backends: dict[ServicePeer, ServiceBackends] = {}
         self._node = ""
 
@@ -136,6 +138,8 @@ class SetMembership:
             return self._resolve(spec, family)
         if isinstance(spec, ServicePeer):
             return self._service_elements(spec, family)
+        if isinstance(spec, ClusterPeer):
+            return self._joined_elements(spec, family)
         group = self._groups.get(spec)
         if group is None:
             group = self._open(spec)
@@ -147,6 +151,13 @@ class SetMembership:
         if known is None or not all(map(is_, known[0], parts)):
             found = frozenset(text_of(one) for part in parts for one in part if one.version == family)
             known = self._resolved[spec, family] = (list(parts), found)
+        return known[1]
+
+    def _joined_elements(self, spec: ClusterPeer, family: int) -> frozenset[str]:
+        endpoints, known = self._cluster.joined_endpoints, self._resolved.get((spec, family))
+        if known is None or known[0][0] is not endpoints:
+            found = frozenset(text_of(one) for one in listed_addresses(spec, self._cluster) if one.version == family)
+            known = self._resolved[spec, family] = ([endpoints], found)
         return known[1]
 
     def _service_elements(self, spec: ServicePeer, family: int) -> frozenset[str]:
