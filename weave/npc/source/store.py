@@ -183,7 +183,7 @@ class PolicyStore:
     def _merge(self) -> Cluster:
         """Return the previous cluster with the pending changes applied; unchanged parts keep their identity."""
         old = self._cluster
-        parts: dict[str, dict[Any, Any]] = {}
+        parts: dict[str, Any] = {}
         for identity, former in self._pending.items():
             desired = dict(_places_of(identity, self.values.get(identity)))
             for place, key in {**dict(_places_of(identity, former)), **desired}:
