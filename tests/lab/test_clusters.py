@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.lab.policy import Controllers
 from tests.lab.releases import weave_release
 from tests.lab.world import LAB, World, fresh
 from weave.lab import kernel, probes
-from weave.lab.controllers import _start as start_controllers
 from weave.lab.lab import Lab
 from weave.lab.names import SWITCH, UNDERLAY, namespace, underlay_address, underlay_mac
 from weave.lab.state import HostState, LabState, directory
@@ -124,8 +124,12 @@ def test_two_sites_behind_nat_join_through_a_relay_and_leave_again(tmp_path: Pat
 
         check_joined(net, web, db)
         check_old_router(net, web[0], old[0])
-        check_policy(net, tmp_path / "policies")
-        check_leaving(net, db[0])
+        controllers = Controllers(net, tmp_path / "policies")
+        try:
+            check_policy(net, controllers)
+            check_leaving(net, db[0])
+        finally:
+            controllers.stop()
 
 
 def check_joined(net: World, web: list[str], db: list[str]) -> None:
@@ -160,17 +164,17 @@ def check_old_router(net: World, web: str, old: str) -> None:
     assert {row["NickName"] for row in report["Router"]["Peers"]} == {"h2", "h3"}
 
 
-def check_policy(net: World, folder: Path) -> None:
+def check_policy(net: World, controllers: Controllers) -> None:
     """A container that allows `world` admits only the containers of the other cluster that a selector names."""
     ingress = [{"fromEntities": ["world"]},
                {"fromEndpoints": [{"matchLabels": {"app": "client", "io.cilium.k8s.policy.cluster": "east"}}]}]
-    folder.mkdir()
-    (folder / "server.json").write_text(json.dumps({
+    controllers.directory.mkdir()
+    (controllers.directory / "server.json").write_text(json.dumps({
         "apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": "server"},
         "spec": {"endpointSelector": {"matchLabels": {"app": "server"}}, "ingress": ingress}}))
     server = net.container("h2", "server", "--label=app=server")
     net.until(lambda: net.reaches("db", server), bool, "the server is not reached without policy")
-    start_controllers(net.lab, ["h2"], str(folder))
+    controllers.start("h2")
     client = net.container("h4", "client", "--label=app=client")
     net.until(lambda: net.reaches("client", server), bool, "the selected container of east is denied")
     assert not net.reaches("db", server)
