@@ -88,6 +88,11 @@ def test_a_denied_cidr_applies_to_other_clusters() -> None:
     assert allowed(cluster(cilium(egress=[ALL], egressDeny=[{"toCIDR": ["10.0.0.0/8"]}]))) == {"db", "world"}
 
 
+@pytest.mark.parametrize("denied", [{"toEntities": ["world"]}, {"toCIDR": ["0.0.0.0/0"]}])
+def test_other_clusters_stay_denied_where_the_world_is_denied(denied: Any) -> None:
+    assert allowed(cluster(cilium(egress=[ALL], egressDeny=[denied]))) == {"db"}
+
+
 def test_an_ip_block_matches_other_clusters_but_a_pod_selector_does_not() -> None:
     peers = [{"ipBlock": {"cidr": "10.48.0.1/32"}}, {"namespaceSelector": {}}]
     policy = manifest("NetworkPolicy", "p", "networking.k8s.io/v1",

@@ -109,11 +109,12 @@ def _denied_peers(read: Fields, where: str, direction: str, problems: list[str])
 
 
 def _as_denied(peer: Peer) -> Peer:
-    """Return the peer for a deny rule. A CIDR other than /0 also denies its IPs of hosts and of other clusters."""
+    """Return the peer for a deny rule. `world` and CIDRs also deny other clusters, so that joining opens nothing."""
     if isinstance(peer, ClusterPeer):
         return replace(peer, is_denied=True)
-    block = _with_hosts(peer)
-    return peer if block is None else replace(block, matches_other_clusters=True)
+    if isinstance(peer, OutsidePeer):
+        return replace(_with_hosts(peer) or peer, matches_other_clusters=True)
+    return peer
 
 
 def _denied_ports(read: Fields, where: str, problems: list[str]) -> tuple[Port, ...] | None:
