@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.api.client import Client
+from weave.api.text.ipam_problems import address_problems
 from weave.errors import LocalError, RemoteError
-from weave.features.diagnosis.findings.mesh import address_problems
 
 if TYPE_CHECKING:
     from weave.api.report import IpamReport, Report

@@ -13,7 +13,12 @@ from typing import Any
 
 import trio
 
+from weave.addresses import IPAddress
+from weave.api.check import FindingReport
+from weave.api.report import EndpointReport
 from weave.api.samples import Metric, Sample, SampleKind
+from weave.api.trace import StepReport
+from weave.api.virtual_servers import VirtualServer
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName
 from weave.system.reconciler import running_reconcilers
@@ -42,6 +47,14 @@ class Part:
     metrics: Callable[[], Iterable[Metric]] = tuple
     warnings: Callable[[], Iterable[str]] = tuple
     """The warnings that `weave status` shows."""
+    findings: Callable[[], Iterable[FindingReport]] = tuple
+    """The findings that `weave check` shows in addition to the warnings. Every host reports them."""
+    virtual_servers: Callable[[], Iterable[VirtualServer]] = tuple
+    """The service IPs and VIPs that `weave check` probes."""
+    explain: Callable[[EndpointReport | None, IPAddress], Iterable[StepReport]] = lambda _client, _destination: ()
+    """Why this part keeps a client from reaching an address. The client is None if it is outside the weave network.
+
+    `weave check` calls it after a probe has failed, and searches for other causes only if no part has a reason."""
     refused: Callable[[], Counter[str]] = Counter
     """Number of refused entries and messages of other peers, by reason."""
 
@@ -97,6 +110,18 @@ class Parts:
         """Return the warnings of all components, and the last error of each failing reconciler."""
         errors = [reconciler.error for reconciler in running_reconcilers() if reconciler.error is not None]
         return list(dict.fromkeys([*(text for part in self.parts for text in part.warnings()), *errors]))
+
+    def findings(self) -> list[FindingReport]:
+        """Return the findings of all components for `weave check`."""
+        return [item for part in self.parts for item in part.findings()]
+
+    def virtual_servers(self) -> list[VirtualServer]:
+        """Return the service IPs and VIPs of all components."""
+        return [item for part in self.parts for item in part.virtual_servers()]
+
+    def explain(self, client: EndpointReport | None, destination: IPAddress) -> list[StepReport]:
+        """Return the reasons why components keep a client from reaching an address."""
+        return [item for part in self.parts for item in part.explain(client, destination)]
 
     def refused(self) -> Counter[str]:
         """Return the counts of rejected gossip entries and peer messages, by reason."""

@@ -26,6 +26,8 @@ TRACE, CHECK = "trace", "check"
 """The message kinds of `weave trace` and `weave check`."""
 CHECKS_FEATURE = "checks"
 """The feature flag with which a router advertises that it handles `CHECK` requests."""
+LAN_PROBES_FEATURE = "lan-probes"
+"""The feature flag with which a router advertises that it can send probes as an external client."""
 MAX_BYTES = 1 << 16
 MAX_QUEUED = 16
 MAX_CONCURRENT = 4

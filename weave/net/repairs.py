@@ -1,6 +1,6 @@
 """Record the recent drift repairs, in which the router reverted another program's kernel changes. Pure.
 
-`weave check` reports the repairs. A silent repair would hide that a program keeps changing weave's configuration.
+`weave trace` lists the repairs. A silent repair would hide that a program keeps changing weave's configuration.
 """
 
 from collections import deque

@@ -208,11 +208,12 @@ def dump_routes(version: int) -> Message:
     return Message(nl.RTM_GETROUTE, 0, ROUTE.pack(_FAMILY[version], 0, 0, 0, 0, 0, 0, 0, 0))
 
 
-def get_route(destination: IPAddress, source: IPAddress | None = None, arrives: int = 0) -> Message:
+def get_route(destination: IPAddress, source: IPAddress | None = None, arrives: int = 0,
+              port: tuple[int, int] | None = None) -> Message:
     """Request a route lookup for an address. `arrives` is the ingress ifindex, or 0 for locally generated traffic.
 
-    The reply names the matching routing table. Only IPv4 needs the flag RTM_F_LOOKUP_TABLE for that. For IPv6 the flag
-    is omitted, because a kernel with strict checking rejects it.
+    `port` is the IP protocol number and the destination port, which ip rules can match.
+    The reply names the routing table. Over IPv6 it always does, and a kernel with strict checking rejects the flag.
     """
     bits = destination.max_prefixlen
     flags = nl.RTM_F_LOOKUP_TABLE if destination.version == 4 else 0
@@ -220,6 +221,8 @@ def get_route(destination: IPAddress, source: IPAddress | None = None, arrives: 
             + codec.attribute(nl.RTA_DST, destination.packed))
     if source is not None:
         body += codec.attribute(nl.RTA_SRC, source.packed)
+    if port is not None:
+        body += codec.attribute(nl.RTA_IP_PROTO, bytes([port[0]])) + codec.attribute(nl.RTA_DPORT, port[1].to_bytes(2))
     return Message(nl.RTM_GETROUTE, 0, body + (codec.u32(nl.RTA_IIF, arrives) if arrives else b""))
 
 

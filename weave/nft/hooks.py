@@ -229,6 +229,8 @@ VIA_EGRESS_IP = 0x1000
 INBOUND_REPLY = 0x10000000
 """Mark bit for packets that are allowed only as replies on an inbound connection. It must differ from 0x2000, which
 netavark and the CNI plugin portmap set on requests to published ports."""
+LAN_PROBE = 0x20000000
+"""Packet mark of the probes that `weave check` sends as an external client. The sending host does not DNAT them."""
 HTTP_PROXY = "weave-http"
 """The bridge port of the proxy for HTTP rules."""
 HTTP_PROXY_GROUP = 6785

@@ -153,7 +153,8 @@ class RouterComponents(Controllers):
         from weave.features.diagnosis.service import DiagnosisService
 
         return DiagnosisService(self.settings, self.mesh, self.datapath, self.containers, self.report,
-                                lambda: self.exposure.is_gateway, self._flows_now, self.extras.attachments)
+                                lambda: self.exposure.is_gateway, self._flows_now, self.extras.attachments,
+                                self.all_parts)
 
     async def _flows_now(self, query: FlowQuery) -> Sequence[FlowReport]:
         return (await self.flows.report(query))["Flows"]
@@ -185,7 +186,7 @@ class RouterComponents(Controllers):
             Part(name="kernel", tasks=(self.datapath.run,), metrics=partial(kernel_metrics, self.datapath)),
             Part(name="containers", recover=self.containers.recovery.recover,
                  tasks=(self.containers.collector.run, self.containers.recovery.claim_orphans),
-                 channels={endpoints.CHANNEL: self._endpoints_changed}),
+                 channels={endpoints.CHANNEL: self._endpoints_changed}, findings=self.containers.findings),
             self.isolation.part,
             *self.vips.parts,
             self.balancer.part,

@@ -93,9 +93,10 @@ def check(source: str | None, destination: str | None, port: str | None, is_watc
           is_fixing: bool, as_json: bool) -> None:
     """Find the cause of a network problem, on all hosts or between two endpoints.
 
-    FROM and TO are endpoints, as for `weave trace`. The check sends probes, counts them at each hop, and resolves the
-    name of TO with the resolver of FROM. Without a port, the check probes the ports on which TO listens. The exit
-    status is 1 if something is broken, or if a known host does not respond.
+    FROM and TO are endpoints, as for `weave trace`. TO can also be a service or a VIP, and FROM can be `lan` or the
+    address of an external client. The check sends probes, counts them at each hop, and resolves the name of TO with
+    the resolver of FROM. Without a port, the check probes the ports on which TO listens. The exit status is 1 if
+    something is broken, or if a known host does not respond.
     """
     if source is not None and destination is None:
         raise click.UsageError("specify both FROM and TO, or neither to check all hosts")

@@ -5,8 +5,7 @@ containers. Garbage collection detaches containers whose interface no longer exi
 """
 
 import logging
-from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
@@ -15,12 +14,14 @@ from store import Store
 from store.changes import Change
 from weave.addresses import IPAddress, IPInterface
 from weave.api.address_request import AddressRequest, SpecificAddress
+from weave.api.check import FindingReport
 from weave.api.control import DEFAULT_INTERFACE, AttachSpec, ContainerAttachment, DetachSpec
 from weave.api.errors import Conflict, NotFound
 from weave.api.text.ids import short_id
 from weave.controllers.containers.addresses import Addressing, is_requested, refuse_other_lengths
 from weave.controllers.containers.admission import Admission
 from weave.controllers.containers.announcer import Announcer
+from weave.controllers.containers.lost import LostInterfaces
 from weave.controllers.containers.names import Naming
 from weave.controllers.containers.records import (
     ContainerLocks,
@@ -43,8 +44,6 @@ from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.containers")
 
-MAX_LOST = 32
-"""The number of containers that lost their interface and are remembered for `weave check`."""
 GC_RESYNC_S = 30.0
 """The kernel notifies the router of deleted devices. The resync takes a millisecond and covers lost notifications."""
 GC_DEBOUNCE_S = 2.0
@@ -72,23 +71,17 @@ class Containers:
         self.collector = Reconciler(
             "containers", self._collect_garbage, impact="addresses of removed containers are not released",
             watch=datapath.links_changed, debounce_s=GC_DEBOUNCE_S, resync_s=GC_RESYNC_S)
-        self.lost: deque[ContainerAttachment] = deque(maxlen=MAX_LOST)
-        """Containers that lost their interface without being detached, the latest last."""
+        self.lost = LostInterfaces()
         self.on_attaching: Callable[[ContainerAttachment], Awaitable[None]] = _no_hook
         """Awaited before a container is connected, or gets more addresses."""
         self.on_attached: Callable[[ContainerAttachment], Awaitable[None]] = _no_hook
         """Awaited before a new container is used."""
 
-    def restarted(self) -> list[ContainerAttachment]:
-        """Return the containers that still have a network namespace but have lost their weave interface.
-
-        Namespaces under /proc are excluded, because the PID may have been reused. CNI containers are excluded, because
-        their runtime attaches them again.
-        """
-        present = {key[0] for key in self._attached}
-        return [item for item in self.lost
-                if item.container not in present and item.network is None and item.netns is not None
-                and not item.netns.is_relative_to("/proc") and item.netns.exists()]
+    def findings(self) -> Iterable[FindingReport]:
+        """Return a finding of `weave check` for each running container that has lost its weave interface."""
+        has_interface = {item: self._datapath.has_host_end(*key) for key, item in self._attached.items()}
+        return self.lost.findings([item for item in has_interface if has_interface[item]],
+                                  [item for item in has_interface if not has_interface[item]])
 
     def attachments(self) -> list[ContainerAttachment]:
         """Return all attachments, sorted by container and interface."""
@@ -105,7 +98,7 @@ class Containers:
                 if self._attached.get(key) is suspects[key] and not self._datapath.has_host_end(*key):
                     log.info("container is gone", extra=fields(container=key[0], interface=key[1]))
                     await self._drop(suspects[key])
-                    self.lost.append(suspects[key])
+                    self.lost.add(suspects[key])
 
     def _update_mtus(self, mtus: Mapping[tuple[str, str], int]) -> None:
         """Update the recorded MTU of each attachment after the overlay MTU has changed."""
@@ -255,6 +248,7 @@ class Containers:
         self._addressing.refuse_reserved(spec.container)
         async with self._container_locks.hold(spec.container):
             removed: list[IPInterface] = []
+            self.lost.forget(container=spec.container)
             for key in sorted(key for key in self._attached if key[0] == spec.container):
                 if spec.interface in (None, key[1]):
                     removed += await self._detach_one(self._attached[key], spec.requests)

@@ -26,7 +26,7 @@ from collections.abc import Iterator, Mapping
 from weave.addresses import ip_address
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.slots import ONLY, PINNED, SIZES, SPREAD, STICKY, Assignment
-from weave.nft.hooks import INBOUND, MAY_RETRY, SERVICES, VIP_DNAT, TableName
+from weave.nft.hooks import INBOUND, LAN_PROBE, MAY_RETRY, SERVICES, VIP_DNAT, TableName
 from weave.nft.table import IP, Chain, NftSet, Table, Updates, address_list, base_chain
 
 SEED = 0x5747
@@ -76,8 +76,8 @@ def describe(name: TableName, content: Assignments, *, is_filled: bool = True, i
     chains = [Chain("translate", [*_translate(special)]),
               Chain("translate_unless_refused", [*([] if is_rootless else _SKIP_REFUSED), "goto translate"]),
               *_RETRY_CHAINS,
-              Chain("balance", [*_restrictions(special), *_balance(is_local=name == SERVICES)]),
-              Chain("no_backend", _NO_BACKEND[name])]
+              Chain("balance", [_SKIP_PROBE, *_restrictions(special), *_balance(is_local=name == SERVICES)]),
+              Chain("no_backend", [_SKIP_PROBE, *_NO_BACKEND[name]])]
     return Table(name, sets, [*chains, *(base_chain(name, *chain) for chain in _BASE_CHAINS[name].items())])
 
 
@@ -85,6 +85,7 @@ def _per_family(*rules: str) -> list[str]:
     return [rule.format(ip=ip, v=version) for version, ip in IP.items() for rule in rules]
 
 
+_SKIP_PROBE = f"meta mark {LAN_PROBE:#x} accept"
 _IS_BALANCED = "ct status dnat ct original {ip} daddr @vips{v}"
 _DNAT = _per_family("{ip} daddr @vips{v} jump balance")
 _RETRY = "tcp flags & (rst | ack) == rst | ack tcp sequence 0 jump retry_refused"  # the reset that answers a SYN

@@ -4,11 +4,12 @@ A request to another router names its operation in the key "o":
 
     host  "v": 2 for structured findings   response  "g" or "f": findings; "i": shared settings (see `trace.messages`)
     alive                                  response  empty; proves that the router is responsive
-    path, ports, watch, count, bundle      see `path_check`, `prober` and `bundles`
+    path, ports, lan, watch, count, bundle see `path_check`, `lan_check`, `prober` and `bundles`
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 import trio
 
@@ -16,35 +17,48 @@ from weave.api.check import CheckReport, FindingReport, PathReport, conclude, re
 from weave.api.errors import NotFound
 from weave.api.flows import FlowQuery, FlowReport
 from weave.api.report import Report
-from weave.api.trace import BROKEN
+from weave.api.trace import BROKEN, DIRECTIONS
 from weave.config.settings import Settings
+from weave.controllers.part import Parts
 from weave.controllers.rpc import CHECK, CHECKS_FEATURE, Body, RpcChannel, call_all
 from weave.features.diagnosis.bundles import Bundles
-from weave.features.diagnosis.conclusion import is_unexplained, path_report
+from weave.features.diagnosis.conclusion import (
+    failed_flows,
+    is_partly_open,
+    is_unexplained,
+    passes,
+    path_report,
+    tolerate_denials,
+)
 from weave.features.diagnosis.facts import ArpReplies
+from weave.features.diagnosis.findings.containers import owners_of
+from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.findings.network import denials, outdated, overview, titled, unresponsive_router
 from weave.features.diagnosis.findings.settings import SharedSettings, mismatch_findings
 from weave.features.diagnosis.findings.underlay import neighbour_findings
 from weave.features.diagnosis.findings.verdict import in_order, without_harmless
 from weave.features.diagnosis.host_check import HostChecker
+from weave.features.diagnosis.lan_check import LanPaths
 from weave.features.diagnosis.link_quality import is_changing
-from weave.features.diagnosis.path_check import MAX_SERVICES, PING, Paths
+from weave.features.diagnosis.path_check import MAX_SERVICES, Paths
 from weave.features.diagnosis.prober import Captures, Prober
 from weave.features.diagnosis.trace.endpoints import (
     End,
-    alternatives,
     at_address,
     find_ends,
+    find_pairs,
     is_known,
     is_registered_here,
 )
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import decode_findings, decode_settings, encode_findings, encode_settings
-from weave.features.diagnosis.trace.path import Flow
+from weave.features.diagnosis.trace.path import PING, Flow
 from weave.features.diagnosis.trace.tracer import Tracer
+from weave.features.diagnosis.vip_check import probe_findings
 from weave.mesh.service import MeshService
 from weave.names import PeerName
+from weave.system.concurrency import gather
 from weave.wire import Plain, WireError
 
 TIMEOUT_S = 6.0
@@ -56,8 +70,10 @@ SETTLE_S = (1.5, 4.0)
 """The delays before a path is checked again. A link changes its mode in about a second; the sleeve needs longer."""
 MAX_ADDRESSES = 8
 """The maximum number of addresses of one name that are probed."""
-PLACEHOLDER = "192.0.2.1"
-"""A placeholder destination (RFC 5737) with which `find_ends` resolves only the source."""
+MAX_BACKENDS = 6
+"""The maximum number of backends of a service that are probed one by one."""
+RETRY_DEADLINE_S = 25.0
+"""The time after which a path is not checked again. The API ends a request after 30 s."""
 STRUCTURED = 2
 """The format version in which a finding has separate fields for cause, fix and evidence."""
 Flows = Callable[[FlowQuery], Awaitable[Sequence[FlowReport]]]
@@ -75,10 +91,14 @@ class Checker:
     """Runs checks for the local API and for other routers."""
 
     def __init__(self, settings: Settings, *, mesh: MeshService, reader: KernelReader, tracer: Tracer,
-                 report: Callable[[], Report], host_checker: HostChecker, tunnels: Sequence[str], flows: Flows) -> None:
+                 report: Callable[[], Report], host_checker: HostChecker, tunnels: Sequence[str], flows: Flows,
+                 parts: Parts) -> None:
         self.calls = RpcChannel(mesh, CHECK, self._respond)
         self.captures = Captures(reader, report, tunnels)
-        self._paths = Paths(tracer, Prober(mesh, self.calls, reader, self.captures), reader, self.calls, report)
+        prober = Prober(mesh, self.calls, reader, self.captures)
+        self._paths = Paths(tracer, prober, reader, self.calls, report, parts)
+        self._lan = LanPaths(mesh, self.calls, self._paths, prober, tracer, report)
+        self._parts = parts
         self.bundles = Bundles(settings, self.calls, report)
         self._host_checker = host_checker
         self._flows = flows
@@ -89,7 +109,7 @@ class Checker:
         """Check the path from the source to each address of the destination."""
         report = self._report()
         try:
-            src, dst = find_ends(report, source, destination)
+            pairs = find_pairs(report, source, destination, self._parts.virtual_servers())
         except NotFound:
             unknown = [arg for arg in (source, destination) if not is_known(report, arg)]
             lost = await self._lost_containers(unknown)
@@ -98,30 +118,67 @@ class Checker:
             resolved = await self._resolve_external(report, source, destination)
             if isinstance(resolved, dict):
                 return resolved
-            src, dst = resolved
-        found = await self._check(report, src, dst, flow)
-        for delay_s in SETTLE_S:  # links may have changed while the packets were sent
-            before, report = report, self._report()
-            if not is_unexplained(found) or (delay_s != SETTLE_S[0] and not is_changing(before, report)):
-                break
-            await trio.sleep(delay_s)
-            found = await self._check(self._report(), src, dst, flow)
+            pairs = [resolved]
+        if flow.is_chosen and pairs[0][1].server is not None:  # services with different ports can share a VIP
+            pairs = [(src, dst) for src, dst in pairs
+                     if dst.server and dst.server.target(flow.protocol, flow.port)] or pairs[:1]
+        found = await self._settled(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
+        is_open = all(passes(path) or is_partly_open(path) for path in found["Paths"])
+        return tolerate_denials(found) if is_open and not flow.is_chosen else found
+
+    async def _settled(self, pairs: Sequence[tuple[End, End]], flow: Flow, *, is_thorough: bool) -> CheckReport:
+        """Check paths, and check them again after an unexplained loss: links may have changed in the meantime."""
+        async def check(pair: tuple[End, End]) -> list[PathReport]:
+            is_fallback = pair[1].address.version != pairs[0][1].address.version
+            return await self._check(*pair, flow, is_fallback=is_fallback, is_thorough=is_thorough and not is_fallback)
+
+        report, deadline = self._report(), trio.current_time() + RETRY_DEADLINE_S
+        found = path_report([path for paths in await gather(check, pairs) for path in paths])
+        with trio.move_on_at(deadline):
+            for delay_s in SETTLE_S:
+                before, report = report, self._report()
+                if not is_unexplained(found) or (delay_s != SETTLE_S[0] and not is_changing(before, report)):
+                    break
+                await trio.sleep(delay_s)
+                found = path_report([path for paths in await gather(check, pairs) for path in paths])
         return found
 
-    async def _check(self, report: Report, src: End, dst: End, flow: Flow) -> CheckReport:
-        targets = [dst, *alternatives(report, dst)][:MAX_ADDRESSES]
-        found: dict[int, PathReport] = {}
+    async def _check(self, src: End, dst: End, flow: Flow, *, is_fallback: bool, is_thorough: bool) -> list[PathReport]:
+        """Check the path to one address. For a service, check each backend too if `is_thorough` or after a failure.
 
-        async def check(number: int) -> None:
-            served = [flow] if flow.is_chosen else await self._services(src, targets[number])
-            tried = [replace(item, repairs=flow.repairs) for item in served or [flow]]
-            found[number] = await self._paths.check(src, targets[number], [*tried, *([] if PING in served else [PING])],
-                                                    served)
+        `is_fallback`: the name also has an IPv4 address, which a client uses if this address refuses the connection.
+        """
+        server = dst.server
+        ports = [Flow(protocol, port, is_chosen=True) for protocol, port in server.ports] if server else []
+        served = [flow] if flow.is_chosen or not flow.port else ports or await self._services(src, dst)
+        served = [replace(item, is_chosen=item.is_chosen and not is_fallback) for item in served]
+        flows = [replace(item, repairs=flow.repairs, resolves=flow.resolves and not is_fallback)
+                 for item in served or [flow]]
+        if src.endpoint is None:
+            return [await self._lan.check(src, dst, flows)]
+        if server is None:
+            return [await self._paths.check(src, dst, flows if not flow.port else [*flows, PING], served)]
+        path = await self._paths.check(src, dst, flows, served)
+        is_answered = passes(path) and all(item["Answered"] for item in path["Packets"])
+        if path["Trace"][DIRECTIONS][0]["Steps"] or (is_answered and (server.is_pinned or not is_thorough)):
+            return [path]
+        report, failed = self._report(), failed_flows(path)
+        targets = [replace(item, port=port, resolves=False) for item in sorted(flows, key=lambda item: item.title not in failed)
+                   if (port := server.target(item.protocol, item.port))][:MAX_SERVICES]
+        owners = owners_of(report)
+        backends = [at_address(report, address, owners.get(str(address), "").rpartition(" on ")[0])
+                    for address in server.backends if address != src.address and address in (src.network or ())]
+        tried = [*targets, PING] if is_thorough else targets
+        return [path, *await gather(lambda end: self._paths.check(src, end, tried, targets), backends[:MAX_BACKENDS])]
 
-        async with trio.open_nursery() as nursery:
-            for number in range(len(targets)):
-                nursery.start_soon(check, number)
-        return path_report([found[number] for number in range(len(targets))])
+    async def _own_findings(self, report: Report, *, is_initiator: bool) -> list[FindingReport]:
+        """Return the findings of this host, of its features, and of its probes. The initiator probes the VIPs."""
+        servers, host = self._parts.virtual_servers() if is_initiator else [], report["Router"]["NickName"]
+        checked, probed = await gather(lambda job: job(), [
+            partial(self._host_checker.findings, report, is_initiator=is_initiator),
+            partial(probe_findings, report, servers,
+                    lambda src, dst, flow: self._settled([(src, dst)], flow, is_thorough=False))])
+        return [*checked, *probed, *({**item, "Host": host} for item in self._parts.findings())]
 
     async def _lost_containers(self, args: Sequence[str]) -> CheckReport | None:
         """Return a report on the containers in `args` that lost their weave interface when they restarted.
@@ -140,7 +197,7 @@ class Checker:
 
         Return the source and destination endpoints, or a failure report if the name does not resolve.
         """
-        src, _ = find_ends(report, source, PLACEHOLDER)
+        src, _ = find_ends(report, source, str(EXTERNAL[4]))
         if "." not in name or src.is_host or not src.is_local or is_registered_here(report, name):
             find_ends(report, source, name)  # raises an error that explains what is wrong with the name
         steps, addresses = await self._paths.resolve(report, src, name)
@@ -175,7 +232,7 @@ class Checker:
             arp_replies.update(await self._host_checker.neighbours(report))
 
         async def check_host() -> None:
-            local.extend(await self._host_checker.findings(report, is_initiator=True))
+            local.extend(await self._own_findings(report, is_initiator=True))
 
         async def find_denials() -> None:
             with trio.move_on_after(FLOWS_S):
@@ -193,7 +250,8 @@ class Checker:
                                                 + EXTRA_TIMEOUT_S)
         silent, responses = sorted(missing), dict(sorted(responses.items()))
         remote_settings = {name: response.settings for name, response in responses.items()}
-        found = [*local, *(item for response in responses.values() for item in response.findings),
+        found = [*local, *(item for response in responses.values() for item in response.findings
+                           if item["State"] != "repaired"),  # older routers report their repairs
                  *mismatch_findings(host, settings[host], remote_settings),
                  *neighbour_findings(host, arp_replies, {**settings, **remote_settings},
                                      [*silent, *unreachable_hosts(report)]),
@@ -218,7 +276,7 @@ class Checker:
     async def _host_response(self, request: Body) -> Mapping[str, Plain]:
         """Respond to another router with the findings of this host."""
         report = self._report()
-        found = in_order(await self._host_checker.findings(report, is_initiator=False))
+        found = in_order(await self._own_findings(report, is_initiator=False))
         structured = request.get("v") == STRUCTURED
         return {**encode_findings(found if structured else without_harmless(found), structured=structured),
                 "i": encode_settings(await self._host_checker.settings(report))}
@@ -231,6 +289,8 @@ class Checker:
                 return {}
             case "path":
                 return await self._paths.respond(request)
+            case "lan":
+                return await self._lan.respond(request)
             case "ports":
                 return await self._paths.ports(request)
             case "watch":

@@ -1,7 +1,6 @@
 """Reduce all results for a path to one verdict and its causes. Pure.
 
-An answered probe outweighs any comparison of settings. If the user specified no port, one port that answers is enough,
-because a policy or firewall may block the other ports on purpose.
+An answered probe outweighs any comparison of settings. A path works only if every port that is served on it works.
 """
 
 from collections.abc import Iterator, Sequence
@@ -17,16 +16,17 @@ from weave.api.check import (
     finding,
     read_finding,
 )
-from weave.api.trace import BROKEN, DIRECTIONS, REPAIRED, WARNING, StepReport
-from weave.features.diagnosis.findings.packets import is_lost_between_hosts
+from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport
 from weave.features.diagnosis.findings.underlay import FILTER, QUEUE
 from weave.features.diagnosis.findings.verdict import LINK, in_order
 from weave.features.diagnosis.firewall.required_flows import LIMIT
 
 QUALITY = "quality"
 """The category (`Subject`) of findings from probe bursts."""
+DENIED = "is denied"
+"""The text by which a policy step reports a denial, as opposed to a fault of the policy controller."""
 DISPROVED_BY_REPLY = frozenset({"route", "neighbour", "forwarding", "firewall", "link", "underlay", "forward", "policy",
-                                FILTER})
+                                "address", FILTER})
 """The finding categories that a successful probe rules out as broken."""
 
 SUSPECTS = frozenset({"container", "firewall", FILTER, LIMIT, QUEUE})
@@ -34,21 +34,40 @@ SUSPECTS = frozenset({"container", "firewall", FILTER, LIMIT, QUEUE})
 
 
 def path_report(paths: Sequence[PathReport]) -> CheckReport:
-    """Return the findings of the paths to all addresses of the destination."""
+    """Return the findings of the paths to all addresses of the destination, and to the backends behind them."""
     source, near = paths[0]["Trace"]["From"]["Word"], paths[0]["Trace"][DIRECTIONS][0]["NickName"]
-    findings = in_order(item for path in paths for item in _findings(path))
-    reached, lost = ([_destination_name(path, of=len(paths)) for path in paths if passes(path) == passed]
-                     for passed in (True, False))
+    found = [(path, item) for path in paths for item in _findings(path)]
+    has_cause = any(item["State"] == BROKEN and path["Trace"]["To"]["Peer"] for path, item in found)
+    findings = in_order(item for path, item in found  # a failing backend explains the failure of its service IP
+                        if path["Trace"]["To"]["Peer"] or item["Subject"] != PACKETS or not has_cause)
+    is_v6 = ":" in paths[0]["Trace"]["To"]["Address"]
+    reached = [_destination_name(path) for path in paths
+               if passes(path) and (":" in path["Trace"]["To"]["Address"]) == is_v6]
+    lost = [_destination_name(path) + (f" on {', '.join(failed_flows(path))}" if is_partly_open(path) else "")
+            for path in paths if not passes(path)]
     if lost and all(item["State"] != BROKEN for item in findings):
         findings.insert(0, finding(BROKEN, PACKETS, near, "no probe was answered, and the cause is unknown",
                                    "for more detail, run `weave check` without arguments, and `weave trace`"))
     hosts = sorted({direction["NickName"] for path in paths for direction in path["Trace"][DIRECTIONS]})
-    summary = f"{source} reaches {', '.join(reached)}" if reached else ""
+    summary = f"{source} does not reach {', '.join(lost)}" if lost else f"{source} reaches {', '.join(reached)}"
     report = conclude(findings, hosts=hosts, silent=(), summary=summary, paths=paths)
     if report["Verdict"]["State"] == BROKEN:
-        report["Verdict"]["Text"] = (f"{source} does not reach {', '.join(lost)}" if lost
-                                     else f"{summary}, with {report['Verdict']['Text']}")
+        report["Verdict"]["Text"] = summary if lost else f"{summary}, with {report['Verdict']['Text']}"
     return report
+
+
+def is_denial(subject: str, text: str) -> bool:
+    """Return whether a trace step or a finding reports that network policy denies the packet."""
+    return subject == "policy" and DENIED in text
+
+
+def tolerate_denials(report: CheckReport) -> CheckReport:
+    """Turn the faults of a report into warnings if all of them are denials by policy, which may be intended."""
+    broken = [item for item in report["Findings"] if item["State"] == BROKEN]
+    if not all(is_denial(item["Subject"], item["Cause"]) for item in broken):
+        return report
+    return conclude([{**item, "State": WARNING} if item in broken else item for item in report["Findings"]],
+                    hosts=report["Hosts"], silent=(), summary=report["Summary"], paths=report["Paths"])
 
 
 def is_unexplained(report: CheckReport) -> bool:
@@ -57,19 +76,38 @@ def is_unexplained(report: CheckReport) -> bool:
     return bool(subjects) and subjects <= {PACKETS, QUALITY}
 
 
-def _destination_name(path: PathReport, *, of: int) -> str:
+def _destination_name(path: PathReport) -> str:
     """Return the name of the destination, followed by its address unless the name is the address."""
     end = path["Trace"]["To"]
-    return f"{end['Word']} ({end['Address']})" if of > 1 or end["Word"] != end["Address"] else end["Word"]
+    return f"{end['Word']} ({end['Address']})" if end["Word"] != end["Address"] else end["Word"]
+
+
+def failed_flows(path: PathReport) -> list[str]:
+    """Return the probed protocols and ports that failed. ICMP counts only if no port is served."""
+    return [item["Flow"] for item in _decisive(path) if item["Verdict"]["State"] == BROKEN]
+
+
+def _decisive(path: PathReport) -> list[PacketsReport]:
+    return [item for item in path["Packets"] if item["Flow"] in path["Services"] or not path["Services"]]
+
+
+def is_partly_open(path: PathReport) -> bool:
+    """Return whether some served ports of a path work, and others fail."""
+    return 0 < len(failed_flows(path)) < len(path["Services"])
+
+
+def _is_proven(path: PathReport) -> bool:
+    """Return whether every served port answered. If no port is served, one answered probe is enough."""
+    answered = {item["Flow"] for item in _decisive(path)
+                if item["Answered"] and item["Verdict"]["State"] != BROKEN and not item["Flow"].startswith("sctp")}
+    return bool(answered) and answered >= {*path["Services"]}
 
 
 def passes(path: PathReport) -> bool:
-    """Return whether a path works: at least one probe to a port of the destination succeeded.
-
-    If no port was probed, a successful ICMP probe is enough.
-    """
-    services = [item for item in path["Packets"] if item["Flow"] in path["Services"]]
-    return any(item["Verdict"]["State"] != BROKEN for item in services or path["Packets"])
+    """Return whether a path works. A UDP probe without a reply passes unless the trace has found a fault."""
+    steps = [step for direction in path["Trace"][DIRECTIONS] for step in direction["Steps"]]
+    return _is_proven(path) or (len(_decisive(path)) >= max(1, len(path["Services"])) and not failed_flows(path)
+                                and all(step["State"] != BROKEN for step in steps))
 
 
 def _findings(path: PathReport) -> Iterator[FindingReport]:
@@ -78,11 +116,10 @@ def _findings(path: PathReport) -> Iterator[FindingReport]:
     causes = list(_causes(path, is_proven=is_proven))
     if not is_proven:
         causes = _of_silent_routers(causes)
-        if _is_offload(path) and all(item["State"] != BROKEN for item in causes):
-            causes.append(_offload(path, near))
     others = list(_names_and_quality(path, near, causes))
     quality = [item for item in others if item["Subject"] == QUALITY]
-    lost = [_lost(item, near) for item in _first_failed(path["Packets"], is_proven=is_proven)]
+    lost = [found for item in _decisive(path) if (found := _finding(item["Verdict"], near)) is not None]
+    lost = [{**item, "State": WARNING} for item in lost[:1]] if is_proven else lost[:1]
     if is_proven and quality:
         lost = []  # the probe bursts measure loss more accurately
     symptoms = quality if is_proven else [*lost, *quality]
@@ -99,7 +136,7 @@ def _findings(path: PathReport) -> Iterator[FindingReport]:
 def _names_and_quality(path: PathReport, near: str, causes: Sequence[FindingReport]) -> Iterator[FindingReport]:
     """Yield the DNS and link quality findings. Omit DNS failures caused by a broken container or router."""
     is_isolated = any(item["State"] == BROKEN and (
-        item["Subject"] == "router" or (item["Subject"] == "container" and item["Host"] == near)) for item in causes)
+        item["Subject"] in ("router", "isolation") or (item["Subject"] == "container" and item["Host"] == near)) for item in causes)
     for step in path["Names"]:
         item = _finding(step, near)
         if item is not None and not (is_isolated and item["Subject"] == "names"):
@@ -144,41 +181,12 @@ def _most_likely(causes: Sequence[FindingReport]) -> FindingReport | None:
         (item for item in causes if item["Subject"] == LINK or (item["Subject"] in SUSPECTS and item["Command"])), None)
 
 
-def _first_failed(packets: Sequence[PacketsReport], *, is_proven: bool) -> list[PacketsReport]:
-    """Return a list of the first probe result that is `BROKEN`, or with `is_proven` the first `WARNING`."""
-    if not is_proven:
-        return [item for item in packets if item["Verdict"]["State"] == BROKEN][:1]
-    return [item for item in packets if item["Verdict"]["State"] == WARNING][:1]
-
-
-def _is_offload(path: PathReport) -> bool:
-    """Return whether TCP or UDP probes are lost while ICMP echo succeeds, which indicates a NIC offload fault."""
-    lost = [item for item in path["Packets"] if item["Flow"] != "icmp" and not item["Answered"]]
-    passed = any(item["Flow"] == "icmp" and item["Answered"] == item["Sent"] for item in path["Packets"])
-    return passed and any(is_lost_between_hosts(item["Hops"]) for item in lost)
-
-
-def _offload(path: PathReport, host: str) -> FindingReport:
-    seen = [f"{item['Answered']} of {item['Sent']} {item['Flow']} packets were answered" for item in path["Packets"]]
-    return finding(BROKEN, "underlay", host, "TCP is lost between the hosts but ping works, which usually means that "
-                   "the checksum offload of a NIC corrupts tunnelled packets", "disable TX checksum offload on the "
-                   "underlay NIC of both hosts", "ethtool -K eth0 tx off", seen=", ".join(seen))
-
-
-def _lost(packets: PacketsReport, host: str) -> FindingReport:
-    found = _finding(packets["Verdict"], host)
-    assert found is not None, "only failed probes are reported"
-    return found
-
-
 def _finding(step: StepReport, host: str, *, is_proven: bool = False, is_poor: bool = False) -> FindingReport | None:
     """Convert a trace step to a finding; return None if the step reports no problem.
 
     `is_proven` means that probes were answered, which refutes some warnings. `is_poor` means that some probes were
     lost, so every possible cause of loss is reported.
     """
-    if step["Step"] == REPAIRED:
-        return repaired(host, step)
     is_suspect = is_poor and step["Step"] in SUSPECTS and "Command" in step
     if step["State"] == "ok" or (
             is_proven and step["State"] == WARNING and step["Step"] in DISPROVED_BY_REPLY and not is_suspect):
@@ -189,10 +197,3 @@ def _finding(step: StepReport, host: str, *, is_proven: bool = False, is_poor: b
         return read_finding(state, step["Step"], host, step["Text"])
     return finding(state, step["Step"], host, step["Cause"], step["Remedy"], step["Command"],
                    seen=step.get("Seen", ""), safe=step.get("Safe", False))
-
-
-def repaired(host: str, step: StepReport) -> FindingReport:
-    """Convert a trace step that reports an automatic repair to a finding."""
-    subject, _, text = step["Text"].partition(": ")
-    return finding("repaired", subject, host, text)
-

@@ -96,7 +96,6 @@ class BridgePort:
     """Port isolation is enabled. The bridge does not forward between two isolated ports."""
     is_forwarding: bool
     """The port is in the forwarding state. Spanning tree or an administrator may block a port."""
-    mtu: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +109,7 @@ class HostNetwork:
     underlay: RouteLookup | None = None
     """The route to the remote host; None if both containers are on this host."""
     on_link: str = ""
-    """The local interface on which the remote host is on-link; empty if the hosts are in different subnets."""
+    """The working interface on which the remote host is on-link; empty if there is none."""
     egress_route: RouteLookup | None = None
     """The route for container packets to an external address; None if the address is on the weave network."""
 
@@ -132,7 +131,7 @@ class InterfaceState:
     stuck: tuple[Listener, ...] = ()
     """The listening sockets whose queue is not being drained."""
     has_arp: bool = True
-    """ARP is enabled on the interface."""
+    has_ipv6: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,8 +147,9 @@ class ContainerFacts:
     mac: str
     addresses: frozenset[IPInterface]
     """The assigned addresses."""
-    inside: InterfaceState | None = None
-    """The actual state; None if the interface no longer exists."""
+    inside: InterfaceState
+    port: tuple[str, int] = ("", 0)
+    """The name and the MTU of the host-side veth."""
 
     def inside_command(self, command: str) -> str:
         """Prefix a host command so that it runs in the container's network namespace."""

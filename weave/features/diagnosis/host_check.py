@@ -1,7 +1,5 @@
 """Check this host: gather its state and pass it to `weave.features.diagnosis.findings`."""
 
-import time
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
@@ -15,23 +13,22 @@ from weave.api.report import DnsReport, Report
 from weave.api.trace import WARNING
 from weave.config.settings import Settings
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.features.diagnosis.conclusion import repaired
 from weave.features.diagnosis.facts import ArpReplies, HostFacts, SpoofedSource
 from weave.features.diagnosis.findings.containers import container_findings, owners_of, spoofing_findings
-from weave.features.diagnosis.findings.host import host_findings, underlay_addresses
+from weave.features.diagnosis.findings.host import host_findings, own_addresses, underlay_addresses
 from weave.features.diagnosis.findings.mesh import local_findings, mesh_findings
 from weave.features.diagnosis.findings.names import DnsResponse, upstream_findings
 from weave.features.diagnosis.findings.quality import link_findings
-from weave.features.diagnosis.findings.services import service_findings
 from weave.features.diagnosis.findings.settings import SharedSettings
-from weave.features.diagnosis.findings.underlay import carrier_findings, loss_cause_findings
+from weave.features.diagnosis.findings.underlay import loss_cause_findings
 from weave.features.diagnosis.gather import kernel, spoofing
 from weave.features.diagnosis.gather.names import probe_upstream
 from weave.features.diagnosis.gather.process import conntrack_usage, disk, find_process, process
-from weave.features.diagnosis.gather.underlay import arp_scan, carrier_losses, loss_causes, underlay_macs
+from weave.features.diagnosis.gather.underlay import arp_scan, loss_causes, underlay_macs
 from weave.features.diagnosis.link_quality import LinkMeter
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.policy import PolicyController
+from weave.system.concurrency import gather
 
 SLEEP_S = 0.02
 """The sleep interval for measuring the scheduling latency of this process."""
@@ -40,29 +37,8 @@ REPAIRABLE = "forwarding"
 """The category (`Subject`) of findings that the router can repair."""
 PUBLIC_NAME = "example.com."
 """A name that every public name server resolves (RFC 2606)."""
-MAX_SAMPLES = 16
-HISTORY_S = 600.0
-"""Carrier losses older than this are not reported."""
 MAX_CONTAINERS = 16
 """The number of containers on other hosts whose routes are checked."""
-
-
-class CarrierHistory:
-    """Samples the carrier loss counter of each NIC, so that recent losses can be counted."""
-
-    def __init__(self, first: Mapping[str, int]) -> None:
-        """Start the history with `first`, the current carrier loss count of each NIC."""
-        self._samples = deque([(time.monotonic(), first)], maxlen=MAX_SAMPLES)
-
-    def losses(self, counts: Mapping[str, int]) -> dict[str, tuple[int, float]]:
-        """Return each NIC's carrier losses since the oldest retained sample, and the age of that sample."""
-        now = time.monotonic()
-        while len(self._samples) > 1 and now - self._samples[1][0] > HISTORY_S:
-            self._samples.popleft()
-        started, before = self._samples[0]
-        if now - self._samples[-1][0] >= HISTORY_S / MAX_SAMPLES:
-            self._samples.append((now, counts))
-        return {device: (count - before[device], now - started) for device, count in counts.items() if device in before}
 
 
 class HostChecker:
@@ -75,7 +51,6 @@ class HostChecker:
         self._reader = reader
         self._policy = policy
         self._is_gateway = is_gateway
-        self._carriers = CarrierHistory(carrier_losses())
         self._meter = LinkMeter(report)
         self._dropped = 0
         """The drop counter of the source guard at the last check."""
@@ -108,11 +83,9 @@ class HostChecker:
         new = [item for item in spoofed if (item.mac or str(item.address)) not in known]
         found += spoofing_findings(host, new, self._reader.container_ports(), owners_of(report))
         alive = [name for name, quality in measured.items() if quality.is_alive]
-        reported = ([*mesh_findings(report, alive), *service_findings(report["Services"])] if is_initiator
-                    else local_findings(report, alive))
+        reported = (mesh_findings if is_initiator else local_findings)(report, alive)
         found += loss_cause_findings(host, await trio.to_thread.run_sync(loss_causes, list(underlay_addresses(report))))
-        return [*found, *carrier_findings(host, self._carriers.losses(await trio.to_thread.run_sync(carrier_losses))),
-                *link_findings(host, measured), *reported]
+        return [*found, *link_findings(host, measured), *reported]
 
     async def _spoofed_sources(self) -> list[SpoofedSource]:
         """Return the spoofed sources on this host. Capture packets only if the source guard has dropped any."""
@@ -144,7 +117,7 @@ class HostChecker:
         except WeaveError as exc:
             return [finding(WARNING, "router", host, f"cannot check this host: {exc}")]
         unmatched = [finding(WARNING, "selector", host, text) for text in await self._policy.unmatched()]
-        return [*found, *unmatched, *(repaired(host, step) for step in self._reader.repairs())]
+        return [*found, *unmatched]
 
     async def _evaluate(self, report: Report) -> list[FindingReport]:
         facts = await self._gather(report)
@@ -179,15 +152,8 @@ async def _name_servers(dns: DnsReport | None) -> list[DnsResponse]:
     """Probe this host's upstream DNS servers. Skip the probes if weave DNS has never forwarded a query."""
     if dns is None or not dns["Counters"].get("upstream_asked", 0):
         return []
-    found: dict[str, DnsResponse | None] = {}
-
-    async def probe(server: str) -> None:
-        found[server] = await trio.to_thread.run_sync(probe_upstream, server, PUBLIC_NAME)
-
-    async with trio.open_nursery() as nursery:
-        for server in dns["Upstream"]:
-            nursery.start_soon(probe, server)
-    return [response for server in dns["Upstream"] if (response := found[server]) is not None]
+    found = await gather(lambda server: trio.to_thread.run_sync(probe_upstream, server, PUBLIC_NAME), dns["Upstream"])
+    return [response for response in found if response is not None]
 
 
 def _read(settings: Settings, bridge: str, addresses: list[IPAddress]) -> HostFacts:
@@ -198,8 +164,8 @@ def _read(settings: Settings, bridge: str, addresses: list[IPAddress]) -> HostFa
 
 
 def _addresses(report: Report) -> Iterator[IPAddress]:
-    """Yield the IPs whose routes are checked: other hosts' underlay IPs, and a sample of remote container IPs."""
-    yield from underlay_addresses(report)
+    """Yield the IPs whose routes are checked: the hosts' underlay IPs, and a sample of remote container IPs."""
+    yield from {*underlay_addresses(report), *own_addresses(report).values()}
     subnets = [ip_interface(text).network for text in report["Bridge"]["Addresses"]]
     remote = (ip_interface(text).ip for row in report["Endpoints"] if not row["Local"] for text in row["Addresses"])
     near = (address for address in remote if any(address in subnet for subnet in subnets

@@ -1,23 +1,25 @@
-"""Check the path between two endpoints: concurrently compare settings, send probes, and resolve the destination.
+"""Check the path between two endpoints: send probes, resolve the destination, and trace the settings.
 
     path   a trace request (see `trace.messages`)
            response "v": probe results (see `encode_packets`); "x": the fields of their verdicts; "s", "d": DNS steps
     ports  "t": address        response "l": [[protocol, port], ...], the open ports
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 import trio
 
 from weave.addresses import IPAddress, ip_address, ip_interface, is_address
-from weave.api.check import PacketsReport, PathReport
+from weave.api.check import PacketsReport, PathReport, read_finding
 from weave.api.report import Report
-from weave.api.trace import BROKEN, DIRECTIONS, REPAIRED, StepReport, TraceReport, step
-from weave.controllers.rpc import Body, RpcChannel
+from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport, TraceReport, step
+from weave.controllers.part import Parts
+from weave.controllers.rpc import MAX_CONCURRENT, Body, RpcChannel
 from weave.errors import WeaveError
-from weave.features.diagnosis.conclusion import QUALITY
+from weave.features.diagnosis.conclusion import QUALITY, is_denial
 from weave.features.diagnosis.findings.names import DnsResponse, ResolvConf, candidates, file_steps, names_steps
 from weave.features.diagnosis.findings.packets import unsent
 from weave.features.diagnosis.findings.quality import defects
@@ -38,18 +40,17 @@ from weave.features.diagnosis.trace.messages import (
     encode_steps,
     encode_verdicts,
 )
-from weave.features.diagnosis.trace.path import Flow
+from weave.features.diagnosis.trace.path import Flow, as_step
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.names import PeerName
+from weave.system.concurrency import gather
 from weave.wire import Plain, WireError
 
-PING = Flow("icmp", 0, is_chosen=True)
-"""The ICMP echo flow. `is_chosen` is set so that routers of earlier versions send no additional probes."""
-TIMEOUT_S = 6.0
+TIMEOUT_S = 10.0
 """The timeout for the source's router, which waits for probes, probe bursts and DNS servers."""
-PORTS_S = 1.0
+PORTS_S = 3.0
 """The timeout for the destination's router to list open ports. After the timeout, default ports are probed."""
-MAX_SERVICES = 3
+MAX_SERVICES = 4
 """The maximum number of ports that are probed."""
 
 
@@ -57,7 +58,10 @@ class Paths:
     """Checks paths that start at a local container. Other paths are delegated to the source container's router."""
 
     def __init__(self, tracer: Tracer, prober: Prober, reader: KernelReader, calls: RpcChannel,
-                 report: Callable[[], Report]) -> None:
+                 report: Callable[[], Report], parts: Parts) -> None:
+        self._parts = parts
+        self.slots = trio.CapacityLimiter(MAX_CONCURRENT)
+        """Limits the concurrent probes to the number of requests that another router handles at a time."""
         self._tracer = tracer
         self._prober = prober
         self._reader = reader
@@ -65,27 +69,41 @@ class Paths:
         self._report = report
 
     async def check(self, src: End, dst: End, flows: Sequence[Flow], served: Sequence[Flow]) -> PathReport:
-        """Check the path between two endpoints: trace the configuration, and send probes to each port."""
+        """Probe each flow between two endpoints, and trace the path. The `served` flows must all work."""
         report = self._report()
-        traces: list[TraceReport] = []
-        sent: dict[int, tuple[list[PacketsReport], list[StepReport]]] = {}
 
-        async def compare() -> None:
-            traces.append(await self._tracer.between(report, src, dst, flows[0]))
+        async def send(flow: Flow) -> tuple[list[PacketsReport], list[StepReport]]:
+            async with self.slots:
+                return await self._send(report, src, dst, replace(flow, resolves=flow.resolves and flow is flows[0]))
 
-        async def send(number: int) -> None:
-            sent[number] = await self._send(report, src, dst, flows[number])
+        async def trace(flow: Flow) -> TraceReport:
+            return untraced(src, dst, src.host) if dst.server else await self._tracer.between(report, src, dst, flow)
 
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(compare)
-            for number in range(len(flows)):
-                nursery.start_soon(send, number)
-        if _is_repaired(traces[0]) and any(item["Verdict"]["State"] == BROKEN for item in sent[0][0]):
-            await send(0)  # the path was repaired while the first packets were sent
-        steps = [item for number in range(len(flows)) for item in sent[number][1]]
-        return {"Trace": traces[0], "Packets": [item for number in range(len(flows)) for item in sent[number][0]],
-                "Names": [item for number, item in enumerate(steps) if item not in steps[:number]],
-                "Services": [flow.title for flow in served]}
+        sent = await gather(send, flows)
+        steps = [item for _, found in sent for item in found]
+        return await self.explain(src, dst, flows, trace, {
+            "Trace": untraced(src, dst, src.host), "Packets": [item for packets, _ in sent for item in packets],
+            "Names": [item for number, item in enumerate(steps) if item not in steps[:number]],
+            "Services": [flow.title for flow in served]})
+
+    async def explain(self, src: End, dst: End, flows: Sequence[Flow], trace: Callable[[Flow], Awaitable[TraceReport]],
+                      path: PathReport) -> PathReport:
+        """Add the cause to a probed path: a reason that a feature gives, or else the trace of a failed flow.
+
+        A flow that policy denies is traced last, because the denial may be intended and must not hide a fault.
+        """
+        answered = [item["Flow"] for item in path["Packets"] if item["Answered"] and item["Verdict"]["State"] != BROKEN]
+        failed = [flow for flow in flows if flow.title not in answered
+                  and (flow.title in path["Services"] or not (path["Services"] or answered))]
+        if failed and (reasons := [*_unserved(dst, failed[0])] or self._parts.explain(src.endpoint, dst.address)):
+            path["Trace"][DIRECTIONS][0]["Steps"] += reasons
+            return path
+        for flow in failed or flows[:1]:
+            path["Trace"] = await trace(flow)
+            path["Packets"].sort(key=lambda item, title=flow.title: item["Flow"] != title)  # type: ignore[misc]
+            if not is_denied(path["Trace"]):
+                break
+        return path
 
     async def listening(self, end: End) -> list[Flow]:
         """Return an endpoint's listening TCP ports, sorted. If there are none, return its UDP ports."""
@@ -141,16 +159,18 @@ class Paths:
 
         async def probe() -> None:
             try:
-                packets.append(await self._prober.probe(src, dst, flow))
-                if flow.protocol == PING.protocol and packets[0]["Answered"]:
-                    found = await self._prober.quality(report, src, dst)
-                    steps.extend(step(QUALITY, item.state, item.cause, item.remedy, seen=item.seen)
-                                 for item in defects(found, f"{src.title} and {dst.title}"))
+                sent, quality = await self._prober.probe(report, src, dst, flow)
+                packets.append(sent)
+                steps.extend(step(QUALITY, item.state, item.cause, item.remedy, seen=item.seen)
+                             for item in defects(quality, f"{src.title} and {dst.title}"))
+                if sent["Verdict"]["State"] == BROKEN and flow.port:  # such as the errors of failing reconcilers
+                    steps.extend(as_step(read_finding(WARNING, "router", "", text))
+                                 for text in report["Router"]["Warnings"])
             except (OSError, WeaveError) as exc:
                 steps.append(unsent(src.title, flow.title, exc))
 
         async def resolve_name() -> None:
-            steps.extend(await self._names(report, src, dst))
+            steps.extend(await self._names(report, src, dst) if flow.resolves else ())
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(probe)
@@ -161,7 +181,8 @@ class Paths:
         """Check a path for another router."""
         decoded, report = decode_request(request), self._report()
         src = at_address(report, decoded.source, decoded.args[0])
-        dst = at_address(report, decoded.destination, decoded.args[1])
+        dst = replace(at_address(report, decoded.destination, decoded.args[1]), server=next(
+            (item for item in self._parts.virtual_servers() if item.address == decoded.destination), None))
         if src.endpoint is None or not src.is_local:
             raise WireError(f"the probe source {src.address} is not on this host")
         packets, steps = await self._from_here(report, src, dst, decoded.flow)
@@ -205,27 +226,35 @@ class Paths:
                            is_requested=True, upstream=upstream), addresses
 
     async def _query(self, src: End, conf: ResolvConf, name: str) -> Sequence[DnsResponse]:
-        found: dict[str, DnsResponse] = {}
-        sockets = await self._reader.inside(src, partial(names.connect_all, conf))
         tried = candidates(conf, name)
+        return await gather(lambda pair: trio.to_thread.run_sync(names.query, *pair, tried, src.address.version),
+                            await self._reader.inside(src, partial(names.connect_all, conf)))
 
-        async def query(server: str, sock: names.DnsSocket) -> None:
-            found[server] = await trio.to_thread.run_sync(names.query, server, sock, tried, src.address.version)
 
-        async with trio.open_nursery() as nursery:
-            for server, sock in sockets:
-                nursery.start_soon(query, server, sock)
-        return [found[server] for server, _ in sockets]
+def untraced(src: End, dst: End, host: str) -> TraceReport:
+    """Return a trace that has no steps yet. `host` sends the probes."""
+    return {"From": src.report(), "To": dst.report(),
+            DIRECTIONS: [{"Peer": src.report()["Peer"], "NickName": host, "Steps": []}]}
+
+
+def is_denied(trace: TraceReport) -> bool:
+    """Return whether network policy denies the traced packet."""
+    return any(is_denial(item["Step"], item["Text"]) for direction in trace[DIRECTIONS] for item in direction["Steps"])
+
+
+def _unserved(dst: End, flow: Flow) -> list[StepReport]:
+    """Return a step if the destination is a service IP or VIP that does not forward the flow."""
+    if dst.server is None or dst.server.target(flow.protocol, flow.port) is not None:
+        return []
+    ports = ", ".join(f"{protocol}/{port}" for protocol, port in dst.server.ports)
+    return [step("service", BROKEN, f"{dst.address} ({dst.server.name}) does not forward {flow.title}",
+                 f"use a port that it forwards: {ports}" if ports else "add a service with this external IP")]
 
 
 def _services(ports: Sequence[tuple[str, int]]) -> list[Flow]:
     """Return the flows to probe. TCP is preferred, because a UDP server may ignore an empty datagram."""
     found = [Flow(protocol, port, is_chosen=True) for protocol, port in ports]
     return ([flow for flow in found if flow.protocol == "tcp"] or found)[:MAX_SERVICES]
-
-
-def _is_repaired(trace: TraceReport) -> bool:
-    return any(item["Step"] == REPAIRED for direction in trace[DIRECTIONS] for item in direction["Steps"])
 
 
 def _name_of(report: Report, end: End) -> str:

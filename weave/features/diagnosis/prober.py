@@ -1,24 +1,28 @@
-"""Send probes from a local container, and count them on each interface of the path on both hosts.
+"""Send probes from a local endpoint or from this host's LAN interface, and count them on each interface of the path on both hosts.
 
-The destination's router gets two requests: `capture` starts a capture before the first probe, and `count` ends it.
+The destination's router gets two requests: `watch` starts a capture before the first probe, and `count` ends it.
 
-    watch  "f", "t": addresses; "p": protocol; "m": marks      response  "w": capture id
+    watch  "f", "t": addresses; "p": protocol; "m": marks      response  "w": capture id; "u": MTU of the port
     count  "w": capture id                                     response  "c": list of [interface, probes, replies]
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from functools import partial
 
 import trio
 
-from weave.api.check import HopReport, PacketsReport
+from weave.addresses import IPAddress, is_address
+from weave.api.check import PACKETS, HopReport, PacketsReport
 from weave.api.report import Report
+from weave.api.trace import BROKEN, step
 from weave.clock import sleep_about
 from weave.controllers.rpc import Body, RpcChannel
 from weave.features.diagnosis.facts import Quality
+from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.packets import evaluate_probes
+from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.gather.bursts import EchoBurst
 from weave.features.diagnosis.gather.frames import Count, PacketCounter, ProbePacket
 from weave.features.diagnosis.gather.probes import Attempt, AttemptOutcome, open_attempts
@@ -30,13 +34,13 @@ from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.wire import Plain, WireError, expect_int, expect_list, expect_str
 
-TIMEOUT_S = 0.8
-"""The timeout for the reply to a probe. A container on another continent replies within 0.4 s."""
-RPC_TIMEOUT_S = 0.5
+TIMEOUT_S = 1.5
+"""The timeout for the reply to a probe. It allows for one retransmitted SYN, as a client program does."""
+RPC_TIMEOUT_S = 1.0
 """The timeout for the remote router to start its capture. After the timeout, only this host counts probes."""
 CAPTURE_S = 5.0
 """The maximum duration of a capture for another router."""
-MAX_CAPTURES = 8
+MAX_CAPTURES = 32
 MAX_MARKS = 8
 MAX_PLACES = 8
 TRANSPORTS = ("tcp", "udp", "icmp")
@@ -55,7 +59,7 @@ class Captures:
 
     def places(self, end: End, *, is_first: bool) -> dict[str, str]:
         """Return the interfaces of this host that a probe passes, in order, as a map from description to name."""
-        port = {f"the port of {end.title}": self._reader.port_of(end)}
+        port = self._reader.place_of(end)
         tunnels = {f"tunnel {device}": device for device in self._devices}
         return {**port, **tunnels} if is_first else {**tunnels, **port}
 
@@ -69,7 +73,7 @@ class Captures:
         counter = PacketCounter(probe, self.places(end, is_first=False))
         self._number += 1
         self._counters[self._number] = trio.current_time() + CAPTURE_S, counter
-        return {"w": self._number}
+        return {"w": self._number, "u": kernel.device_mtus().get(self._reader.port_of(end), 0)}
 
     async def end(self, request: Body) -> Mapping[str, Plain]:
         """Stop a packet capture that another router started, and return its probe counts."""
@@ -104,53 +108,83 @@ class Prober:
         self._reader = reader
         self._captures = captures
 
-    async def probe(self, end: End, other: End, flow: Flow) -> PacketsReport:
-        """Probe from a local endpoint. Return where the probes were captured and whether they were answered."""
-        protocol = flow.protocol if flow.protocol in TRANSPORTS else "icmp"
-        attempts: list[Attempt] = []
-        job = partial(open_attempts, protocol, end.address, other.address, flow.port)
-        attempts.extend(await self._reader.inside(end, job))
-        try:
-            probe = ProbePacket(protocol, end.address, other.address, tuple(attempt.mark for attempt in attempts))
-            places = self._captures.places(end, is_first=True)
-            if other.endpoint is None:  # the packet leaves through a device of the host, perhaps masqueraded
-                places = {f"the port of {end.title}": self._reader.port_of(end)}
-            elif other.is_local:
-                places = {f"the port of {item.title}": self._reader.port_of(item) for item in (end, other)}
-            counter = PacketCounter(probe, places)
-            capture = None if other.is_local else await self._start_capture(other, probe)
-            outcomes = await _send(attempts)
-            here = counter.counts()
-            counter.close()
-            far = [] if capture is None else await self._counted(other, capture)
-        finally:
-            for attempt in attempts:
-                attempt.close()
-        assert end.endpoint is not None
-        hops = [*_hops(end.endpoint["NickName"], here),
-                *_hops("" if other.endpoint is None else other.endpoint["NickName"], far)]
-        return _report(flow, (end.title, other.title), outcomes, hops,
-                       "" if other.endpoint is None else other.endpoint["NickName"])
+    async def probe(self, report: Report, end: End, other: End, flow: Flow) -> tuple[PacketsReport, Quality]:
+        """Probe from a local endpoint. If `PING` is answered, also measure the path with a burst of echo requests."""
+        source = end.address if is_address(end.arg) and other.endpoint is not None else None
+        places = self._reader.place_of(end)
+        if other.endpoint is not None:
+            places = places | self._reader.place_of(other) if other.is_local else self._captures.places(
+                end, is_first=True)
+        elif await self._bypasses_bridge(end, other):
+            places = {}
+        attempts = await self._reader.inside(end, partial(open_attempts, flow.transport, other.address, flow.port,
+                                                          source))
+        outcomes, hops, far_mtu = await self._run(attempts, flow, end, other, places)
+        packets = _report(flow, (end.title, other.title), outcomes, hops, end.host if other.server else other.host)
+        if flow.protocol != "icmp" or not flow.is_chosen or not packets["Answered"]:
+            return packets, Quality()
+        mtus = kernel.device_mtus()  # a container may be attached with a smaller MTU
+        mtu = min(filter(None, (report["Bridge"]["MTU"], far_mtu, *map(mtus.get, places.values()))))
+        with closing(await self._reader.inside(end, partial(EchoBurst, [other.address], mtu, source))) as burst:
+            return packets, (await burst.measure())[other.address]
 
-    async def quality(self, report: Report, end: End, other: End) -> Quality:
-        """Measure the path from a local endpoint with a burst of echo requests."""
-        job = partial(EchoBurst, [other.address], report["Bridge"]["MTU"], end.address)
-        burst = await self._reader.inside(end, job)
-        try:
-            return (await burst.measure())[other.address]
-        finally:
-            burst.close()
+    async def _bypasses_bridge(self, end: End, other: End) -> bool:
+        """Return whether packets to an address without an endpoint may not pass the sender's bridge port."""
+        if other.server is not None:
+            return end.address in other.server.backends
+        route = await self._reader.inside(end, partial(kernel.route, other.address))
+        return end.endpoint is not None and route.device not in ("", end.endpoint["Interface"])
 
-    async def _start_capture(self, other: End, probe: ProbePacket) -> int | None:
-        """Request a capture from the destination's router. Return the capture id, or None if the request fails."""
-        if other.endpoint is None or not self._mesh.core.is_reachable(PeerName(other.endpoint["Peer"])):
+    async def probe_from_lan(self, report: Report, other: End, ingress: End,
+                             flow: Flow) -> tuple[PacketsReport, IPAddress] | None:
+        """Probe as an external client. Return the result and the source address; None if this host has no route.
+
+        The probes are also counted at `ingress`, if that is an endpoint: the bridge of the VIP's owner, or a container.
+        """
+        route, host = kernel.route(other.address), report["Router"]["NickName"]
+        is_overlay = route.device == report["Bridge"]["Name"]
+        if is_overlay:
+            route = kernel.route(EXTERNAL[other.address.version])
+        if route.source is None or (ingress.is_host and route.gateway and not is_overlay):
             return None
+        attempts = open_attempts(flow.transport, other.address, flow.port)
+        for attempt in attempts:
+            attempt.leave_by_lan(route.device if is_overlay else "")
+        outcomes, hops, _ = await self._run(attempts, flow, End(host, route.source, None), ingress, {"the LAN": ""})
+        hops = [{**hops[0], "Host": host}, *hops[1:][-1:]]
+        if is_overlay and hops[0]["Back"]:  # rp_filter drops a reply from the container range that arrives from the LAN
+            outcomes = [item if item.answer else AttemptOutcome("answered") for item in outcomes]
+        packets = _report(flow, (host, other.title), outcomes, hops, ingress.host)
+        if ingress.is_host and packets["Verdict"]["State"] == "ok" and not hops[-1]["There"]:
+            packets["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: the probes to {other.address} were answered, but "
+                                      f"not through the VIP's owner {ingress.host}", "find the machine that answers: "
+                                      f"`ip neigh show {other.address}` on {host}")
+        return packets, route.source
+
+    async def _run(self, attempts: Sequence[Attempt], flow: Flow, end: End, other: End,
+                   places: Mapping[str, str]) -> tuple[list[AttemptOutcome], list[HopReport], int]:
+        """Send probes and close their sockets. Return the outcomes, the counters, and the MTU of the remote port."""
+        probe = ProbePacket(flow.transport, end.address, other.address, tuple(attempt.mark for attempt in attempts))
+        with ExitStack() as stack:
+            for attempt in attempts:
+                stack.enter_context(attempt.socket)
+            counter = stack.enter_context(closing(PacketCounter(probe, places)))
+            capture, mtu = (None, 0) if other.is_local else await self._start_capture(other, probe)
+            outcomes = await _send(attempts)
+            here = _hops(end.host, counter.counts())
+        return outcomes, [*here, *_hops(other.host, [] if capture is None else await self._counted(other, capture))], mtu
+
+    async def _start_capture(self, other: End, probe: ProbePacket) -> tuple[int | None, int]:
+        """Request a capture from the destination's router. Return its id and the port's MTU, or None and 0."""
+        if other.endpoint is None or not self._mesh.core.is_reachable(PeerName(other.endpoint["Peer"])):
+            return None, 0
         request: Mapping[str, Plain] = {
             "o": "watch", "f": probe.source.packed, "t": probe.destination.packed, "p": probe.protocol,
             "m": list(probe.marks)}
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
-            return expect_int((await self._calls.call(PeerName(other.endpoint["Peer"]), request)).get("w"), "a watch")
-        return None
+            body = await self._calls.call(PeerName(other.endpoint["Peer"]), request)
+            return expect_int(body.get("w"), "a watch"), expect_int(body.get("u", 0), "an MTU")
+        return None, 0
 
     async def _counted(self, other: End, capture: int) -> list[Count]:
         assert other.endpoint is not None
@@ -211,5 +245,3 @@ def _probe(request: Body) -> ProbePacket:
 def _count(row: object) -> Count:
     place, probes, replies = expect_list(row, "a count", size=3)
     return Count(expect_str(place, "a place"), expect_int(probes, "a count"), expect_int(replies, "a count"))
-
-

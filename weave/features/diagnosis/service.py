@@ -13,6 +13,7 @@ from weave.api.text.completion import refuse_extra
 from weave.api.trace import TraceReport
 from weave.config.settings import Settings
 from weave.controllers.containers.lifecycle import Containers
+from weave.controllers.part import Parts
 from weave.controllers.rpc import CHECK, TRACE
 from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import LocalError
@@ -32,7 +33,7 @@ class DiagnosisService:
 
     def __init__(self, settings: Settings, mesh: MeshService, datapath: Datapath, containers: Containers,
                  report: Callable[[], Report], is_gateway: Callable[[], bool], flows: Flows,
-                 extras: Callable[[], Iterable[ExtraAttachment]]) -> None:
+                 extras: Callable[[], Iterable[ExtraAttachment]], parts: Parts) -> None:
         self._extras = extras
         self._report = report
         reader = KernelReader(datapath, containers, report, routes_subnets=settings.route_subnets,
@@ -43,7 +44,7 @@ class DiagnosisService:
         tunnels = tuple(DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnels.values())
         self.checker = Checker(settings, mesh=mesh, reader=reader, tracer=self.tracer, report=report,
                                host_checker=HostChecker(settings, reader, policy, report, is_gateway), tunnels=tunnels,
-                               flows=flows)
+                               flows=flows, parts=parts)
         self.bundles = self.checker.bundles
         self.calls = {TRACE: self.tracer.calls, CHECK: self.checker.calls}
 
@@ -72,5 +73,4 @@ class DiagnosisService:
         if source is None or destination is None:
             raise LocalError("specify both a source and a destination, or neither to check all hosts")
         refuse_extra(self._extras(), (source, destination))
-        flow = backend_flow(self._report(), destination, read_flow(port))
-        return await self.checker.between(source, destination, replace(flow, repairs=repair))
+        return await self.checker.between(source, destination, replace(read_flow(port), repairs=repair))

@@ -5,16 +5,19 @@ rules within a second; only multicast needs it.
 """
 
 import socket
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from math import ceil
 
 import trio
 
-from weave.addresses import IPNetwork
+from weave.addresses import IPAddress, IPNetwork, ip_interface
+from weave.api.report import EndpointReport
+from weave.api.text.hosts import EXPOSE
+from weave.api.trace import BROKEN, StepReport, step
 from weave.controllers.containers.lifecycle import Containers
 from weave.controllers.part import Part
-from weave.features.docker.isolation_ruleset import DOCKER_BRIDGES, Host, Ports, isolation_tables
+from weave.features.docker.isolation_ruleset import DOCKER_BRIDGES, Host, Ports, is_isolated, isolation_tables
 from weave.features.docker.networks import Networks
 from weave.net.host import inspection
 from weave.net.naming import host_interface
@@ -51,7 +54,7 @@ class NetworkIsolation:
     @property
     def part(self) -> Part:
         """Return the task that the router runs for network isolation."""
-        return Part(name="isolation of Docker networks", tasks=(self._table.run,))
+        return Part(name="isolation of Docker networks", tasks=(self._table.run,), explain=self._explain)
 
     def changed(self) -> None:
         """Request an update, because networks, containers or exposed subnets may have changed."""
@@ -61,6 +64,17 @@ class NetworkIsolation:
         """Wait until all networks are isolated; raise `EnvironmentFailure` if the rules cannot be loaded."""
         if self._table.loaded(ROUTED_ISOLATION) is None or not self._networks.isolated_subnets() <= self._subnets:
             await self._table.apply()
+
+    def _explain(self, client: EndpointReport | None, destination: IPAddress) -> Iterator[StepReport]:
+        if client is None or client["ContainerID"] == EXPOSE:
+            return
+        sources = [ip_interface(text).ip for text in client["Addresses"]]
+        if is_isolated(self._networks.isolated_subnets(), sources, destination):
+            near, far = self._networks.network_of(sources[0]), self._networks.network_of(destination)
+            yield step("isolation", BROKEN, f"{destination} is in the network {far}, the client is in "
+                       f"{f'the network {near}' if near else 'the common subnet'}, and networks are isolated from "
+                       "each other", f"to allow the traffic, connect the client to {far} with `docker network "
+                       "connect` or `podman network connect`")
 
     def _desired(self) -> list[Table]:
         now = trio.current_time()

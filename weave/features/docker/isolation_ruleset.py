@@ -12,7 +12,7 @@ The host itself can reach its containers, as with Docker's own networks. The tab
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from weave.addresses import IPNetwork, is_within
+from weave.addresses import IPAddress, IPNetwork, is_within
 from weave.net.naming import HOST_PREFIX
 from weave.nft.hooks import BRIDGED_ISOLATION, ROUTED_ISOLATION
 from weave.nft.table import IP, Chain, Table, base_chain, rule
@@ -48,6 +48,12 @@ def outermost(subnets: Iterable[IPNetwork]) -> list[IPNetwork]:
         if not found or found[-1].version != subnet.version or subnet.network_address not in found[-1]:
             found.append(subnet)
     return found
+
+
+def is_isolated(subnets: Iterable[IPNetwork], sources: Collection[IPAddress], destination: IPAddress) -> bool:
+    """Return whether the destination is in an isolated subnet in which a container has none of its `sources`."""
+    return any(destination in subnet and not any(source in subnet for source in sources)
+               for subnet in outermost(subnets))
 
 
 def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: Host) -> list[Table]:

@@ -16,11 +16,12 @@ from math import inf
 import trio
 
 from store import Store
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, ip_address
 from weave.api.control import ContainerAttachment
 from weave.api.egress import LABEL, EgressReport, EgressRule
 from weave.api.errors import Conflict, NotFound
 from weave.api.vip import request_warnings
+from weave.api.virtual_servers import VirtualServer
 from weave.config.settings import Settings
 from weave.controllers.containers.announcer import Announcer
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
@@ -148,6 +149,8 @@ class Egress:
                     tasks=(self._tables.run, self._conntrack.run, self._routes.run, self._run_after_sync),
                     channels={RULES.channel: self._replica.receive, ENDPOINTS: self._endpoints_changed},
                     peers_changed=lambda _reachable: self.trigger(), features={FEATURE: True}, warnings=self._warnings,
+                    virtual_servers=lambda: [VirtualServer("an egress IP", ip_address(row["Address"]), is_external=True)
+                                             for row in self.reports()],
                     refused=lambda: +Counter({"malformed egress rule": self._replica.refused}))
 
     # --- operations ----------------------------------------------------------------------------------------------

@@ -18,9 +18,11 @@ from weave.addresses import IPAddress
 from weave.api.address_request import AddressRequest
 from weave.api.control import ContainerAttachment
 from weave.api.errors import Conflict
+from weave.api.report import EndpointReport
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ServiceReport, ServiceSpec, conflict_lines
 from weave.api.text.ids import short_id
+from weave.api.trace import StepReport
 from weave.config.settings import Settings
 from weave.controllers.containers.addresses import Addressing
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
@@ -32,6 +34,7 @@ from weave.controllers.part import Part
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable, ReplicatedMap
 from weave.controllers.synced import Synced
 from weave.errors import EnvironmentFailure, WeaveError
+from weave.features.services import findings
 from weave.features.services.balancer import ClientBalancer, Situation
 from weave.features.services.balancing import Hosts
 from weave.features.services.changes import describe_changes
@@ -118,7 +121,9 @@ class Services:
                     channels={DEFINITIONS.channel: self._definitions.receive, BACKENDS.channel: self._backends.receive,
                               DRAINS.channel: self._drains.replica.receive, ENDPOINTS: self._endpoints_changed},
                     features={HAS_SERVICES: True, HAS_SERVICES_V2: True}, peers_changed=self._peers_changed,
-                    metrics=self._metrics, warnings=self._warnings,
+                    metrics=self._metrics, warnings=self._warnings, explain=self._explain,
+                    findings=lambda: findings.service_findings(self.reports()),
+                    virtual_servers=lambda: findings.virtual_servers(self.reports()),
                     refused=lambda: +Counter({"malformed service": self._definitions.refused + self._backends.refused
                                               + self._drains.replica.refused}))
 
@@ -373,6 +378,11 @@ class Services:
             if attachment.netns is None:
                 yield (f"{short_id(attachment.container)} cannot reach services: its network namespace is unknown; "
                        "restart the container")
+
+    def _explain(self, client: EndpointReport | None, destination: IPAddress) -> Iterable[StepReport]:
+        outdated = [peer.name for peer in self._mesh.core.peers()
+                    if peer.reachable and not peer.is_self and HAS_SERVICES not in peer.features]
+        return findings.explain(self.reports(), outdated, client, destination)
 
     def _metrics(self) -> Iterable[Metric]:
         for name in self._state.services():

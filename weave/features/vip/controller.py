@@ -33,7 +33,7 @@ from weave.features.vip.eligibility import CUT_OFF, DRAINED, EXCLUDED, NO_INTERF
 from weave.features.vip.failover import FailureDetector, Watched
 from weave.features.vip.gossip import CHANNEL, MAX_MACS, HostEntry
 from weave.features.vip.interfaces import PROBE_TIMEOUT_S, RENEWAL_S, Interfaces
-from weave.features.vip.report import vip_report
+from weave.features.vip.report import explain_ownerless, vip_report
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
@@ -97,6 +97,7 @@ class VipController:
                     channels={CHANNEL: self._receive}, messages={CHANNEL: rpc.message},
                     peers_changed=lambda _reachable: self._election.trigger(), warnings=self._warnings,
                     metrics=self._metrics,
+                    explain=lambda client, address: () if client else explain_ownerless(self.reports(), address),
                     refused=lambda: rpc.refused + Counter({"malformed outside address": self._claims.refused}))
 
     # --- for the features that use VIPs --------------------------------------------------------------------------

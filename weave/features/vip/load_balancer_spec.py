@@ -4,12 +4,14 @@
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass
 from ipaddress import collapse_addresses
+from itertools import product
 
 from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
 from weave.api.vip import OwnerPolicy
+from weave.api.virtual_servers import VirtualServer
 from weave.cni.reading import Fields, invalid
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
@@ -104,6 +106,19 @@ def vip_requests(services: Iterable[BalancedService], nodes: Mapping[PeerName, s
                                     frozenset(peer for peer, name in nodes.items() if name in serving),
                                     owners=OwnerPolicy(excluded=excluded))
     return found
+
+
+def virtual_servers(services: Iterable[BalancedService]) -> Iterator[VirtualServer]:
+    """Yield one virtual server for each VIP and TCP or UDP port. Each port of a service can have other pods."""
+    for service in services:
+        for address, ((protocol, port), pods) in product(service.addresses, service.ports.items()):
+            usable = [pod for pod in pods if pod.address.version == address.version]
+            target = usable[0].port if usable else port  # a named port can differ between pods
+            if protocol in ("tcp", "udp"):
+                yield VirtualServer(
+                    service.name, address, {(protocol, port): target},
+                    backends=tuple(pod.address for pod in usable if pod.port == target), is_external=True,
+                    is_pinned=service.is_local or service.is_sticky, is_restricted=service.sources is not None)
 
 
 def pools(service: BalancedService, node: str, reachable: Set[str]) -> dict[Frontend, Pool]:

@@ -15,7 +15,7 @@ from weave.controllers.part import Part
 from weave.errors import LocalError
 from weave.features.vip.controller import VipController
 from weave.features.vip.dnat import DnatController
-from weave.features.vip.load_balancer_spec import BalancedService, pools, read_service, vip_requests
+from weave.features.vip.load_balancer_spec import BalancedService, pools, read_service, vip_requests, virtual_servers
 from weave.features.vip.report import ineligible_everywhere
 from weave.logs import fields
 from weave.names import PeerName
@@ -53,7 +53,8 @@ class LoadBalancers:
     @property
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(name="Kubernetes load balancers", recover=self.recover, peers_changed=self._peers_changed)
+        return Part(name="Kubernetes load balancers", recover=self.recover, peers_changed=self._peers_changed,
+                    virtual_servers=lambda: virtual_servers(self._services.values()))
 
     @property
     def vips_with_local_pod(self) -> frozenset[IPAddress]:

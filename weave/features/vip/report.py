@@ -1,8 +1,9 @@
 """Build the report of a VIP. Pure."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from weave.addresses import IPAddress
+from weave.api.trace import BROKEN, StepReport, step
 from weave.api.vip import ANY_OWNER, CandidateReport, OwnerPolicy, VipReport, host_reasons
 from weave.features.vip.election import BY_BGP, Claim, candidates, claimant_of, owner_of
 from weave.names import PeerName
@@ -47,3 +48,12 @@ def ineligible_everywhere(reports: Iterable[VipReport]) -> dict[str, str]:
     """Return the VIPs for which every reachable host has reported that it is ineligible, with the reasons."""
     return {report["Address"]: host_reasons(report) for report in reports if all(
         host["State"] in ("cannot", "unreachable") and host["Reason"] != NO_CLAIM for host in report["Hosts"])}
+
+
+def explain_ownerless(reports: Iterable[VipReport], address: IPAddress) -> Iterator[StepReport]:
+    """Yield a trace step if the address is a VIP that no host owns or advertises by BGP."""
+    for report in reports:
+        if report["Address"] == str(address) and all(
+                host["State"] not in ("holds", "by BGP") for host in report["Hosts"]):
+            yield step("vip", BROKEN, f"no host owns the VIP {address} ({host_reasons(report)})",
+                       "make one host eligible to own the VIP")

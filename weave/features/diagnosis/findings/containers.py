@@ -7,25 +7,26 @@ from weave.addresses import IPAddress, IPInterface
 from weave.api.check import FindingReport, finding
 from weave.api.report import Report
 from weave.api.trace import BROKEN, WARNING
-from weave.features.diagnosis.facts import ContainerFacts, InterfaceState, Listener, SpoofedSource
+from weave.features.diagnosis.facts import ContainerFacts, Listener, SpoofedSource
 
 SHORT_ID = 12
 """The length to which a container's id is shortened, as in `docker ps`."""
 
 
 def container_findings(host: str, containers: Iterable[ContainerFacts], owners: Mapping[str, str], *, mtu: int,
-                       is_guarded: bool) -> Iterator[FindingReport]:
+                       is_guarded: bool, source: IPAddress | None = None) -> Iterator[FindingReport]:
     """Yield the findings about containers. `owners` maps each assigned address to its container.
 
     `is_guarded`: the source guard drops packets whose source MAC or address is not assigned to the container.
+    `source` is the source address that the container's kernel selects for a traced packet.
     """
     for item in containers:
-        if item.inside is None:
-            yield _restarted(host, item)
-            continue
-        yield from _interface(host, item, item.inside, mtu, is_guarded=is_guarded)
-        if is_guarded:
-            yield from _addresses(host, item, item.inside, owners)
+        yield from _interface(host, item, mtu, is_guarded=is_guarded)
+        assigned = {address.ip for address in item.addresses}
+        for address in sorted(item.inside.addresses, key=str) if is_guarded else ():
+            if address.ip not in assigned:
+                found = _unassigned(host, item, address, owners.get(str(address.ip), ""))
+                yield {**found, "State": BROKEN} if address.ip == source else found
         yield from (_stuck(host, item, listener) for listener in item.inside.stuck)
 
 
@@ -40,24 +41,6 @@ def owners_of(report: Report) -> dict[str, str]:
 def display_name(container: str, names: Mapping[str, str]) -> str:
     """Return a container's DNS name from `names`, or else its short id."""
     return names.get(container) or container.rpartition(".")[2][:SHORT_ID]
-
-
-def sending_findings(host: str, item: ContainerFacts, source: IPAddress | None,
-                     owners: Mapping[str, str]) -> Iterator[FindingReport]:
-    """Yield the reasons why the source guard drops a container's packets with the source address `source`."""
-    if item.inside is None:
-        return
-    if not item.inside.has_arp:
-        yield _arp_disabled(host, item)
-    assigned = {address.ip for address in item.addresses}
-    for address in sorted((address for address in item.inside.addresses if address.ip not in assigned), key=str):
-        found = _unassigned(host, item, item.inside, address, owners)
-        if address.ip != source:
-            yield found
-        else:
-            yield finding(BROKEN, "container", host, f"{item.title} sends from {source}, which weave did not assign to "
-                          "it, so the source guard drops its packets", found["Remedy"], found["Command"],
-                          safe=found["Safe"])
 
 
 def spoofing_findings(host: str, sources: Iterable[SpoofedSource], titles: Mapping[str, str],
@@ -78,66 +61,44 @@ def spoofing_findings(host: str, sources: Iterable[SpoofedSource], titles: Mappi
                       "forwards")
 
 
-def _restarted(host: str, item: ContainerFacts) -> FindingReport:
-    addresses = ", ".join(str(address.ip) for address in item.addresses)
-    return finding(BROKEN, "container", host, f"{item.title} was restarted and is no longer attached (it had "
-                   f"{addresses})", "", f"weave attach {quote(item.ident)}", safe=True)
+def _interface(host: str, item: ContainerFacts, mtu: int, *, is_guarded: bool) -> Iterator[FindingReport]:
+    def wrong(cause: str, command: str) -> FindingReport:
+        return finding(BROKEN, "container", host, cause, "", item.inside_command(command), safe=True)
 
-
-def _interface(host: str, item: ContainerFacts, inside: InterfaceState, mtu: int, *,
-               is_guarded: bool) -> Iterator[FindingReport]:
-    name = item.interface
+    name, inside, (port, port_mtu) = item.interface, item.inside, item.port
     if not inside.is_up:
-        yield finding(BROKEN, "container", host, f"{name} is down in {item.title}", "",
-                      item.inside_command(f"ip link set {name} up"), safe=True)
+        yield wrong(f"{name} is down in {item.title}", f"ip link set {name} up")
         return
     if not inside.has_arp:
-        yield _arp_disabled(host, item)
+        yield wrong(f"{name} of {item.title} has ARP disabled (NOARP), so it cannot reach other containers",
+                    f"ip link set {name} arp on")
     if inside.mac != item.mac and is_guarded:
-        yield finding(BROKEN, "container", host, f"{name} of {item.title} has the MAC {inside.mac} instead of "
-                      f"{item.mac}, so the source guard drops its packets", "",
-                      item.inside_command(f"ip link set {name} address {item.mac}"), safe=True)
+        yield wrong(f"{name} of {item.title} has the MAC {inside.mac} instead of {item.mac}, so the source guard drops "
+                    "its packets", f"ip link set {name} address {item.mac}")
     if inside.mtu > mtu:
-        yield finding(BROKEN, "container", host, f"{name} of {item.title} has MTU {inside.mtu}, but the weave network "
-                      f"has MTU {mtu}, so larger packets are lost", "",
-                      item.inside_command(f"ip link set {name} mtu {mtu}"), safe=True)
-    for address in item.addresses:
-        if address not in inside.addresses and address.ip not in {found.ip for found in inside.addresses}:
-            yield finding(BROKEN, "container", host, f"{item.title} lost its address {address.ip}, which was removed "
-                          f"from {name}", "", item.inside_command(f"ip address add {address} dev {name}"), safe=True)
+        yield wrong(f"{name} of {item.title} has MTU {inside.mtu}, but the weave network has MTU {mtu}, so larger "
+                    "packets are lost", f"ip link set {name} mtu {mtu}")
+    elif 0 < port_mtu < inside.mtu:
+        yield finding(BROKEN, "container", host, f"the host-side veth {port} of {item.title} has MTU {port_mtu} "
+                      f"instead of {inside.mtu}, so large packets are lost", "", f"ip link set {port} mtu {inside.mtu}",
+                      safe=True)
+    for address in (lost for lost in item.addresses if lost.ip not in {found.ip for found in inside.addresses}):
+        if address.version == 6 and not inside.has_ipv6:
+            yield wrong(f"IPv6 is disabled on {name} in {item.title}, so it lost its address {address.ip}",
+                        f"sh -c 'sysctl -w net.ipv6.conf.{name}.disable_ipv6=0; ip address add {address} dev {name}'")
+        else:
+            yield wrong(f"{name} in {item.title} is missing the address {address.ip}",
+                        f"ip address add {address} dev {name}")
 
 
-def _arp_disabled(host: str, item: ContainerFacts) -> FindingReport:
-    return finding(BROKEN, "container", host, f"{item.interface} of {item.title} has ARP disabled (NOARP), so it "
-                   "cannot reach other containers", "",
-                   item.inside_command(f"ip link set {item.interface} arp on"), safe=True)
-
-
-def _addresses(host: str, item: ContainerFacts, inside: InterfaceState,
-               owners: Mapping[str, str]) -> Iterator[FindingReport]:
-    """Yield a finding for each container address that weave did not assign."""
-    assigned = {address.ip for address in item.addresses}
-    for address in sorted(inside.addresses - item.addresses, key=str):
-        if address.ip not in assigned:
-            yield _unassigned(host, item, inside, address, owners)
-
-
-def _unassigned(host: str, item: ContainerFacts, inside: InterfaceState, address: IPInterface,
-                owners: Mapping[str, str]) -> FindingReport:
-    """Return the finding about an address that is not assigned to the container."""
-    if inside.is_temporary and any(_is_in_ipv6_subnet(address, assigned_address)
-                                   for assigned_address in item.addresses):
+def _unassigned(host: str, item: ContainerFacts, address: IPInterface, owner: str) -> FindingReport:
+    """Return the finding about an address that is not assigned to the container, but perhaps to `owner`."""
+    subnet = next((assigned.network for assigned in item.addresses if address.ip in assigned.network), None)
+    if item.inside.is_temporary and address.version == 6 and subnet is not None:
         return finding(BROKEN, "container", host, f"{item.title} sends from the temporary (privacy) IPv6 address "
                        f"{address.ip}, so the source guard drops its packets", "disable temporary addresses",
                        item.inside_command(f"sysctl -w net.ipv6.conf.{item.interface}.use_tempaddr=0"), safe=True)
-    return _unassigned_static(host, item, address, owners.get(str(address.ip), ""))
-
-
-def _unassigned_static(host: str, item: ContainerFacts, address: IPInterface, owner: str) -> FindingReport:
-    prefix = next((assigned_address.network.prefixlen
-                   for assigned_address in item.addresses if address.ip in assigned_address.network),
-                  address.network.prefixlen)
-    cidr = f"{address.ip}/{prefix}"
+    cidr = f"{address.ip}/{(subnet or address.network).prefixlen}"
     if owner:
         return finding(BROKEN, "container", host, f"{item.title} uses {address.ip}, which is assigned to {owner}, so "
                        "the source guard drops packets from this address",
@@ -146,10 +107,6 @@ def _unassigned_static(host: str, item: ContainerFacts, address: IPInterface, ow
     return finding(WARNING, "container", host, f"{item.title} has the address {address.ip}, which weave did not assign "
                    "to it, so the source guard drops packets from this address",
                    "remove the address, or assign it to the container", f"weave attach {cidr} {quote(item.ident)}")
-
-
-def _is_in_ipv6_subnet(address: IPInterface, assigned_address: IPInterface) -> bool:
-    return address.version == assigned_address.version == 6 and address.ip in assigned_address.network
 
 
 def _stuck(host: str, item: ContainerFacts, listener: Listener) -> FindingReport:

@@ -2,21 +2,14 @@
 
 from collections.abc import Iterator
 
-from weave.addresses import IPAddress, host_of, ip_interface
+from weave.addresses import IPAddress, host_of, ip_address, ip_interface
 from weave.api.check import FindingReport, FindingState, finding
 from weave.api.report import PLAIN, VXLAN_FAILED, Report
 from weave.api.trace import BROKEN, WARNING
 from weave.features.diagnosis.facts import BridgePort, HostFacts, ProcessFacts, RouteLookup
 from weave.features.diagnosis.findings.underlay import MTU
 from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket
-from weave.features.diagnosis.firewall.required_flows import (
-    ACCEPT_FIX,
-    RequiredFlow,
-    drops,
-    forwarded,
-    received,
-    tunnel_flows,
-)
+from weave.features.diagnosis.firewall.required_flows import RequiredFlow, drops, forwarded, received, tunnel_flows
 
 MAX_USAGE = 0.9
 MIN_FREE_BYTES = 16 << 20
@@ -28,6 +21,8 @@ CONTAINER_PORT = "vethwe"
 BRIDGE_NF_CALL = {4: "bridge.bridge-nf-call-iptables", 6: "bridge.bridge-nf-call-ip6tables"}
 VXLAN_BYTES = {4: 50, 6: 70}
 """The VXLAN overhead in bytes, by the IP version of the underlay."""
+EXTERNAL = {4: ip_address("192.0.2.1"), 6: ip_address("2001:db8::1")}
+"""Documentation addresses (RFC 5737, RFC 3849) that stand for any external address. No packet is sent to them."""
 LOCAL_TABLE = 255
 """The number of the kernel's `local` routing table."""
 NPC_STOPPED = "weave-npc is not running on this host, so policy changes have no effect and new containers stay blocked"
@@ -42,9 +37,9 @@ def host_findings(report: Report, facts: HostFacts, *, vxlan_port: int, is_gatew
     `is_gateway` is true if the host is the default gateway of its containers.
     """
     host = report["Router"]["NickName"]
-    for item in (*_settings(facts, is_gateway=is_gateway), *_firewall(report, facts, vxlan_port),
+    for item in (*_settings(facts, is_gateway=is_gateway), *_firewall(report, facts, vxlan_port, is_gateway),
                  *_routes(report, facts), *_underlay_mtu(report, facts),
-                 *_ports(facts, report["Bridge"]["MTU"]), *process_problems(facts)):
+                 *_ports(facts), *process_problems(facts)):
         yield {**item, "Host": host}
 
 
@@ -66,10 +61,10 @@ def _settings(facts: HostFacts, *, is_gateway: bool) -> Iterator[FindingReport]:
 
 # -- packets ----------------------------------------------------------------------------------------------------------
 
-def _firewall(report: Report, facts: HostFacts, vxlan_port: int) -> Iterator[FindingReport]:
-    flows = [*_between_hosts(report, facts, vxlan_port), *_of_containers(report, facts)]
+def _firewall(report: Report, facts: HostFacts, vxlan_port: int, is_gateway: bool) -> Iterator[FindingReport]:
+    flows = [*_between_hosts(report, facts, vxlan_port), *_of_containers(report, facts, is_gateway)]
     for drop in drops(facts.network.rules, flows):
-        yield _found(drop.state, drop.subject, drop.cause, ACCEPT_FIX, drop.command, other=drop.other)
+        yield _found(drop.state, drop.subject, drop.cause, drop.remedy, drop.command, other=drop.other)
 
 
 def _between_hosts(report: Report, facts: HostFacts, vxlan_port: int) -> Iterator[RequiredFlow]:
@@ -87,7 +82,7 @@ def _between_hosts(report: Report, facts: HostFacts, vxlan_port: int) -> Iterato
                            other=link["NickName"])
 
 
-def _of_containers(report: Report, facts: HostFacts) -> Iterator[RequiredFlow]:
+def _of_containers(report: Report, facts: HostFacts, is_gateway: bool) -> Iterator[RequiredFlow]:
     """Yield the container flows that the host firewall must accept: to other containers, and to weave DNS."""
     bridge = report["Bridge"]["Name"]
     for text in report["Bridge"]["Addresses"]:
@@ -100,6 +95,9 @@ def _of_containers(report: Report, facts: HostFacts) -> Iterator[RequiredFlow]:
             yield RequiredFlow(between, forwarded(address.version, bridge, bridge), "packets between containers",
                                f", and {BRIDGE_NF_CALL[address.version].partition('.')[2]} is 1", iif=bridge,
                                oif=bridge)
+        if is_gateway:
+            yield RequiredFlow(TracedPacket("tcp", 80, near, EXTERNAL[address.version], is_masqueraded=True),
+                               forwarded(address.version, bridge, "")[:1], "outbound container traffic", iif=bridge)
         if report["DNS"] is not None:
             query = TracedPacket("udp", 53, far, address.ip)
             yield RequiredFlow(query, (HookPoint(("bridge",), "input"), *received(address.version, bridge)),
@@ -111,7 +109,8 @@ def _routes(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
     bridge = report["Bridge"]["Name"]
     for remote, name in underlay_addresses(report).items():
         if remote in facts.routes:
-            yield from _route_to_host(remote, facts.routes[remote], name, facts.on_link.get(remote, ""), bridge)
+            yield from route_to_host(remote, facts.routes[remote], name, facts.on_link.get(remote, ""), bridge)
+    yield from _other_source(report, facts)
     reported: set[str] = set()
     misrouted = {str(ip): route for ip, route in facts.routes.items() if route.device not in (bridge, "lo")}
     for row in report["Endpoints"]:
@@ -122,8 +121,28 @@ def _routes(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
                 where = f"via {route.device}" if route.device else f"nowhere ({route.error})"
                 yield _found(BROKEN, "route", f"this host routes container addresses such as {address} {where} instead "
                              f"of via the bridge {bridge}",
-                             "remove the conflicting route (a VPN may have added it). To show the route, run",
+                             "remove the conflicting route. To show the route, run",
                              f"ip route get {address}")
+
+
+def _other_source(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
+    """Yield a finding for each failed VXLAN link whose peer knows this host by another of its addresses."""
+    known = own_addresses(report)
+    for link in report["Links"]:
+        remote, own = host_of(link["Address"]), known.get(link["Peer"])
+        source = facts.routes[remote].source if remote in facts.routes else None
+        if (VXLAN_FAILED in link["Reason"] and own in facts.routes and facts.routes[own].device == "lo"
+                and source not in (None, own)):
+            yield _found(WARNING, "route", f"this host sends to {link['NickName']} from {source}, but "
+                         f"{link['NickName']} accepts its VXLAN packets only from {own}, so traffic uses the slower "
+                         "sleeve tunnel", f"set `src {own}` on the route, or start this router with "
+                         f"--advertise-address {source}", other=link["NickName"])
+
+
+def own_addresses(report: Report) -> dict[str, IPAddress]:
+    """Return this host's address in the mesh connection of each peer, by peer name."""
+    return {peer["Name"]: address for peer in report["Router"]["Peers"][:MAX_PEERS] for row in peer["Connections"]
+            if row["Name"] == report["Router"]["Name"] and (address := host_of(row["Address"])) is not None}
 
 
 def _underlay_mtu(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
@@ -158,8 +177,9 @@ def underlay_addresses(report: Report) -> dict[IPAddress, str]:
     return found
 
 
-def _route_to_host(remote: IPAddress, route: RouteLookup, name: str, on_link: str,
-                   bridge: str) -> Iterator[FindingReport]:
+def route_to_host(remote: IPAddress, route: RouteLookup, name: str, on_link: str,
+                  bridge: str) -> Iterator[FindingReport]:
+    """Yield a finding if the route to another host is missing, or bypasses the interface `on_link`."""
     host = f"{name} at {remote}" if name else f"{remote}"
     is_local = route.device == "lo" and route.table == LOCAL_TABLE
     if not route.device:
@@ -168,34 +188,26 @@ def _route_to_host(remote: IPAddress, route: RouteLookup, name: str, on_link: st
     elif route.device == bridge or (on_link and route.device != on_link and not is_local):
         yield _found(BROKEN, "route", f"this host routes packets for {host} via {route.device}"
                      + (f", although the peer is on-link on {on_link}" if on_link else ""),
-                     "remove the conflicting route, or exclude the host from your VPN. To show the route, run",
+                     "remove the conflicting route. To show the route, run",
                      f"ip route get {remote}", other=name)
 
 
-def _ports(facts: HostFacts, mtu: int) -> Iterator[FindingReport]:
+def _ports(facts: HostFacts) -> Iterator[FindingReport]:
     for port in facts.network.ports.values():
-        if port.name.startswith(CONTAINER_PORT) and port.is_isolated:
-            yield _found(BROKEN, "forwarding", f"the bridge port {port.name} is isolated, so its container cannot "
-                         "reach containers on other hosts", "", f"bridge link set dev {port.name} isolated off",
-                         safe=True)
-        elif port.name.startswith(CONTAINER_PORT):
-            yield from _container_port(port, facts.containers.get(port.name, "a container"), mtu)
-        elif not (port.is_up and port.is_forwarding):
-            yield _found(BROKEN, "forwarding", f"the bridge port {port.name}, which carries the traffic to other "
-                         "hosts, is down or blocked", "", f"ip link set {port.name} up", safe=True)
+        yield from port_findings(port, facts.containers.get(port.name, "a container"))
 
 
-def _container_port(port: BridgePort, container: str, mtu: int) -> Iterator[FindingReport]:
-    """Yield the problems of a container's port on the bridge."""
-    if not (port.is_up and port.is_forwarding):
-        fix = f"ip link set {port.name} up" if not port.is_up else f"bridge link set dev {port.name} state 3"
-        state = "is not forwarding" if port.is_up else "is down"
-        yield _found(BROKEN, "container", f"the host-side veth {port.name} of {container} {state}, so the container is "
-                     "unreachable", "", fix, safe=True)
-    elif 0 < port.mtu < mtu:
-        fix = f"ip link set {port.name} mtu {mtu}"
-        yield _found(BROKEN, "container", f"the host-side veth {port.name} of {container} has MTU {port.mtu} instead "
-                     f"of {mtu}, so large packets to the container are lost", "", fix, safe=True)
+def port_findings(port: BridgePort, container: str) -> Iterator[FindingReport]:
+    """Yield a finding if a bridge port does not forward. `container` is the name to use if the port is a veth."""
+    is_veth = port.name.startswith(CONTAINER_PORT)
+    if is_veth and port.is_isolated:
+        yield _found(BROKEN, "forwarding", f"the bridge port {port.name} is isolated, so {container} cannot reach "
+                     "containers on other hosts", "", f"bridge link set dev {port.name} isolated off", safe=True)
+    elif not (port.is_up and port.is_forwarding):
+        fix = f"bridge link set dev {port.name} state 3" if port.is_up else f"ip link set {port.name} up"
+        yield _found(BROKEN, "container" if is_veth else "forwarding", f"the bridge port {port.name} "
+                     f"{'is not forwarding' if port.is_up else 'is down'}, so "
+                     f"{f'{container} is' if is_veth else 'other hosts are'} unreachable", "", fix, safe=True)
 
 
 # -- processes and disk -----------------------------------------------------------------------------------------------

@@ -16,12 +16,12 @@ from weave.api.report import (
     VXLAN_FAILED,
     ConnectionReport,
     DnsReport,
-    IpamReport,
     LinkReport,
     OwnerReport,
     PeerReport,
     Report,
 )
+from weave.api.text.ipam_problems import address_problems
 from weave.api.trace import BROKEN, WARNING
 
 WARNING_LOSS_PERCENT = 5.0
@@ -41,9 +41,6 @@ CLONED, SAME_IDENTITY = "another machine runs with the key of this peer", "two m
 """Fragments of the errors that a router reports after its state was copied to another machine."""
 LOSS_FIX = "check the NICs, switch ports and load between the hosts"
 _FAILING = frozenset({"failed", "retrying"})
-_LOST = "use 'rmpeer'"
-_REQUESTING = "asking the other peers"
-"""The prefix of the IPAM status text while the allocator requests address space from other peers."""
 TAKEN_OVER = 100
 """The minimum version of an IPAM ring entry that `weave rmpeer` took over (`TAKEOVER_BUMP` of the allocator)."""
 _LOCAL_SUBJECTS = frozenset({"addresses", "link", "names", "router"})
@@ -58,7 +55,8 @@ def mesh_findings(report: Report, alive: Collection[str] = ()) -> Iterator[Findi
     host = report["Router"]["NickName"]
     problems = [*_router(report), *_peers(report), *_same_names(report),
                 *(item for link in report["Links"] for item in _link(report, link, alive)),
-                *(item for ipam in (report["IPAM"], report["IPAM6"]) if ipam is not None for item in _ipam(ipam))]
+                *(read_finding(BROKEN, "addresses", "", text) for ipam in (report["IPAM"], report["IPAM6"])
+                  if ipam is not None for text in address_problems(ipam))]
     if report["DNS"] is not None:
         problems += _names(report["DNS"])
     if any(CLONED in warning for warning in report["Router"]["Warnings"]):  # connections report it too
@@ -111,8 +109,7 @@ def known_peers(report: Report) -> list[PeerReport]:
 
 
 def _expired_owners(report: Report) -> list[OwnerReport]:
-    """Return the peers that still own IPAM ranges but have expired from the topology after a long outage.
-    """
+    """Return the unreachable peers that own IPAM ranges but are not in the topology, as after a router restart."""
     known = {peer["Name"] for peer in report["Router"]["Peers"]}
     rings = [ipam for ipam in (report["IPAM"], report["IPAM6"]) if ipam is not None]
     found = {owner["Peer"]: owner for ipam in rings for owner in ipam["Owners"]
@@ -143,13 +140,11 @@ def _peers(report: Report) -> Iterator[FindingReport]:
             failing = [item for item in failing if item not in failures]
             cause, remedy, _ = _reason(failures[0], port) if failures else ("", "start that router", "")
             yield _found(BROKEN, "mesh", ": ".join(filter(None, (f"the router of {name} cannot be reached", cause))),
-                         "; ".join(filter(None, (remedy, "if the host was removed permanently, run"))),
-                         f"weave rmpeer {name}", other=name)
+                         remedy, other=name)
     for owner in _expired_owners(report):
         name = owner["Nickname"] or owner["Peer"]
-        yield _found(BROKEN, "mesh", f"{name} has been unreachable for more than 30 minutes and still owns "
-                     f"{owner['IPs']} addresses", "start its router; if the host was removed permanently, run",
-                     f"weave rmpeer {name}")
+        yield _found(BROKEN, "mesh", f"the router of {name} cannot be reached, and owns {owner['IPs']} addresses",
+                     'start that router; if the host is gone for good, follow "Remove a host" in the guide')
     for connection in failing:
         cause, remedy, command = _reason(connection, port)
         if not command and connection["Address"] in router["Targets"]:
@@ -243,56 +238,6 @@ def no_reply(link: LinkReport, port: int) -> tuple[str, str]:
         return (f"large packets to {name} are lost, because the path MTU is smaller than the interface MTU",
                 "raise the MTU on the path, or start all routers with a smaller --mtu")
     return f"no reply from {name} on UDP {port}", f"allow UDP {port} on both hosts, and check the network between them"
-
-
-# -- addresses --------------------------------------------------------------------------------------------------------
-
-def _ipam(ipam: IpamReport) -> Iterator[FindingReport]:
-    for text in address_problems(ipam):
-        yield read_finding(BROKEN, "addresses", "", text)
-
-
-def address_problems(ipam: IpamReport) -> Iterator[str]:
-    """Yield the cause and fix of each IPAM problem that blocks allocation or causes duplicate IPs."""
-    status = ipam["Status"]
-    conflicts = ipam["Conflicts"] or ([status] if status.startswith("conflict: ") else [])
-    yield from conflicts
-    if status.startswith(_REQUESTING):
-        return  # this resolves itself within a minute
-    lost = [owner for owner in ipam["Owners"] if not owner["Reachable"]]
-    names = " ".join(owner["Nickname"] or owner["Peer"] for owner in lost)
-    waiting = [*ipam["PendingAllocates"], *(claim["Ident"] for claim in ipam["PendingClaims"])]
-    if _LOST in status or (waiting and lost):
-        yield (f"the free addresses of {ipam['Range']} belong to unreachable hosts ({names}); start their routers; if "
-               f"the hosts were removed permanently, run: `weave rmpeer {names}`")
-    elif waiting and (awaited := ", ".join(ipam.get("AwaitedPeers", ()))):
-        yield (f"this host has requested address space from {awaited}, and has no answer yet; if this lasts, run "
-               f"`weave check` on {awaited}")
-    elif waiting and ipam["Owners"]:
-        if ipam["PendingAllocates"] and not status.startswith("conflict: "):
-            yield from _full(ipam, len(ipam["PendingAllocates"]))
-    elif waiting or status.startswith("awaiting") or status == "priming":
-        yield _uninitialised(ipam)
-
-
-def _full(ipam: IpamReport, waiting: int) -> Iterator[str]:
-    """Yield a message for each exhausted subnet."""
-    wait = "1 container is waiting" if waiting == 1 else f"{waiting} containers are waiting"
-    subnets = {text.rpartition(" ")[2] for text in ipam["PendingAllocates"] if "/" in text.rpartition(" ")[2]}
-    for subnet in sorted(subnets) or [ipam["DefaultSubnet"]]:
-        larger = ("choose a larger --ipalloc-range" if subnet in (ipam["Range"], ipam["DefaultSubnet"])
-                  else "attach new containers to another subnet")
-        yield f"{subnet} is full: {wait} for an address; detach unused containers, or {larger}"
-
-
-def _uninitialised(ipam: IpamReport) -> str:
-    """Explain why IPAM is not initialised yet: all routers are observers, or consensus has no quorum."""
-    paxos = ipam["Paxos"]
-    if paxos is None:
-        return (f"the range {ipam['Range']} is not initialised, because all reachable routers are observers; start one "
-                "router without `--ipalloc-init observer`")
-    return (f"the range {ipam['Range']} is not initialised, because consensus needs {paxos['Quorum']} routers and has "
-            f"only {paxos['KnownNodes']}; start more routers, or lower `--ipalloc-init consensus=N`")
 
 
 # -- names ------------------------------------------------------------------------------------------------------------

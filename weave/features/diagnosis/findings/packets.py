@@ -15,7 +15,7 @@ from weave.features.diagnosis.findings.quality import milliseconds
 
 ANSWERS = frozenset({"answered", "refused"})
 """The outcomes that prove that a probe reached the destination."""
-_CHECK = "check `nft list ruleset` and `ip route` in"
+_CHECK = "check `nft list ruleset`, `ip rule` and `ip route` in"
 _NO_PORT = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
 
 
@@ -56,8 +56,11 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
     if errors:
         lost = _rejected(errors.most_common(1)[0][0], ends, hops)
         return _step(BROKEN, f"{flow}: {lost.where}", lost.remedy, lost.command)
-    if flow.startswith("udp/") and _arrived(hops, far_host, sent):
-        return _step("ok", f"{flow}: {sent} datagrams reached {ends[1]} (UDP requires no reply)")
+    if flow.startswith("udp/") and all(hop["There"] for hop in hops):
+        if hops and hops[-1]["Host"] == far_host:
+            return _step("ok", f"{flow}: {sent} datagrams passed {_place(hops[-1])} (UDP requires no reply)")
+        return _step(WARNING, f"{flow}: {sent} empty datagrams to {ends[1]} got neither a reply nor an error",
+                     "test with the application's own client")
     lost = locate(ends, hops, far_host)
     return _step(BROKEN, f"{flow}: no reply to {sent} packets: {lost.where}", lost.remedy, lost.command)
 
@@ -70,10 +73,6 @@ def unsent(title: str, flow: str, exc: Exception) -> StepReport:
                     "sysctl -w net.ipv4.ip_local_port_range='1024 65535'")
     return step(PACKETS, BROKEN, f"{flow}: cannot send packets from {title}: {exc}",
                 "check that the container is running and has its address", "weave ps")
-
-
-def _arrived(hops: Sequence[HopReport], far_host: str, sent: int) -> bool:
-    return bool(hops) and hops[-1]["Host"] == far_host and hops[-1]["There"] == sent
 
 
 def _rejected(error: str, ends: tuple[str, str], hops: Sequence[HopReport]) -> Lost:
@@ -94,8 +93,7 @@ def locate(ends: tuple[str, str], hops: Sequence[HopReport], far_host: str) -> L
             return _between("the packets were lost", ends[0], last, hop)
         last = hop
     if last is None:
-        return Lost("no interface could be monitored", f"capture packets on the hosts of {ends[0]} and {ends[1]}",
-                    "tcpdump -ni any")
+        return Lost("the packets pass no interface of weave", f"{_CHECK} {ends[0]}")
     if not far_host:
         return Lost(f"the packets left {ends[0]}, but no reply arrived", f"check that {ends[1]} is up and has a return "
                     "route, and that no firewall on the path drops the packets")
@@ -104,6 +102,8 @@ def locate(ends: tuple[str, str], hops: Sequence[HopReport], far_host: str) -> L
                     f"check {far_host} and the firewalls between the hosts")
     for hop in reversed(hops):
         if not hop["Back"]:
+            if hop is hops[-1] and hop["Place"] != f"the port of {ends[1]}":
+                return Lost(f"the packets were last seen at {_place(hop)}", f"{_CHECK} the servers behind {ends[1]}")
             if hop is hops[-1]:
                 return Lost(f"{ends[1]} received the packets but sent no reply", f"{_CHECK} {ends[1]}")
             return _between("the replies were lost", ends[1], last, hop)
@@ -114,24 +114,20 @@ def locate(ends: tuple[str, str], hops: Sequence[HopReport], far_host: str) -> L
 def _between(what: str, start: str, last: HopReport | None, hop: HopReport) -> Lost:
     if last is None:
         return Lost(f"{what} inside {start}, before {_place(hop)}",
-                    f"{_CHECK} {start}, and `ip neigh` for unanswered ARP requests")
+                    f"{_CHECK} {start}, and `ip neigh` for unanswered ARP or NDP requests")
     if last["Host"] == hop["Host"]:
         return Lost(f"{what} on {hop['Host']}, between {last['Place']} and {hop['Place']}",
                     f"check `nft list ruleset` and `bridge fdb` on {hop['Host']}")
+    if not hop["Place"].startswith("tunnel"):
+        return Lost(f"{what} between {_place(last)} and {_place(hop)}",
+                    f"check the LAN, and the firewalls and IP forwarding of {last['Host']} and {hop['Host']}")
     return Lost(f"{what} between the hosts {last['Host']} and {hop['Host']}",
-                "check that all firewalls between the hosts allow UDP 6783 and 6784")
+                "check that all firewalls between the hosts allow UDP 6783 and 6784; if ping passes, test without "
+                "checksum offload (`ethtool -K DEVICE tx off`)")
 
 
 def _place(hop: HopReport) -> str:
     return f"{hop['Place']} on {hop['Host']}"
-
-
-def is_lost_between_hosts(hops: Sequence[HopReport]) -> bool:
-    """Return whether probes or replies left one host but did not arrive at the other host."""
-    counts = [[hop["There"] for hop in hops], [hop["Back"] for hop in reversed(hops)]]
-    hosts = [[hop["Host"] for hop in hops], [hop["Host"] for hop in reversed(hops)]]
-    return any(before and not after and one != other for seen, places in zip(counts, hosts, strict=True)
-               for before, after, one, other in zip(seen, seen[1:], places, places[1:], strict=False))
 
 
 def _step(state: State, cause: str, remedy: str = "", command: str = "") -> StepReport:

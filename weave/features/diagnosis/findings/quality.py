@@ -39,7 +39,7 @@ def defects(found: Quality, ends: str) -> Iterator[Defect]:
     share = lost / found.small
     if found.is_flapping:
         yield Defect(BROKEN, f"the path between {ends} is flapping: {round(100 * share)}% of the packets are lost, in "
-                     "long runs", "check for a loose cable, a flapping switch port, or a host that keeps rebooting",
+                     "long runs", "check both hosts for link changes (`ip monitor link`) and router restarts",
                      f"{found.small_replies} of {found.small} small packets were answered")
         return
     if lost >= MIN_LOST and share >= WARNING_LOSS:

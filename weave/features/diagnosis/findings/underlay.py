@@ -10,8 +10,6 @@ from weave.features.diagnosis.findings.settings import SharedSettings
 
 FILTER, MTU, QUEUE = "filter", "mtu", "queue"
 """The finding categories that are common on healthy hosts, and reported only as the cause of another finding."""
-MIN_CARRIER_LOSSES = 3
-"""The number of carrier losses at which a NIC counts as flapping. Fewer are normal, as after a switch restart."""
 
 
 def loss_cause_findings(host: str, found: LossCauses) -> Iterator[FindingReport]:
@@ -26,19 +24,6 @@ def loss_cause_findings(host: str, found: LossCauses) -> Iterator[FindingReport]
     for selector, direction, action in found.policies:
         yield finding(WARNING, FILTER, host, f"an IPsec policy may drop packets ({selector}, {direction}, {action})",
                       "if the policy is stale, remove it", f"ip xfrm policy delete {selector} dir {direction}")
-
-
-def carrier_findings(host: str, losses: Mapping[str, tuple[int, float]]) -> Iterator[FindingReport]:
-    """Yield a finding for each flapping NIC.
-
-    `losses` maps each NIC to its number of carrier losses and the length of the observed period in seconds.
-    """
-    for device, (count, seconds) in losses.items():
-        if count >= MIN_CARRIER_LOSSES:
-            span = f"{seconds / 60:.0f} minutes" if seconds >= 120 else f"{seconds:.0f} s"
-            yield finding(BROKEN, "underlay", host,
-                          f"{device} on {host} is flapping: its carrier was lost {count} "
-                          f"times in the last {span}", "check the cable and the switch port", "ethtool " + device)
 
 
 def neighbour_findings(host: str, arp_replies: Mapping[str, ArpReplies], settings: Mapping[str, SharedSettings | None],
@@ -61,12 +46,11 @@ def neighbour_findings(host: str, arp_replies: Mapping[str, ArpReplies], setting
             owner, other = ("this host", "") if name == host else (name, name)
             yield finding(BROKEN, "underlay", host, f"address conflict: {len(found.macs)} machines answer ARP for "
                           f"{found.address}, the address of {owner}: {', '.join(found.macs)}",
-                          "change the address of the other machine, or disable proxy ARP on that machine",
-                          "sysctl -w net.ipv4.conf.all.proxy_arp=0", other=other)
+                          "change the address of the other machine, or disable proxy_arp on that machine", other=other)
 
 
 def _same_mac(one: str, other: str, mac: str) -> FindingReport:
-    return finding(BROKEN, "underlay", other, f"{one} and {other} have the same MAC {mac} on the underlay (cloned "
-                   "VMs?), so packets reach the wrong host",
+    return finding(BROKEN, "underlay", other, f"{one} and {other} have the same MAC {mac} on the underlay, so "
+                   "packets reach the wrong host",
                    f"change the MAC of {other} in the VM's settings, or with `ip link set DEVICE address ...`",
                    other=one)

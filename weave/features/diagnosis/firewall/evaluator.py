@@ -29,6 +29,8 @@ class TracedPacket:
     source: IPAddress
     destination: IPAddress
     is_reply: bool = False
+    is_masqueraded: bool = False
+    """The packet needs SNAT, so a `notrack` rule breaks the connection as a `drop` rule does."""
 
     @property
     def reply(self) -> "TracedPacket":
@@ -58,7 +60,8 @@ class DroppedAt:
     chain: ListedChain
     rule: Sequence[Json] | None
     """The rule that drops the packet; None if the chain policy drops the packet."""
-    rejects: bool
+    verb: str
+    """`drop`, `reject` or `notrack`."""
     is_certain: bool
 
 
@@ -90,7 +93,7 @@ def find_drop(rules: ListedRuleset, packet: TracedPacket, path: Sequence[HookPoi
         if isinstance(verdict, DroppedAt):
             return verdict
         if verdict == "" and chain.policy == "drop":
-            return DroppedAt(chain, None, rejects=False, is_certain=not walk.may_be_accepted)
+            return DroppedAt(chain, None, "drop", is_certain=not walk.may_be_accepted)
     return None
 
 
@@ -112,10 +115,10 @@ def _run(walk: _Walk, chain: ListedChain, depth: int) -> DroppedAt | str:
         for verb, target in _verdicts(walk, rule):
             if matches is None:
                 if verb in ("drop", "reject") and _is_sampled(walk, rule):
-                    walk.partial_drop = walk.partial_drop or DroppedAt(chain, rule, verb == "reject", is_certain=False)
+                    walk.partial_drop = walk.partial_drop or DroppedAt(chain, rule, verb, is_certain=False)
                 walk.may_be_accepted |= verb in ("accept", "jump", "goto")
-            elif verb in ("drop", "reject"):
-                return DroppedAt(chain, rule, verb == "reject", not walk.may_be_accepted)
+            elif verb in ("drop", "reject", "notrack"):
+                return DroppedAt(chain, rule, verb, not walk.may_be_accepted)
             elif verb in ("accept", "queue"):
                 return "accept"
             elif verb == "return":
@@ -137,6 +140,8 @@ def _verdicts(walk: _Walk, rule: Sequence[Json]) -> Iterator[tuple[str, str]]:
     for part in rule:
         if "vmap" in part:
             yield from _mapped(walk, part["vmap"])
+        elif "notrack" in part or part.get("xt", {}).get("name") == "NOTRACK":
+            yield from [("notrack", "")] if walk.packet.is_masqueraded else []
         elif part.get("xt", {}).get("type") == "target":
             if part["xt"].get("name") == "REJECT":
                 yield "reject", ""

@@ -10,12 +10,12 @@ MAX_RULE = 120
 """The maximum length of a rule that is quoted in a finding."""
 _REPEATED = re.compile(r"l4proto (\w+) (?=\1 )")
 """Matches an `l4proto` expression that the following port match makes redundant."""
-_VERDICTS = ("accept", "drop", "reject", "return")
+_VERDICTS = ("accept", "drop", "reject", "return", "notrack")
 
 
 def cause(drop: DroppedAt, what: str) -> str:
     """Describe the rule or chain policy that drops the traffic `what`."""
-    verb = "rejects" if drop.rejects else "drops"
+    verb = "disables connection tracking, and thus masquerading, for" if drop.verb == "notrack" else f"{drop.verb}s"
     if drop.rule is None:
         return f"the policy of {drop.chain.title} is drop and no rule accepts {what}"
     return f"a rule in {drop.chain.title} {verb} {what}: `{rule_text(drop.rule)}`"

@@ -21,7 +21,7 @@ from weave.features.diagnosis.firewall.ruleset import (
 _HOOKS = {"PREROUTING": "prerouting", "INPUT": "input", "FORWARD": "forward", "OUTPUT": "output",
           "POSTROUTING": "postrouting"}
 _VERDICTS: dict[str, Json] = {"ACCEPT": {"accept": None}, "DROP": {"drop": None}, "REJECT": {"reject": None},
-                              "RETURN": {"return": None}}
+                              "RETURN": {"return": None}, "NOTRACK": {"notrack": None}}
 _IGNORED = frozenset({"-m", "--match", "--comment", "--reject-with", "--log-prefix", "--log-level"})
 """The options that take one value and are not matches."""
 
@@ -65,6 +65,8 @@ def _parts(tokens: Sequence[str], family: str) -> Iterator[Json]:
             protocol = value
         if option in ("-j", "--jump", "-g", "--goto"):
             yield _VERDICTS.get(value) or _jump(value, "goto" if option in ("-g", "--goto") else "jump")
+        elif option == "--notrack":
+            yield _VERDICTS["NOTRACK"]
         elif option not in _IGNORED:
             yield _condition(option, value, operator, protocol, family)
         operator = "=="

@@ -1,7 +1,7 @@
 """Find the host firewall rules that block weave's traffic, and build the fix for each rule. Pure."""
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from weave.addresses import IPAddress
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN, PLAIN, VXLAN_FAILED, LinkReport
@@ -14,7 +14,6 @@ UNCERTAIN = "perhaps: "
 """The prefix of a cause whose rule cannot be fully evaluated. Routers of all versions match on this text."""
 LIMIT = "limit"
 """The finding category for rules that drop only some packets, such as rate limits."""
-ACCEPT_FIX = "allow this traffic"
 IP = {4: ("ip", "inet"), 6: ("ip6", "inet")}
 
 
@@ -47,27 +46,25 @@ class Drop:
     other: str
     """The other host, if the packets belong to a link."""
     subject: str = "firewall"
+    remedy: str = "allow this traffic"
 
 
 def drops(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> Iterator[Drop]:
     """Yield each firewall rule that drops a flow that weave requires. Each rule is yielded once."""
     reported: set[tuple[str, str]] = set()
     for flow in flows:
-        partial_drop = find_partial_drop(rules, flow.packet, flow.path)
-        if partial_drop is not None and (partial_drop.chain.title, str(partial_drop.rule)) not in reported:
-            reported.add((partial_drop.chain.title, str(partial_drop.rule)))
-            command = explanation.remedy(partial_drop, flow.packet, iif=flow.iif, oif=flow.oif,
-                                         last_port=flow.last_port)
-            yield Drop(WARNING, explanation.cause(partial_drop, f"a share of {flow.what}"), command, flow.other, LIMIT)
-        drop = find_drop(rules, flow.packet, flow.path)
-        if drop is None or (drop.chain.title, str(drop.rule)) in reported:
-            continue
-        reported.add((drop.chain.title, str(drop.rule)))
-        command = explanation.remedy(drop, flow.packet, iif=flow.iif, oif=flow.oif,
-                                     last_port=flow.last_port)
-        prefix = "" if drop.is_certain else UNCERTAIN
-        yield Drop(BROKEN if drop.is_certain and flow.is_critical else WARNING,
-                   f"{prefix}{explanation.cause(drop, flow.what)}{flow.note}", command, flow.other)
+        for find, what in ((find_partial_drop, f"a share of {flow.what}"), (find_drop, flow.what)):
+            drop = find(rules, flow.packet, flow.path)
+            if drop is None or (drop.chain.title, str(drop.rule)) in reported:
+                continue
+            reported.add((drop.chain.title, str(drop.rule)))
+            cause = explanation.cause(drop, what)
+            command = explanation.remedy(drop, flow.packet, iif=flow.iif, oif=flow.oif, last_port=flow.last_port)
+            found = Drop(BROKEN if drop.is_certain and flow.is_critical else WARNING,
+                         f"{'' if drop.is_certain else UNCERTAIN}{cause}{flow.note}", command, flow.other)
+            if drop.verb == "notrack":
+                found = replace(found, command="", remedy="remove the rule, or exclude container traffic from it")
+            yield Drop(WARNING, cause, command, flow.other, LIMIT) if find is find_partial_drop else found
 
 
 def received(version: int, device: str) -> tuple[HookPoint, ...]:

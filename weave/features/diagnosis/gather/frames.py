@@ -1,7 +1,7 @@
 """Count probes and replies on network interfaces, with non-blocking packet sockets (packet(7)).
 
-A probe packet is identified by its addresses, its protocol, and its source port or ICMP echo identifier. A BPF filter
-matches the addresses, so that other traffic costs no time.
+A probe packet is identified by its protocol, its source port or ICMP echo identifier, and one of its addresses: NAT may
+have changed the other address. A BPF filter matches the ports, so that other traffic costs no time.
 """
 
 import ctypes
@@ -9,6 +9,7 @@ import socket
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import product
 from struct import Struct
 
 from weave.addresses import IPAddress
@@ -20,7 +21,7 @@ MAX_BYTES = 256
 """The snap length: an Ethernet header, the longest IPv4 header, and the start of the payload."""
 _PROTOCOLS = {("icmp", 4): 1, ("icmp", 6): 58, ("tcp", 4): 6, ("tcp", 6): 6, ("udp", 4): 17, ("udp", 6): 17}
 _INSTRUCTION = Struct("=HBBI")
-_LOAD_HALF, _LOAD_BYTE, _LOAD_WORD, _JUMP_IF_EQUAL, _RETURN = 0x28, 0x30, 0x20, 0x15, 0x06
+_LOAD_HALF, _LOAD_BYTE, _JUMP_IF_EQUAL, _RETURN = 0x28, 0x30, 0x15, 0x06
 """Instructions of classic BPF: linux/bpf_common.h."""
 
 
@@ -47,7 +48,7 @@ class PacketCounter:
     """Counts probe packets with one packet socket per interface, in the network namespace of the creating thread."""
 
     def __init__(self, probe: ProbePacket, devices: Mapping[str, str]) -> None:
-        """Start counting. `devices` maps the description of each interface to its name."""
+        """Start counting. `devices` maps the description of each interface to its name; "" means all."""
         self._probe = probe
         self._sockets: dict[str, socket.socket] = {}
         for place, device in devices.items():
@@ -75,14 +76,15 @@ class PacketCounter:
 
 
 def _listen(device: str, probe: ProbePacket) -> socket.socket:
-    sniffer = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
+    sniffer = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0 if device else socket.htons(ETH_P_ALL))
     try:
         program = _filter(probe)
         code = ctypes.create_string_buffer(b"".join(program))
         sniffer.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER,
                            Struct("@HP").pack(len(program), ctypes.addressof(code)))
         sniffer.setblocking(False)
-        sniffer.bind((device, ETH_P_ALL))
+        if device:
+            sniffer.bind((device, ETH_P_ALL))
     except OSError:
         sniffer.close()
         raise
@@ -90,35 +92,22 @@ def _listen(device: str, probe: ProbePacket) -> socket.socket:
 
 
 def _filter(probe: ProbePacket) -> Sequence[bytes]:
-    """Return a BPF program that accepts packets between the probe's addresses.
-
-    For IPv6, it compares the last 32 bits.
-    """
-    is_v4 = probe.source.version == 4
-    ethertype, protocol_at, source_at, destination_at = (0x0800, 23, 26, 30) if is_v4 else (0x86DD, 20, 34, 50)
-    one, other = (int(address) & 0xFFFFFFFF for address in (probe.source, probe.destination))
-    return [_INSTRUCTION.pack(*row) for row in (
-        (_LOAD_HALF, 0, 0, 12), (_JUMP_IF_EQUAL, 0, 10, ethertype),
-        (_LOAD_BYTE, 0, 0, protocol_at), (_JUMP_IF_EQUAL, 0, 8, _PROTOCOLS[probe.protocol, probe.source.version]),
-        (_LOAD_WORD, 0, 0, source_at), (_JUMP_IF_EQUAL, 0, 2, one),
-        (_LOAD_WORD, 0, 0, destination_at), (_JUMP_IF_EQUAL, 3, 4, other),
-        (_JUMP_IF_EQUAL, 0, 3, other),
-        (_LOAD_WORD, 0, 0, destination_at), (_JUMP_IF_EQUAL, 0, 1, one),
-        (_RETURN, 0, 0, MAX_BYTES), (_RETURN, 0, 0, 0))]
+    """Return a BPF program that accepts the packets that have one of the probe's marks as a port or ICMP id."""
+    ethertype, protocol_at, body_at = (0x0800, 23, 34) if probe.source.version == 4 else (0x86DD, 20, 54)
+    rows = [(_LOAD_HALF, 0, 0, 12), (_JUMP_IF_EQUAL, 0, 2, ethertype), (_LOAD_BYTE, 0, 0, protocol_at),
+            (_JUMP_IF_EQUAL, 1, 0, _PROTOCOLS[probe.protocol, probe.source.version]), (_RETURN, 0, 0, 0)]
+    for offset, mark in product((4,) if probe.protocol == "icmp" else (0, 2), probe.marks):
+        rows += [(_LOAD_HALF, 0, 0, body_at + offset), (_JUMP_IF_EQUAL, 0, 1, mark), (_RETURN, 0, 0, MAX_BYTES)]
+    return [_INSTRUCTION.pack(*row) for row in (*rows, (_RETURN, 0, 0, 0))]
 
 
 def read_mark(frame: bytes, probe: ProbePacket) -> tuple[int, bool] | None:
     """Return a frame's source port or ICMP id, and whether the frame is a reply; None for unrelated traffic."""
-    packet = frame[ETHERNET_BYTES:]
-    is_v4 = probe.source.version == 4
-    if (len(packet) < 40 and not is_v4) or len(packet) < 28:
+    packet, is_v4 = frame[ETHERNET_BYTES:], probe.source.version == 4
+    addresses, body = ((packet[12:16], packet[16:20]), packet[20:]) if is_v4 else (
+        (packet[8:24], packet[24:40]), packet[40:])
+    if len(body) < 8 or {probe.source.packed, probe.destination.packed}.isdisjoint(addresses):
         return None
-    header = (packet[0] & 15) * 4 if is_v4 else 40
-    source = packet[12:16] if is_v4 else packet[8:24]
-    is_answer = source == probe.destination.packed
-    body = packet[header:header + 8]
-    if probe.protocol == "icmp":
-        mark = int.from_bytes(body[4:6])
-    else:
-        mark = int.from_bytes(body[2:4] if is_answer else body[0:2])
-    return (mark, is_answer) if mark in probe.marks else None
+    is_reply = body[0] in (0, 129) if probe.protocol == "icmp" else int.from_bytes(body[:2]) not in probe.marks
+    mark = int.from_bytes(body[4:6] if probe.protocol == "icmp" else body[2:4] if is_reply else body[:2])
+    return (mark, is_reply) if mark in probe.marks else None

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from weave.addresses import IPAddress, IPInterface, ip_address
+from weave.addresses import IPAddress, ip_address
 from weave.errors import EnvironmentFailure
 from weave.features.diagnosis.facts import (
     BridgePort,
@@ -37,6 +37,7 @@ _THREAD_NET = Path("/proc/thread-self/net")
 _SETTINGS = Path("/proc/sys/net")
 HOST_SETTINGS = ("ipv4.ip_forward", "ipv6.conf.all.forwarding", "bridge.bridge-nf-call-iptables",
                  "bridge.bridge-nf-call-ip6tables", "bridge.bridge-nf-call-arptables", "ipv4.conf.all.rp_filter")
+PROTOCOLS = {"tcp": 6, "udp": 17}
 _FORWARDING = b"\3"
 """BR_STATE_FORWARDING of linux/if_bridge.h."""
 _TCP_LISTEN, _UDP_UNCONNECTED = "0A", "07"
@@ -49,19 +50,26 @@ def list_links(netlink: Netlink) -> list[NetworkDevice]:
     return [read_link(item) for item in netlink.dump(messages.dump_links(), "list devices")]
 
 
-def namespace_state(destination: IPAddress) -> NamespaceState:
-    """Return the state of this network namespace that affects packets to an address."""
+def namespace_state(destination: IPAddress, protocol: str, port: int) -> NamespaceState:
+    """Return the state of this network namespace that affects packets to an address and port (0: any port)."""
     with Netlink() as netlink:
-        return NamespaceState(route_to(netlink, destination), ruleset(), listeners(), permanent_neighbours(netlink))
+        route = route_to(netlink, destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS
+                         else None)
+        return NamespaceState(route, ruleset(), listeners(), permanent_neighbours(netlink))
+
+
+def route(destination: IPAddress) -> RouteLookup:
+    """Return the route to an address."""
+    with Netlink() as netlink:
+        return route_to(netlink, destination)
 
 
 def routes(addresses: Iterable[IPAddress]) -> tuple[Mapping[IPAddress, RouteLookup], Mapping[IPAddress, str]]:
     """Return two maps keyed by address: the route to the address, and the interface on which it is on-link."""
     with Netlink() as netlink:
         links = list_links(netlink)
-        targets = list(addresses)
-        return ({address: route_to(netlink, address) for address in targets},
-                {address: _on_link_device(netlink, address, links) for address in targets})
+        found = {address: route_to(netlink, address) for address in addresses}
+        return found, {address: _on_link_device(netlink, address, links) for address in found}
 
 
 def device_mtus() -> Mapping[str, int]:
@@ -86,28 +94,29 @@ def host_network(bridge: str, source: IPAddress | None = None, underlay: IPAddre
             ruleset(), settings(names), {link.name: _port(link) for link in links if index and link.master == index},
             None if underlay is None else route_to(netlink, underlay),
             "" if underlay is None else _on_link_device(netlink, underlay, links),
-            None if external is None else route_to(netlink, external, source, index))
+            None if external is None else route_to(netlink, external, source, index if source else 0))
 
 
 def _on_link_device(netlink: Netlink, host: IPAddress, links: Iterable[NetworkDevice]) -> str:
-    """Return the interface on which another host is on-link; empty if there is none."""
+    """Return an interface with a carrier on which a host is on-link, if possible the interface of its route."""
     found = [read_address(body) for body in netlink.dump(messages.dump_addresses(), "list addresses")]
     near = {item.index for item in found if item is not None and item.interface.version == host.version
             and host in item.interface.network and host != item.interface.ip}
-    return next((link.name for link in links if link.index in near and not link.is_loopback), "")
+    names = [link.name for link in links if link.index in near and link.has_carrier and not link.is_loopback]
+    return min(names, key=route_to(netlink, host).device.__ne__, default="")
 
 
 def _port(link: NetworkDevice) -> BridgePort:
     state = link.port.get(IFLA_BRPORT_STATE, _FORWARDING)
     is_forwarding = state == _FORWARDING or not link.has_carrier  # without a carrier, the kernel disables a port itself
-    return BridgePort(link.name, link.is_up, link.port.get(IFLA_BRPORT_ISOLATED) == b"\1", is_forwarding, link.mtu)
+    return BridgePort(link.name, link.is_up, link.port.get(IFLA_BRPORT_ISOLATED) == b"\1", is_forwarding)
 
 
 def route_to(netlink: Netlink, destination: IPAddress, source: IPAddress | None = None,
-             iif: int = 0) -> RouteLookup:
+             iif: int = 0, port: tuple[int, int] | None = None) -> RouteLookup:
     """Return the route to an address. For a forwarded packet, pass its `source` and its input interface `iif`."""
     try:
-        found = read_route(netlink.query(messages.get_route(destination, source, iif), "look up a route"))
+        found = read_route(netlink.query(messages.get_route(destination, source, iif, port), "look up a route"))
     except NetlinkFailure as exc:
         return RouteLookup(error=os.strerror(exc.code) if exc.code else str(exc))
     if found is None:
@@ -146,17 +155,12 @@ def interface_state(interface: str, sockets: Sequence[Listener] | None = None) -
     local = {item.interface for item in usable if item.index == link.index}
     attached = {item.index for item in links if item.kind == "veth"}  # other attachments, with their own addresses
     near = {item.interface for item in usable
-            if item.index not in attached and any(_is_in(item.interface, address) for address in local)}
+            if item.index not in attached and any(item.interface.ip in address.network for address in local)}
     sockets = listeners() if sockets is None else sockets
-    setting = f"ipv6.conf.{interface}.use_tempaddr"
-    return InterfaceState(link.mac, link.mtu, link.is_up, frozenset(local | near),
-                          settings([setting]).get(setting, "0") not in ("0", "-1"),
-                          tuple(item for item in sockets if item.is_stuck), link.has_arp)
-
-
-def _is_in(address: IPInterface, local: IPInterface) -> bool:
-    """Return whether `address` is in the subnet of the interface address `local`."""
-    return address.version == local.version and address.ip in local.network
+    temporary, disabled = (_read(_SETTINGS / "ipv6/conf" / interface / name).strip()
+                           for name in ("use_tempaddr", "disable_ipv6"))
+    return InterfaceState(link.mac, link.mtu, link.is_up, frozenset(local | near), temporary in ("1", "2"),
+                          tuple(item for item in sockets if item.is_stuck), link.has_arp, disabled != "1")
 
 
 # -- firewalls --------------------------------------------------------------------------------------------------------

@@ -6,15 +6,14 @@ A socket stays in the network namespace of the thread that opens it, so any thre
 import errno
 import os
 import socket
-from collections.abc import Sequence
 from dataclasses import dataclass
 from secrets import randbelow
 from struct import Struct
-from typing import Protocol
 
 import trio
 
 from weave.addresses import IPAddress
+from weave.nft.hooks import LAN_PROBE
 from weave.system.checksum import with_checksum
 
 ATTEMPTS = 3
@@ -30,91 +29,60 @@ class AttemptOutcome:
     rtt_s: float = 0.0
 
 
-class Attempt(Protocol):
-    """One probe packet that can be sent and awaited."""
+class Attempt:
+    """One probe: a TCP connection, an empty UDP datagram or an ICMP echo request."""
 
-    mark: int
-
-    async def send(self) -> AttemptOutcome:
-        """Send the packet and return the result. The caller sets the deadline."""
-
-    def close(self) -> None:
-        """Close the socket."""
-
-
-def open_attempts(protocol: str, source: IPAddress, destination: IPAddress, port: int) -> Sequence[Attempt]:
-    """Open `ATTEMPTS` probe sockets to one destination, in the network namespace of the calling thread."""
-    if protocol == "icmp":
-        return [EchoRequest(source, destination) for _ in range(ATTEMPTS)]
-    kind = socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM
-    return [SocketProbe(kind, source, destination, port) for _ in range(ATTEMPTS)]
-
-
-class SocketProbe:
-    """A probe that opens a TCP connection or sends an empty UDP datagram."""
-
-    def __init__(self, kind: socket.SocketKind, source: IPAddress, destination: IPAddress, port: int) -> None:
-        family = socket.AF_INET if source.version == 4 else socket.AF_INET6
-        self._socket = socket.socket(family, kind)
-        self._socket.setblocking(False)
-        self._socket.bind((str(source), 0))
+    def __init__(self, protocol: str, destination: IPAddress, port: int, source: IPAddress | None = None) -> None:
+        """Open the socket. Without `source`, the kernel selects the source address, as it does for any program."""
+        self._is_v4 = destination.version == 4
+        kind, number = {"tcp": (socket.SOCK_STREAM, 0), "udp": (socket.SOCK_DGRAM, 0)}.get(
+            protocol, (socket.SOCK_RAW, socket.IPPROTO_ICMP if self._is_v4 else socket.IPPROTO_ICMPV6))
+        self.socket = socket.socket(socket.AF_INET if self._is_v4 else socket.AF_INET6, kind, number)
+        self.socket.setblocking(False)
+        self.socket.bind((str(source or ""), 0))
         self._target = (str(destination), port)
-        self.mark: int = self._socket.getsockname()[1]
+        self.mark: int = 1 + randbelow(0xFFFF) if kind == socket.SOCK_RAW else self.socket.getsockname()[1]
+        """The source port, or the identifier of the echo request."""
+
+    def leave_by_lan(self, device: str) -> None:
+        """Bypass this host's own load balancer. With a `device`, also bypass the routes to the bridge."""
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, LAN_PROBE)
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
 
     async def send(self) -> AttemptOutcome:
-        """Connect, or send the datagram, and return the result."""
+        """Send the probe and return the result. The caller sets the deadline."""
         started = trio.current_time()
         try:
-            code = self._socket.connect_ex(self._target)
-            if code == errno.EINPROGRESS:
-                await trio.lowlevel.wait_writable(self._socket)
-                code = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-            if code == 0 and self._socket.type == socket.SOCK_DGRAM:
-                self._socket.send(b"")
-                await trio.lowlevel.wait_readable(self._socket)
-                code = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            code = await (self._ping() if self.socket.type == socket.SOCK_RAW else self._connect())
         except OSError as exc:
             code = exc.errno or errno.EIO
         outcome = {0: "answered", errno.ECONNREFUSED: "refused"}.get(code) or os.strerror(code)
         return AttemptOutcome(outcome, trio.current_time() - started)
 
-    def close(self) -> None:
-        """Close the socket."""
-        self._socket.close()
+    async def _connect(self) -> int:
+        code = self.socket.connect_ex(self._target)
+        if code == errno.EINPROGRESS:
+            await trio.lowlevel.wait_writable(self.socket)
+        elif code == 0 and self.socket.type == socket.SOCK_DGRAM:
+            self.socket.send(b"")
+            await trio.lowlevel.wait_readable(self.socket)
+        else:
+            return code
+        return self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+
+    async def _ping(self) -> int:
+        self.socket.sendto(echo(self.mark, 0, is_v4=self._is_v4), (self._target[0], 0))
+        while True:
+            await trio.lowlevel.wait_readable(self.socket)
+            answer, sender = self.socket.recvfrom(64)
+            body = answer[(answer[0] & 15) * 4:] if self._is_v4 else answer
+            if sender[0] == self._target[0] and body[0] in (0, 129) and int.from_bytes(body[4:6]) == self.mark:
+                return 0
 
 
-class EchoRequest:
-    """An ICMP echo request."""
-
-    def __init__(self, source: IPAddress, destination: IPAddress) -> None:
-        is_v4 = source.version == 4
-        family, protocol = (socket.AF_INET, socket.IPPROTO_ICMP) if is_v4 else (socket.AF_INET6, socket.IPPROTO_ICMPV6)
-        self._socket = socket.socket(family, socket.SOCK_RAW, protocol)
-        self._socket.setblocking(False)
-        self._socket.bind((str(source), 0))
-        self._is_v4 = is_v4
-        self._destination = destination
-        self.mark = 1 + randbelow(0xFFFF)
-
-    async def send(self) -> AttemptOutcome:
-        """Send the echo request and return the result."""
-        started = trio.current_time()
-        request = echo(self.mark, 0, is_v4=self._is_v4)
-        try:
-            self._socket.sendto(request, (str(self._destination), 0))
-            while True:
-                await trio.lowlevel.wait_readable(self._socket)
-                answer, sender = self._socket.recvfrom(64)
-                body = answer[(answer[0] & 15) * 4:] if self._is_v4 else answer
-                if sender[0] == str(self._destination) and body[0] in (0, 129) and (
-                        int.from_bytes(body[4:6]) == self.mark):
-                    return AttemptOutcome("answered", trio.current_time() - started)
-        except OSError as exc:
-            return AttemptOutcome(exc.strerror or str(exc))
-
-    def close(self) -> None:
-        """Close the socket."""
-        self._socket.close()
+def open_attempts(protocol: str, destination: IPAddress, port: int, source: IPAddress | None = None) -> list[Attempt]:
+    """Open `ATTEMPTS` probe sockets to one destination, in the network namespace of the calling thread."""
+    return [Attempt(protocol, destination, port, source) for _ in range(ATTEMPTS)]
 
 
 def echo(mark: int, size: int, *, is_v4: bool, number: int = 1) -> bytes:

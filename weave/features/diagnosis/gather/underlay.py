@@ -1,4 +1,4 @@
-"""Inspect the underlay: ARP replies, carrier losses, tc filters, qdiscs and IPsec policies. Blocking."""
+"""Inspect the underlay: ARP replies, tc filters, qdiscs and IPsec policies. Blocking."""
 
 import json
 import re
@@ -29,13 +29,6 @@ DEFAULT_QDISCS = frozenset({"bfifo", "cake", "clsact", "fq", "fq_codel", "ingres
 _DIRECTION = re.compile(r"^\s+dir (in|out|fwd)\b(?: action (\w+))?")
 
 
-def carrier_losses() -> dict[str, int]:
-    """Return how often each NIC has lost its carrier."""
-    with Netlink() as netlink:
-        links = list_links(netlink)
-    return {link.name: link.carrier_losses for link in links if not link.is_loopback and not link.master}
-
-
 def underlay_macs(hosts: Collection[IPAddress]) -> tuple[str, ...]:
     """Return the MACs of the local interfaces that have a route to another host or share its subnet.
 
@@ -64,7 +57,7 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str) -> dict[str, ArpReplies]:
                 if isinstance(address, IPv4Address) and address in item.interface.network
                 and address != item.interface.ip}
         link = links[item.index]
-        if near and not link.is_loopback:
+        if near and link.has_carrier and not link.is_loopback:
             replies = _send_arp(link.name, mac_bytes(link.mac), item.interface.ip, {*near.values(), item.interface.ip})
             found |= {name: ArpReplies(address, replies.get(address, ())) for name, address in near.items()}
             others = replies.get(item.interface.ip, ())

@@ -1,24 +1,29 @@
 """Resolve the source and destination arguments of a trace: addresses, hosts, pods, containers, services or names. Pure.
 
-An argument may match several addresses: both address families, or all containers with one DNS name. The first pair in a
-common subnet is chosen, or else the first pair of one address family, IPv4 before IPv6.
+An argument may match several addresses: both address families, or all containers with one DNS name. Pairs in a common
+subnet are preferred, and IPv4 comes before IPv6.
 """
 
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
-from weave.addresses import IPAddress, IPNetwork, ip_address, ip_interface, parse_address
+from weave.addresses import IPAddress, IPNetwork, ip_address, ip_interface, ip_network, is_address, parse_address
 from weave.api.errors import NotFound
 from weave.api.report import EndpointReport, Report
 from weave.api.services import ServiceReport, find_service
 from weave.api.text.names import diagnose_name, full_name, is_in_cluster
 from weave.api.trace import TraceEndReport
+from weave.api.virtual_servers import VirtualServer
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.errors import LocalError
 from weave.labels import namespaced
 
 THIS_HOST = "host"
 """The argument that refers to the local host."""
+LAN = "lan"
+"""The source argument that refers to a client on the hosts' LAN."""
 MIN_PREFIX_CHARACTERS = 3
 """The shortest prefix of a container id that is accepted, as in `weave ps`."""
 
@@ -31,6 +36,13 @@ class End:
     address: IPAddress
     endpoint: EndpointReport | None
     """The container or host endpoint with this address; None if there is no such endpoint."""
+    server: VirtualServer | None = None
+    """The service IP or VIP with this address, if `weave check` probes the address itself instead of a backend."""
+
+    @property
+    def host(self) -> str:
+        """Return the nickname of the endpoint's host; empty if there is no endpoint."""
+        return "" if self.endpoint is None else self.endpoint["NickName"] or self.endpoint["Peer"]
 
     @property
     def network(self) -> IPNetwork | None:
@@ -53,45 +65,66 @@ class End:
     @property
     def title(self) -> str:
         """Return the display name for messages."""
-        if self.endpoint is None:
-            return str(self.address)
-        return self.endpoint["NickName"] if self.is_host else self.arg
+        return self.host if self.is_host else self.arg if self.endpoint or self.server else str(self.address)
 
     def report(self) -> TraceEndReport:
         """Return the JSON form for the API."""
-        found = self.endpoint
-        if found is None:
-            return {"Word": self.arg, "Address": str(self.address), "ContainerID": "", "Interface": "", "MAC": "",
-                    "Peer": "", "NickName": ""}
-        return {"Word": self.arg, "Address": str(self.address), "ContainerID": found["ContainerID"],
-                "Interface": found["Interface"], "MAC": found["MAC"], "Peer": found["Peer"],
-                "NickName": found["NickName"]}
+        row: Mapping[str, Any] = self.endpoint or defaultdict(str)
+        return {"Word": self.arg, "Address": str(self.address), "ContainerID": row["ContainerID"],
+                "Interface": row["Interface"], "MAC": row["MAC"], "Peer": row["Peer"], "NickName": row["NickName"]}
 
 
 def find_ends(report: Report, source: str, destination: str) -> tuple[End, End]:
     """Resolve source and destination. Raise `LocalError` if no address pair is usable or the source is unknown."""
-    senders, receivers = _find(report, source), _find(report, destination)
+    return _pairs(_senders(report, source), _find(report, destination))[0]
+
+
+def find_pairs(report: Report, source: str, destination: str,
+               servers: Sequence[VirtualServer]) -> list[tuple[End, End]]:
+    """Return the address pairs that a client program would use. The source of an external client has no endpoint."""
+    given = [at_address(report, parse_address(source))] if is_address(source) else []
+    is_outside = is_external(report, given[0]) if given else source == LAN and not is_known(report, LAN)
+    senders = given or [End(LAN, ip_address(text), None) for text in ("0.0.0.0", "::")]  # noqa: S104 - not bound
+    service = service_of(report, destination)
+    named = [item for item in servers if item.name == (destination if service is None else service["Name"])]
+    found = ([item for item in servers if item.address == parse_address(destination)] if is_address(destination)
+             else [item for item in named if item.is_external and is_outside]
+             or [item for item in named if not item.is_external])
+    receivers = [End(destination, item.address, None, item) for item in found] or _find(report, destination)
+    if is_outside and receivers[0].endpoint is None and not found:
+        raise LocalError(f"neither {source} nor {destination} is on the weave network; specify a container, a host, a "
+                         "service or a VIP")
+    return _pairs(senders if is_outside else _senders(report, source), receivers)
+
+
+def _senders(report: Report, source: str) -> list[End]:
+    found = [end for end in _find(report, source) if end.endpoint is not None]
+    if not found:
+        raise NotFound(f"no container or host has the source address {source}; to list the addresses, run: `weave "
+                       "status endpoints`")
+    return found
+
+
+def _pairs(senders: Sequence[End], receivers: Sequence[End]) -> list[tuple[End, End]]:
+    """Return one pair for each receiver and address family. If any pair is in one subnet, return only such pairs."""
     pairs = [(src, dst) for src in senders for dst in receivers
              if src.address.version == dst.address.version and src.address != dst.address]
     if not pairs:
+        ends = f"{senders[0].arg} and {receivers[0].arg}"
         if {end.address for end in senders} & {end.address for end in receivers}:
-            raise LocalError(f"{source} and {destination} are the same endpoint; specify two different endpoints")
-        raise LocalError(f"{source} and {destination} have no address family in common, so they cannot communicate")
-    src, dst = min(pairs, key=lambda pair: (pair[0].network is None or pair[1].address not in pair[0].network,
-                                            pair[0].address.version))
-    if src.endpoint is None:
-        raise NotFound(f"no container or host has the source address {src.address}; to list the addresses, run: `weave "
-                       "status endpoints`")
-    return src, dst
+            raise LocalError(f"{ends} are the same endpoint; specify two different endpoints")
+        raise LocalError(f"{ends} have no address family in common, so they cannot communicate")
+    best: dict[object, tuple[End, End]] = {}
+    for src, dst in [(src, dst) for src, dst in pairs if dst.address in (src.network or ())] or pairs:
+        best.setdefault((dst.address.version, dst.endpoint["MAC"]) if dst.endpoint else dst, (src, dst))
+    return sorted(best.values(), key=lambda pair: pair[0].address.version)
 
 
-def alternatives(report: Report, chosen: End) -> list[End]:
-    """Return the other endpoints that match the same user argument as `chosen`, in the same address family."""
-    try:
-        found = _find(report, chosen.arg)
-    except LocalError:
-        return []
-    return [end for end in found if end.address.version == chosen.address.version and end.address != chosen.address]
+def is_external(report: Report, end: End) -> bool:
+    """Return whether an address is outside the IPAM ranges and outside the subnets of all endpoints."""
+    networks = [ipam["Range"] for ipam in (report["IPAM"], report["IPAM6"]) if ipam is not None]
+    networks += [text for row in report["Endpoints"] for text in row["Addresses"]]
+    return end.endpoint is None and not any(end.address in ip_network(text, strict=False) for text in networks)
 
 
 def is_registered_here(report: Report, name: str) -> bool:
@@ -136,7 +169,8 @@ def _find(report: Report, arg: str) -> list[End]:
 
 def service_of(report: Report, arg: str) -> ServiceReport | None:
     """Return the service that an argument refers to, by name or by address."""
-    return find_service(report["Services"], arg, "" if report["DNS"] is None else report["DNS"]["Domain"])
+    return find_service(report["Services"], arg, "" if report["DNS"] is None else report["DNS"]["Domain"]) or next(
+        (row for row in report["Services"] if any(vip["Address"] == arg for vip in row.get("Outside", ()))), None)
 
 
 def _by_service(report: Report, arg: str) -> Iterator[End]:
@@ -195,7 +229,7 @@ def _by_name(report: Report, arg: str) -> Iterator[End]:
     bare = arg.lower().rstrip(".")
     names = {bare, f"{bare}.{dns['Domain'].rstrip('.')}"}
     rows = [row for row in dns["Entries"] if row["Hostname"].lower().rstrip(".") in names]
-    for row in sorted(rows, key=lambda row: not row["Reachable"]):
+    for row in [row for row in rows if row["Reachable"]] or rows:  # as weave DNS answers
         yield at_address(report, ip_address(row["Address"]), arg)
 
 

@@ -6,14 +6,14 @@
 """
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from weave.addresses import host_of
-from weave.api.trace import BROKEN, WARNING, StepReport, step
+from weave.api.trace import WARNING, StepReport, step
 from weave.features.diagnosis.facts import HostNetwork
-from weave.features.diagnosis.findings.host import BRIDGE_NF_CALL, CONTAINER_PORT
+from weave.features.diagnosis.findings.host import BRIDGE_NF_CALL, port_findings
 from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket
 from weave.features.diagnosis.firewall.required_flows import (
-    ACCEPT_FIX,
     RequiredFlow,
     drops,
     forwarded,
@@ -21,7 +21,7 @@ from weave.features.diagnosis.firewall.required_flows import (
     sent,
     tunnel_flows,
 )
-from weave.features.diagnosis.trace.path import TracePath
+from weave.features.diagnosis.trace.path import TracePath, as_step
 
 
 def filter_steps(path: TracePath) -> Iterator[StepReport]:
@@ -30,11 +30,11 @@ def filter_steps(path: TracePath) -> Iterator[StepReport]:
     if kernel.host is None or (kernel.netns is None and not path.end.is_host):
         yield step("firewall", WARNING, "the firewall rules could not be read, so they were not checked")
         return
-    found = [*_isolation(path, kernel.host)]
+    found = [*_ports(path, kernel.host)]
     if kernel.netns is not None and not path.end.is_host:
-        found += [step(drop.subject, drop.state, drop.cause, ACCEPT_FIX, path.inside(drop.command))
+        found += [step(drop.subject, drop.state, drop.cause, drop.remedy, path.inside(drop.command))
                   for drop in drops(kernel.netns.rules, _container_flows(path))]
-    found += [step(drop.subject, drop.state, drop.cause, ACCEPT_FIX, drop.command)
+    found += [step(drop.subject, drop.state, drop.cause, drop.remedy, drop.command)
               for drop in drops(kernel.host.rules, [*_bridged(path, kernel.host), *_underlay(path)])]
     yield from found or [step("firewall", "ok", f"no rule in {path.end.title} or on this host drops the packet")]
 
@@ -90,33 +90,20 @@ def _host_flow(path: TracePath, packet: TracedPacket, is_sent: bool) -> Required
 
 def _forwarded(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
     """Yield the simulated request and reply packets that this host routes to and from an external address."""
-    if path.end.is_host or host.egress_route is None or not host.egress_route.device:
+    if (path.end.is_host and not path.flow.is_back) or host.egress_route is None or not host.egress_route.device:
         return
     version, uplink = path.end.address.version, host.egress_route.device
-    for packet, iif, oif in ((path.packet, path.bridge, uplink), (path.packet.reply, uplink, path.bridge)):
+    outbound = replace(path.packet, is_masqueraded=True)
+    for packet, iif, oif in ((outbound, path.bridge, uplink), (path.packet.reply, uplink, path.bridge)):
         yield RequiredFlow(packet, forwarded(version, iif, oif), f"{_describe(packet)} that this host forwards",
                            iif=iif, oif=oif)
 
 
-def _isolation(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
-    """Yield a step for each bridge port setting that blocks the packet: port isolation, port state or MTU."""
-    if path.kernel.inside is None or path.is_down or path.other.endpoint is None or path.other.is_host:
-        return
-    near, far = host.ports.get(path.kernel.inside.host_interface), host.ports.get(path.kernel.exit_port)
-    if near is not None and far is not None and near.is_isolated and far.is_isolated:
-        yield step("forwarding", BROKEN, f"the bridge ports {near.name} and {far.name} are both isolated, so the "
-                   "bridge does not forward between them", "", f"bridge link set dev {near.name} isolated off",
-                   safe=True)
-    mtu = path.report["Bridge"]["MTU"]
-    for port, end in ((near, path.end), (far, path.other)):
-        if port is not None and 0 < port.mtu < mtu and port.name.startswith(CONTAINER_PORT):
-            fix = f"ip link set {port.name} mtu {mtu}"
-            yield step("container", BROKEN, f"the host-side veth {port.name} of {end.title} has MTU {port.mtu} instead "
-                       f"of {mtu}, so large packets to the container are lost", "", fix, safe=True)
-        if port is not None and not (port.is_up and port.is_forwarding):
-            state = "is not forwarding (blocked by spanning tree or manually)" if port.is_up else "is down"
-            fix = f"bridge link set dev {port.name} state 3" if port.is_up else f"ip link set {port.name} up"
-            yield step("forwarding", BROKEN, f"the bridge port {port.name} {state}", "", fix, safe=True)
+def _ports(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
+    """Yield a step for each bridge port on the packet's path that is isolated, down or blocked."""
+    if path.kernel.inside is not None and not path.is_down:
+        for name, end in ((path.kernel.inside.host_interface, path.end), (path.kernel.exit_port, path.other)):
+            yield from map(as_step, port_findings(host.ports[name], end.title) if name in host.ports else ())
 
 
 # -- between the hosts ------------------------------------------------------------------------------------------------

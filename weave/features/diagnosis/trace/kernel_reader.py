@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -29,7 +28,7 @@ from weave.features.diagnosis.gather.kernel import interface_state
 from weave.features.diagnosis.gather.process import find_process
 from weave.features.diagnosis.gather.underlay import loss_causes, loss_causes_on
 from weave.features.diagnosis.trace.endpoints import End
-from weave.features.diagnosis.trace.path import KernelState
+from weave.features.diagnosis.trace.path import Flow, KernelState
 from weave.net import Datapath, InsideState
 from weave.net.host.namespace import namespace, run_there, run_there_async
 
@@ -51,7 +50,7 @@ class KernelReader:
         self._is_guarded = is_guarded
         self._sleeve_socket = sleeve_socket
 
-    async def read(self, end: End, other: End) -> KernelState:
+    async def read(self, end: End, other: End, flow: Flow) -> KernelState:
         """Return the kernel state that affects packets between two endpoints."""
         entries = None if other.endpoint is None else await self._datapath.next_hop(
             other.address, other.endpoint["MAC"])
@@ -62,7 +61,8 @@ class KernelReader:
             if not end.is_host:
                 where = str(self.namespace_of(end))
                 inside = await self._inspect(end)
-            netns = await self.inside(end, partial(kernel.namespace_state, other.address))
+            netns = await self.inside(end, partial(kernel.namespace_state, other.address, flow.protocol,
+                                                   0 if flow.is_back else flow.port))
             if not end.is_host:
                 facts, loss_causes = await self._container(end, other, netns)
         except WeaveError as exc:
@@ -70,7 +70,7 @@ class KernelReader:
         return KernelState(inside, entries, read_error, end.is_host or self._datapath.are_admitted([end.address]),
                            self._routes_subnets, netns, await self._host(end, other),
                            self.port_of(other) if other.is_local else device, self._vxlan_port, where,
-                           facts if self._is_guarded else None, loss_causes, await self._sleeve(other),
+                           facts, self._is_guarded, loss_causes, await self._sleeve(other),
                            await self._loss_causes(end, other))
 
     async def _sleeve(self, other: End) -> ProcessFacts | None:
@@ -87,7 +87,7 @@ class KernelReader:
             return None, LossCauses()
         inside = await self.inside(end, partial(interface_state, attached.interface, netns.listeners))
         found = await self.inside(end, partial(loss_causes_on, [attached.interface], [end.address, other.address]))
-        return replace(_facts(attached, {}, inside), title=end.title), found
+        return inside and self._facts(attached, end.title, inside, kernel.device_mtus()), found
 
     async def _loss_causes(self, end: End, other: End) -> LossCauses:
         """Return causes of packet loss on this host."""
@@ -111,8 +111,14 @@ class KernelReader:
         names = _names(self._report())
         attached = [item for item in self._containers.attachments() if item.netns is not None][:MAX_CONTAINERS]
         found = await trio.to_thread.run_sync(_inspect_all, attached)
-        return [_facts(item, names, inside) for item, inside in found] + [
-            _facts(item, names, None) for item in self._containers.restarted()]
+        mtus = kernel.device_mtus()
+        return [self._facts(item, display_name(item.container, names), inside, mtus) for item, inside in found]
+
+    def _facts(self, item: ContainerAttachment, title: str, inside: InterfaceState,
+               mtus: Mapping[str, int]) -> ContainerFacts:
+        port = self._datapath.host_end(item.container, item.interface)[0]
+        return ContainerFacts(title, item.container, item.interface, str(item.netns), item.mac,
+                              frozenset(item.addresses), inside, (port, mtus.get(port, 0)))
 
     def container_ports(self) -> dict[str, str]:
         """Return the container's name for each port of the bridge."""
@@ -143,6 +149,10 @@ class KernelReader:
             return self._report()["Bridge"]["Name"]
         return self._datapath.host_end(end.endpoint["ContainerID"], end.endpoint["Interface"])[0]
 
+    def place_of(self, end: End) -> dict[str, str]:
+        """Return the bridge port of a local endpoint, keyed by its description in the probe counters."""
+        return {"the bridge" if end.is_host else f"the port of {end.title}": self.port_of(end)}
+
     def namespace_of(self, end: End) -> Path:
         """Return the path of the network namespace of a container on this host."""
         attached = self._attachment(end)
@@ -164,8 +174,8 @@ class KernelReader:
 
     async def _host(self, end: End, other: End) -> HostNetwork | None:
         report = self._report()
-        external = other.address if other.endpoint is None else None
-        job = partial(kernel.host_network, report["Bridge"]["Name"], end.address, _underlay(report, other), external)
+        job = partial(kernel.host_network, report["Bridge"]["Name"], None if end.is_host else end.address,
+                      _underlay(report, other), other.address if other.endpoint is None else None)
         try:
             return await trio.to_thread.run_sync(job)
         except WeaveError:
@@ -177,11 +187,6 @@ def _names(report: Report) -> dict[str, str]:
     entries = [] if report["DNS"] is None else report["DNS"]["Entries"]
     return {row["ContainerID"]: row["Hostname"].partition(".")[0] for row in reversed(entries)
             if row["Origin"] == report["Router"]["Name"]}
-
-
-def _facts(item: ContainerAttachment, names: Mapping[str, str], inside: InterfaceState | None) -> ContainerFacts:
-    return ContainerFacts(display_name(item.container, names), item.container, item.interface, str(item.netns),
-                          item.mac, frozenset(item.addresses), inside)
 
 
 def _inspect_all(items: Sequence[ContainerAttachment]) -> list[tuple[ContainerAttachment, InterfaceState]]:

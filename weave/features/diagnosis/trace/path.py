@@ -4,8 +4,10 @@ from dataclasses import dataclass, replace
 from shlex import quote
 
 from weave.addresses import IPAddress, ip_interface
+from weave.api.check import FindingReport
 from weave.api.report import LinkReport, Report
 from weave.api.services import find_port
+from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.features.diagnosis.facts import ContainerFacts, HostNetwork, LossCauses, NamespaceState, ProcessFacts
@@ -29,14 +31,22 @@ class Flow:
     """The trace follows the return path, so the server is on this host."""
     repairs: bool = False
     """The router reconciles the kernel state before it reports a broken step."""
+    resolves: bool = True
+    """The source also resolves the name of the destination."""
 
     @property
     def title(self) -> str:
         """Return the protocol and port, such as `tcp/80`."""
         return f"{self.protocol}/{self.port}" if self.port else self.protocol
 
+    @property
+    def transport(self) -> str:
+        """Return the protocol of the probes. An SCTP path is probed with ICMP."""
+        return self.protocol if self.protocol in ("tcp", "udp") else "icmp"
+
 
 ANY_FLOW = Flow()
+PING = Flow("icmp", 0, is_chosen=True)
 
 
 def read_flow(port: str | None) -> Flow:
@@ -44,7 +54,7 @@ def read_flow(port: str | None) -> Flow:
     if not port:
         return ANY_FLOW
     if port == "icmp":
-        return Flow("icmp", 0, is_chosen=True)
+        return PING
     protocol, _, number = port.lower().rpartition("/")
     if protocol not in ("", "tcp", "udp", "sctp") or not number.isdecimal() or not 0 < int(number) <= MAX_PORT:
         raise LocalError(f"{port!r} is not a valid protocol and port; use the form tcp/80, udp/53 or icmp")
@@ -84,8 +94,8 @@ class KernelState:
     vxlan_port: int = VXLAN_PORT
     namespace: str = ""
     """The path of the container's network namespace; empty if it is unknown."""
-    guarded: ContainerFacts | None = None
-    """The container's assigned and actual addresses; None if the source guard is disabled."""
+    container: ContainerFacts | None = None
+    is_guarded: bool = True
     container_loss_causes: LossCauses = NOTHING
     """Causes of packet loss in the container, other than firewalls."""
     sleeve: ProcessFacts | None = None
@@ -137,11 +147,13 @@ class TracePath:
         return next((link for link in self.report["Links"] if link["Peer"] == peer), None)
 
     @property
-    def other_host(self) -> str:
-        """Return the nickname of the other endpoint's host."""
-        return "" if self.other.endpoint is None else self.other.endpoint["NickName"] or self.other.endpoint["Peer"]
-
-    @property
     def bridge_addresses(self) -> list[IPAddress]:
         """Return the overlay addresses of this host."""
         return [ip_interface(text).ip for text in self.report["Bridge"]["Addresses"]]
+
+
+def as_step(item: FindingReport) -> StepReport:
+    """Convert a finding about this host to a trace step."""
+    assert item["State"] in (BROKEN, WARNING), "repairs and notes are not steps"
+    return step(item["Subject"], BROKEN if item["State"] == BROKEN else WARNING, item["Cause"], item["Remedy"],
+                item["Command"], seen=item["Seen"], safe=item["Safe"])

@@ -11,6 +11,7 @@ from weave.addresses import IPAddress
 from weave.api.client import Client
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.errors import EnvironmentFailure, WeaveError
+from weave.features.diagnosis.conclusion import DENIED
 from weave.features.diagnosis.findings.host import NPC_FIX, NPC_STOPPED
 from weave.features.diagnosis.trace.path import Flow
 from weave.net.containers.admission import is_guarded
@@ -101,7 +102,7 @@ def _step(verdict: Mapping[str, object], flow: Flow, ends: tuple[IPAddress, IPAd
     if error is None:
         return step("policy", "ok", f"{flow.title}: the {direction} rules on this host allow the packet")
     request = " ".join(filter(None, (*map(str, ends), flow.title if flow.port else "")))
-    return step("policy", BROKEN, f"{flow.title}: {direction} is denied: {error}",
+    return step("policy", BROKEN, f"{flow.title}: {direction} {DENIED}: {error}",
                 "to allow the connection, change the policy. To show the matching rules, run",
                 f"weave policy trace {request}")
 

@@ -7,19 +7,19 @@ Each step compares the desired state, which gossip describes, with the actual st
 """
 
 from collections.abc import Iterator
+from dataclasses import replace
 from shlex import quote
 
-from weave.addresses import host_of
-from weave.api.check import FindingReport
+from weave.addresses import host_of, ip_network
 from weave.api.report import MODE_NONE, MODE_SLEEVE, PLAIN, SLEEVE_STARTS, LinkReport
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.features.diagnosis.facts import HostFacts, NamespaceState
-from weave.features.diagnosis.findings.containers import owners_of, sending_findings
+from weave.features.diagnosis.findings.containers import container_findings, owners_of
 from weave.features.diagnosis.findings.host import process_problems
 from weave.features.diagnosis.findings.mesh import LOSS_FIX, WARNING_LOSS_PERCENT, no_reply
 from weave.features.diagnosis.findings.underlay import loss_cause_findings
 from weave.features.diagnosis.trace.filters import filter_steps
-from weave.features.diagnosis.trace.path import TracePath
+from weave.features.diagnosis.trace.path import TracePath, as_step
 from weave.features.diagnosis.trace.routes import address_step, route_steps
 from weave.net import InsideState, NextHop
 
@@ -56,23 +56,13 @@ def _forwarding_steps(path: TracePath, entries: NextHop) -> Iterator[StepReport]
 
 
 def _loss_causes(path: TracePath) -> Iterator[StepReport]:
-    """Yield the causes of packet loss other than firewalls: spoofed source addresses, tc filters, qdiscs and IPsec."""
-    kernel, host, netns = path.kernel, path.report["Router"]["NickName"], path.kernel.netns
-    if kernel.guarded is not None and netns is not None and netns.route.device == path.interface:
-        yield from map(as_step, sending_findings(host, kernel.guarded, netns.route.source,
-                                                 owners_of(path.report)))
+    """Yield the causes of packet loss other than firewalls: a stopped sleeve, tc filters, qdiscs and IPsec."""
+    kernel, host = path.kernel, path.report["Router"]["NickName"]
     yield from map(as_step, process_problems(HostFacts(sleeve=kernel.sleeve)))
     for found, where in ((kernel.container_loss_causes, path.end.title), (kernel.loss_causes, host)):
         for item in loss_cause_findings(where, found):
             made = as_step(item)
             yield {**made, "Command": path.inside(made["Command"])} if found is kernel.container_loss_causes else made
-
-
-def as_step(item: FindingReport) -> StepReport:
-    """Convert a finding about this host to a trace step."""
-    assert item["State"] in (BROKEN, WARNING), "repairs and notes are not steps"
-    return step(item["Subject"], BROKEN if item["State"] == BROKEN else WARNING, item["Cause"], item["Remedy"],
-                item["Command"], seen=item["Seen"], safe=item["Safe"])
 
 
 # -- the interface - ---------------------------------------------------------------------------------------------------
@@ -82,11 +72,7 @@ def _host(path: TracePath) -> StepReport:
     if address in path.bridge_addresses:
         return step("host", "ok", f"the bridge {bridge['Name']} has {address} and MTU {bridge['MTU']}")
     return step("host", BROKEN, f"the bridge {bridge['Name']} is missing the address {address}", "restore the address",
-                f"weave expose {address}/{_length(path)}")
-
-
-def _length(path: TracePath) -> int:
-    return path.end.address.max_prefixlen if path.end.network is None else path.end.network.prefixlen
+                f"weave expose {address}/{(path.end.network or ip_network(address)).prefixlen}")
 
 
 def _container(path: TracePath) -> Iterator[StepReport]:
@@ -97,7 +83,8 @@ def _container(path: TracePath) -> Iterator[StepReport]:
         yield step("container", BROKEN, f"{name} is missing in {end.title}, or belongs to another network",
                    "detach the container and attach it again", _reattach_command(path))
     else:
-        yield from list(_wrong_inside(path, inside, name)) or [_right_inside(path, inside, name)]
+        yield from list(_wrong_inside(path, inside)) or [step(
+            "container", "ok", f"{name} is up, on the bridge, with {end.address}, {inside.mac} and MTU {inside.mtu}")]
 
 
 def _reattach_command(path: TracePath) -> str:
@@ -105,38 +92,24 @@ def _reattach_command(path: TracePath) -> str:
     return f"weave detach {ident}; weave attach {ident}" if ident else ""
 
 
-def _right_inside(path: TracePath, inside: InsideState, name: str) -> StepReport:
-    mtu = path.report["Bridge"]["MTU"]
-    if inside.mtu < mtu:
-        return step("container", WARNING,
-                    f"{name} has MTU {inside.mtu} instead of {mtu}, so larger incoming packets are lost",
-                    "unless the MTU is intended, raise it", path.inside(f"ip link set {name} mtu {mtu}"))
-    return step("container", "ok", f"{name} is up, on the bridge, with {path.end.address}, {inside.mac} and MTU "
-                                    f"{inside.mtu}")
-
-
-def _wrong_inside(path: TracePath, inside: InsideState, name: str) -> Iterator[StepReport]:
+def _wrong_inside(path: TracePath, inside: InsideState) -> Iterator[StepReport]:
     """Yield a trace step, with a fix, for each wrong setting of a container's weave interface."""
-    assert path.end.endpoint is not None
-    mac, mtu, title = path.end.endpoint["MAC"], path.report["Bridge"]["MTU"], path.end.title
-
-    def wrong(cause: str, command: str) -> StepReport:
-        return step("container", BROKEN, cause, "", path.inside(command), safe=True)
-
-    if not inside.is_up:
-        yield wrong(f"{name} is down in {title}", f"ip link set {name} up")
+    kernel, mtu = path.kernel, path.report["Bridge"]["MTU"]
     if not inside.on_bridge:
-        yield step("container", BROKEN, f"the host-side veth {inside.host_interface} of {title} is not a port of the "
-                   "bridge", "wait for the router to add the port again")
-    if path.end.address not in (item.ip for item in inside.addresses):
-        yield wrong(f"{name} in {title} is missing the address {path.end.address}",
-                    f"ip address add {path.end.address}/{_length(path)} dev {name}")
-    if inside.mac != mac:
-        yield wrong(f"{name} of {title} has the MAC {inside.mac} instead of {mac}, so the source guard drops its "
-                    "packets", f"ip link set {name} address {mac}")
-    if inside.mtu > mtu:
-        yield wrong(f"{name} of {title} has MTU {inside.mtu}, but the weave network has MTU {mtu}, so larger packets "
-                    "are lost", f"ip link set {name} mtu {mtu}")
+        yield step("container", BROKEN, f"the host-side veth {inside.host_interface} of {path.end.title} is not a port "
+                   "of the bridge", "wait for the router to add the port again")
+    if kernel.container is None or kernel.netns is None:
+        return
+    same_family = frozenset(item for item in kernel.container.addresses if item.version == path.end.address.version)
+    found = replace(kernel.container.inside, stuck=(), addresses=frozenset(
+        item for item in kernel.container.inside.addresses if item.version == path.end.address.version))
+    yield from map(as_step, container_findings(
+        "", [replace(kernel.container, addresses=same_family, inside=found)], owners_of(path.report), mtu=mtu,
+        is_guarded=kernel.is_guarded, source=kernel.netns.route.source))
+    if inside.mtu < min(mtu, kernel.container.port[1]):
+        yield step("container", WARNING,
+                   f"{path.interface} has MTU {inside.mtu} instead of {mtu}, so larger incoming packets are lost",
+                   "unless the MTU is intended, raise it", path.inside(f"ip link set {path.interface} mtu {mtu}"))
 
 
 # -- neighbour, FDB and link-------------------------------------------------------------------------------------------
@@ -178,7 +151,7 @@ def _forwarding(entries: NextHop, path: TracePath, link: LinkReport | None) -> S
     expected = None if link is None else host_of(link["Address"])
     if entries.vtep is not None and expected is not None and link is not None and entries.vtep != expected and (
             link["Mode"] in PLAIN):
-        return step("forwarding", BROKEN, f"the FDB entry for {mac} points to {entries.vtep}, but {path.other_host} is "
+        return step("forwarding", BROKEN, f"the FDB entry for {mac} points to {entries.vtep}, but {path.other.host} is "
                     f"at {expected}, so another process has changed the entry",
                     "to make the router restore the entry, run", "weave check")
     towards = "" if entries.vtep is None else f" to {entries.vtep}"
@@ -186,7 +159,7 @@ def _forwarding(entries: NextHop, path: TracePath, link: LinkReport | None) -> S
 
 
 def _link(path: TracePath, link: LinkReport | None) -> StepReport:
-    host = path.other_host
+    host = path.other.host
     if link is None:
         return step("link", BROKEN, f"{host} is no longer part of the mesh",
                     f"check that the router of {host} is running")
@@ -237,13 +210,9 @@ def _service(path: TracePath, netns: NamespaceState) -> StepReport:
     if found:
         places = ", ".join(f"[{item.address}]" if item.address.version == 6 else f"{item.address}" for item in found)
         return step("service", BROKEN, f"{title} listens on {flow.title} only at {places}",
-                    f"bind the server to {_any(path)} or {path.end.address}")
+                    f"bind the server to all addresses, or to {path.end.address}")
     others = sorted({item.port for item in netns.listeners
                      if item.protocol == flow.protocol and not item.address.is_loopback})
     known = f" (open ports: {', '.join(map(str, others[:MAX_PORTS_SHOWN]))})" if others else ""
     return step("service", BROKEN, f"nothing listens on {flow.title} in {title}{known}",
                 "start the server, or specify the port that it listens on")
-
-
-def _any(path: TracePath) -> str:
-    return "0.0.0.0" if path.end.address.version == 4 else "::"  # noqa: S104 - a text for users

@@ -57,7 +57,7 @@ class Tracer:
         directions: dict[bool, DirectionReport] = {}
 
         async def follow(end: End, far: End, *, is_back: bool) -> None:
-            directions[is_back] = await self._direction(report, end, far, replace(flow, is_back=is_back))
+            directions[is_back] = await self.direction(report, end, far, replace(flow, is_back=is_back))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(lambda: follow(src, other, is_back=False))
@@ -65,7 +65,8 @@ class Tracer:
                 nursery.start_soon(lambda: follow(other, src, is_back=True))
         return {"From": src.report(), "To": other.report(), DIRECTIONS: [directions[key] for key in sorted(directions)]}
 
-    async def _direction(self, report: Report, end: End, other: End, flow: Flow) -> DirectionReport:
+    async def direction(self, report: Report, end: End, other: End, flow: Flow) -> DirectionReport:
+        """Trace the packets that one endpoint sends, on the host of that endpoint."""
         assert end.endpoint is not None
         peer, nickname = end.endpoint["Peer"], end.endpoint["NickName"]
         request = TraceRequest(end.address, other.address, flow, (end.arg, other.arg))
@@ -82,7 +83,7 @@ class Tracer:
         return [*found, *self._reader.repairs()]
 
     async def _compare(self, report: Report, end: End, other: End, flow: Flow) -> list[StepReport]:
-        path = TracePath(report, await self._reader.read(end, other), end, other, flow)
+        path = TracePath(report, await self._reader.read(end, other, flow), end, other, flow)
         if end.is_host:
             return list(steps(path))
         return [*steps(path), *await self._policy.steps(end.address, other.address, flow, _name_server(report, end))]

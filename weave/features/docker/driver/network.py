@@ -272,6 +272,7 @@ class DockerDriver:
         endpoint = _text(request, "EndpointID")
         self._names.left(NETWORK + endpoint)
         self._sandboxes.left(endpoint)
+        self._containers.lost.forget(network=NETWORK + endpoint)
         for attachment in self._containers.attachments():
             if attachment.network == NETWORK + endpoint:
                 await self._containers.detach(DetachSpec(attachment.container, attachment.interface))

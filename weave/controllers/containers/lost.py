@@ -1,0 +1,62 @@
+"""Remember the containers that lost their weave interface without being detached, for `weave check`."""
+
+from collections.abc import Iterator, Sequence
+from shlex import quote
+
+from weave.api.check import FindingReport, finding
+from weave.api.control import ContainerAttachment
+from weave.api.text.ids import short_id
+from weave.api.trace import BROKEN
+from weave.controllers.containers.leases import namespace_at
+
+MAX_LOST = 32
+"""The number of containers that are remembered."""
+
+
+class LostInterfaces:
+    """Tracks lost interfaces until their container exits, is detached, or is attached again."""
+
+    def __init__(self) -> None:
+        self._lost: dict[ContainerAttachment, str] = {}
+        """The identity of the container's network namespace at the time of the loss, the latest loss last."""
+
+    def add(self, attachment: ContainerAttachment) -> None:
+        """Record that the interface of an attachment no longer exists."""
+        rows = [(item, identity) for item, identity in self._lost.items() if _is_running(item, identity)]
+        self._lost = dict([*rows, (attachment, namespace_at(str(attachment.netns)))][-MAX_LOST:])
+
+    def forget(self, *, container: str = "", network: str = "") -> None:
+        """Forget the lost interfaces of a container, or of a network, because their removal was requested."""
+        self._lost = {item: identity for item, identity in self._lost.items()
+                      if item.container != container and item.network != network}
+
+    def findings(self, attached: Sequence[ContainerAttachment],
+                 vanished: Sequence[ContainerAttachment]) -> Iterator[FindingReport]:
+        """Yield a finding for each running container that lacks an interface.
+
+        `attached` have their interface. `vanished` have lost it, but garbage collection has not removed them yet.
+        """
+        present = {(item.container, place) for item in attached for place in _places(item)}
+        for item, identity in {**self._lost, **{row: namespace_at(str(row.netns)) for row in vanished}}.items():
+            if _is_running(item, identity) and not any((item.container, place) in present for place in _places(item)):
+                yield _finding(item)
+
+
+def _places(item: ContainerAttachment) -> list[object]:
+    """Return what an interface has in common with its replacement: the name or a subnet."""
+    return [item.interface, *(address.network for address in item.addresses)]
+
+
+def _is_running(item: ContainerAttachment, identity: str) -> bool:
+    """Return whether the container's network namespace exists. A path with a PID may now belong to another process."""
+    found = "" if item.netns is None else namespace_at(str(item.netns))
+    return bool(found) and (found == identity or not str(item.netns).startswith("/proc/"))
+
+
+def _finding(item: ContainerAttachment) -> FindingReport:
+    name = item.fqdns[0].partition(".")[0] if item.fqdns else short_id(item.container)
+    cause = (f"{name} has lost its interface {item.interface} and is no longer attached (it had "
+             f"{', '.join(str(address.ip) for address in item.addresses)})")
+    if item.network is None:
+        return finding(BROKEN, "container", "", cause, "", f"weave attach {quote(item.container)}", safe=True)
+    return finding(BROKEN, "container", "", cause, "restart the container, so that its runtime attaches it again")

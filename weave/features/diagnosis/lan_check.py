@@ -1,0 +1,134 @@
+"""Check the path from an external client. Another host plays the client, and sends the probes from its LAN interface.
+
+    lan  a trace request whose "f" is the endpoint that also counts the probes
+         response  "v", "x": as for `path`; "f": the source address. Empty if the host has no suitable route.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+import trio
+
+from weave.addresses import IPAddress, ip_interface
+from weave.api.check import PACKETS, PacketsReport, PathReport
+from weave.api.report import Report
+from weave.api.text.hosts import EXPOSE
+from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, TraceReport, step
+from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
+from weave.errors import LocalError
+from weave.features.diagnosis.path_check import TIMEOUT_S, Paths, is_denied, untraced
+from weave.features.diagnosis.prober import Prober
+from weave.features.diagnosis.trace import messages
+from weave.features.diagnosis.trace.endpoints import End, at_address
+from weave.features.diagnosis.trace.path import Flow
+from weave.features.diagnosis.trace.tracer import Tracer
+from weave.mesh.service import MeshService
+from weave.mesh.views import PeerView
+from weave.system.concurrency import gather
+from weave.wire import Plain, WireError
+
+MAX_SENDERS = 3
+MAX_TRACED = 4
+"""The number of backends that are traced."""
+BACKEND_STEPS = frozenset({"container", "admission", "policy", "firewall", "service", "router"})
+"""The trace steps that apply to a backend, whichever host forwards the connection."""
+
+
+class LanPaths:
+    """Checks paths that start outside the weave network."""
+
+    def __init__(self, mesh: MeshService, calls: RpcChannel, paths: Paths, prober: Prober, tracer: Tracer,
+                 report: Callable[[], Report]) -> None:
+        self._mesh, self._calls, self._report = mesh, calls, report
+        self._paths, self._prober, self._tracer = paths, prober, tracer
+
+    async def check(self, src: End, dst: End, flows: Sequence[Flow]) -> PathReport:
+        """Probe each flow from the LAN. If `src` has an address, evaluate network policy for that address."""
+        report = self._report()
+        backends = [dst] if dst.server is None else [at_address(report, item) for item in dst.server.backends]
+        owner = next((vip["Holder"] for vip in report["Outside"] if vip["Address"] == str(dst.address)), "")
+        ingress = (bridge_of(report, owner, backends[0] if backends else dst) if owner else None) or dst
+        hosts = {end.host for end in backends}
+        senders = [peer for peer in self._mesh.core.peers() if peer.reachable and LAN_PROBES_FEATURE in peer.features
+                   and peer.nickname not in ({owner} if owner else hosts)]  # these would receive their own probes
+        for peer in sorted(senders, key=lambda peer: (peer.nickname in hosts, not peer.is_self))[:MAX_SENDERS]:
+            sent = await gather(lambda flow, peer=peer: self._send(peer, dst, ingress, flow), flows)  # type: ignore[misc]
+            if all(sent):
+                packets, sources = zip(*filter(None, sent), strict=True)
+                return await self._explain(replace(src, address=sources[0]), src, dst, ingress, backends, flows, {
+                    "Trace": untraced(replace(src, address=sources[0]), dst, peer.nickname), "Packets": [*packets],
+                    "Names": [], "Services": [flow.title for flow in flows]})
+        local = bridge_of(report, owner or next((end.host for end in backends), report["Router"]["NickName"]), dst)
+        if local is None:
+            raise LocalError(f"no host can send probes to {dst.title} from the LAN; test from an external machine")
+        path = await self._paths.check(local, dst, flows, flows)
+        path["Names"].append(step("lan", WARNING, f"the LAN was not tested: no other host can send to {dst.address} "
+                                  f"from there, so {local.host} sent the probes", "test from an external machine"))
+        return path
+
+    async def _explain(self, sender: End, client: End, dst: End, ingress: End, backends: Sequence[End],
+                       flows: Sequence[Flow], path: PathReport) -> PathReport:
+        """Trace the flows that failed. Correct the verdict of a flow if policy treats `client` unlike `sender`."""
+        is_named = not client.address.is_unspecified
+        results = {item["Flow"]: item for item in path["Packets"]}
+
+        async def trace(flow: Flow, source: End = client if is_named else sender) -> TraceReport:
+            if source is sender and results[flow.title]["Verdict"]["State"] == "ok" and results[flow.title]["Answered"]:
+                return path["Trace"]
+            found = await self._trace(source, dst, ingress, backends, flow)
+            return {**path["Trace"], DIRECTIONS: [path["Trace"][DIRECTIONS][0], *found]}
+
+        for flow in flows if is_named else ():
+            if is_denied(await trace(flow)):
+                results[flow.title]["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: policy denies {client.title}")
+            elif not results[flow.title]["Answered"] and is_denied(await trace(flow, sender)):
+                results[flow.title]["Verdict"] = step(PACKETS, WARNING, f"{flow.title}: policy allows {client.title}, "
+                                                      f"but not the probes from {sender.title}", "test from the client")
+        return await self._paths.explain(sender, dst, flows, trace, path)
+
+    async def _trace(self, source: End, dst: End, ingress: End, backends: Sequence[End],
+                     flow: Flow) -> list[DirectionReport]:
+        """Trace the firewall of the VIP's owner, and the settings of the backends."""
+        report, server = self._report(), dst.server
+        flow = replace(flow, is_back=True, port=(server and server.target(flow.protocol, flow.port)) or flow.port)
+
+        async def follow(end: End) -> DirectionReport:
+            is_masqueraded = not end.is_host and (not (server and server.is_external) or end.address in server.masqueraded)
+            seen = bridge_of(report, ingress.host or end.host, end) if is_masqueraded else None
+            found = await self._tracer.direction(report, end, seen or source, flow)
+            relevant = {"firewall"} if end is ingress and end.is_host else BACKEND_STEPS
+            return {**found, "Steps": [item for item in found["Steps"] if item["Step"] in relevant]}
+
+        ends = [ingress, *backends[:MAX_TRACED]] if server else [dst]
+        return await gather(follow, [end for end in ends if end.endpoint])
+
+    async def _send(self, peer: PeerView, dst: End, ingress: End, flow: Flow) -> tuple[PacketsReport, IPAddress] | None:
+        """Have a host probe one flow. Return None if the host cannot, or does not respond."""
+        request = {**messages.encode_request(messages.TraceRequest(ingress.address, dst.address, flow,
+                                                                   (ingress.arg, dst.title))), "o": "lan"}
+        async with self._paths.slots:
+            with trio.move_on_after(TIMEOUT_S), suppress(WireError):
+                body = await (self.respond(request) if peer.is_self else self._calls.call(peer.name, request))
+                for packets in messages.decode_packets(body.get("v"), body.get("x")):
+                    return packets, messages.decode_address(body.get("f"))
+        return None
+
+    async def respond(self, request: Body) -> Mapping[str, Plain]:
+        """Send probes from this host's LAN interface."""
+        decoded, report = messages.decode_request(request), self._report()
+        with suppress(OSError):  # the caller then uses another host, or reports that the LAN was not tested
+            if found := await self._prober.probe_from_lan(
+                    report, End(decoded.args[1], decoded.destination, None),
+                    at_address(report, decoded.source, decoded.args[0]), decoded.flow):
+                return {"v": messages.encode_packets(found[:1]), "x": messages.encode_verdicts(found[:1]),
+                        "f": found[1].packed}
+        return {}
+
+
+def bridge_of(report: Report, host: str, near: End) -> End | None:
+    """Return a host's bridge address in the address family of `near`, if possible in the same subnet."""
+    found = [(near.address not in address.network, End(host, address.ip, row)) for row in report["Endpoints"]
+             if row["ContainerID"] == EXPOSE and row["NickName"] == host
+             for address in map(ip_interface, row["Addresses"]) if address.version == near.address.version]
+    return min(found, key=lambda item: item[0])[1] if found else None

@@ -1,0 +1,81 @@
+"""Probe the service IPs, VIPs and egress IPs end to end, for `weave check` without arguments."""
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import replace
+
+import trio
+
+from weave.addresses import ip_address
+from weave.api.check import CheckReport, FindingReport, finding
+from weave.api.report import Report
+from weave.api.trace import BROKEN, WARNING
+from weave.api.virtual_servers import VirtualServer
+from weave.errors import WeaveError
+from weave.features.diagnosis.conclusion import tolerate_denials
+from weave.features.diagnosis.findings.host import EXTERNAL
+from weave.features.diagnosis.gather import kernel
+from weave.features.diagnosis.lan_check import bridge_of
+from weave.features.diagnosis.trace.endpoints import LAN, End, at_address
+from weave.features.diagnosis.trace.path import ANY_FLOW, PING, Flow
+from weave.system.concurrency import gather
+
+MAX_ADDRESSES = 32
+DEADLINE_S = 16.0
+"""Less than the time for which a router waits for the findings of another host."""
+QUICK_PING = replace(PING, is_chosen=False, resolves=False)
+"""Three echo requests, without a probe burst."""
+Check = Callable[[End, End, Flow], Awaitable[CheckReport]]
+
+
+async def probe_findings(report: Report, servers: Sequence[VirtualServer], check: Check) -> list[FindingReport]:
+    """Probe `servers`, and the egress IPs of this host's containers. Denials by network policy are no findings."""
+    host = report["Router"]["NickName"]
+
+    async def probe(job: tuple[End, End, str]) -> list[FindingReport]:
+        src, dst, what = job
+        with trio.move_on_after(DEADLINE_S):
+            try:
+                if dst.server is None and not await _answers(bridge_of(report, host, src), dst, check):
+                    return [finding("note", "probe", host, f"{what} was not probed: this host has no default gateway "
+                                    "with a routable address that answers ping")]
+                found = tolerate_denials(await check(src, dst, QUICK_PING if dst.server is None else ANY_FLOW))
+            except WeaveError as exc:
+                return [finding("note", "probe", host, f"{what} was not probed: {exc}")]
+            return [finding(BROKEN, item["Subject"], item["Host"], f"{what} does not work: {item['Cause']}",
+                            item["Remedy"], item["Command"], seen=item["Seen"])
+                    for item in found["Findings"] if item["State"] == BROKEN][:1]
+        return [finding(WARNING, "probe", host, f"the probes of {what} did not finish in {DEADLINE_S:g} s")]
+
+    jobs = [*_egress_paths(report), *_server_paths(report, servers)]
+    found = [item for some in await gather(probe, jobs[:MAX_ADDRESSES]) for item in some]
+    return found + [finding("note", "probe", host, f"only {MAX_ADDRESSES} of {len(jobs)} VIPs and service IPs were "
+                            "probed", "to probe one, run", "weave check lan ADDRESS")] * (len(jobs) > MAX_ADDRESSES)
+
+
+async def _answers(bridge: End | None, gateway: End, check: Check) -> bool:
+    """Return whether the gateway answers the host itself. Only then does its silence prove a fault."""
+    if bridge is None or gateway.address.is_link_local or gateway.address in EXTERNAL.values():
+        return False
+    return any(item["Answered"] for item in (await check(bridge, gateway, QUICK_PING))["Paths"][0]["Packets"])
+
+
+def _egress_paths(report: Report) -> Iterator[tuple[End, End, str]]:
+    """Yield the path from one local container of each egress IP to this host's default gateway."""
+    for rule in report.get("Egress", ()):
+        clients = (at_address(report, ip_address(row["Address"])) for row in rule["Clients"] if rule["Holder"])
+        if (client := next((end for end in clients if end.is_local), None)) is not None:
+            external = EXTERNAL[client.address.version]
+            yield (client, at_address(report, kernel.route(external).gateway or external),
+                   f"the egress IP {rule['Address']} (on {rule['Holder']})")
+
+
+def _server_paths(report: Report, servers: Sequence[VirtualServer]) -> Iterator[tuple[End, End, str]]:
+    """Yield the path to each VIP from the LAN, and to each service IP from this host if it is in that subnet."""
+    for server in sorted(servers, key=lambda item: not item.is_external):
+        dst = End(str(server.address), server.address, None, server)
+        bridge = bridge_of(report, report["Router"]["NickName"], dst)
+        if server.backends and server.is_external and not server.is_restricted:
+            yield (End(LAN, ip_address(bytes(len(server.address.packed))), None), dst,
+                   f"the external IP {server.address} of {server.name}")
+        elif server.backends and bridge is not None and server.address in (bridge.network or ()):
+            yield bridge, dst, f"the service IP {server.address} of {server.name}"
