@@ -65,8 +65,8 @@ test-without-labs: setup
 test-compat: setup  ## Compose, host firewalls, CNI conformance, rolling upgrades (needs root, and 5 minutes)
 	@$(PY) -m pytest $(LAB_DIRECTORIES) -m "compat and not timing" -n 3 $(BY_GROUP)
 
-test-system: setup  ## all features at once, in the labs that SEED chooses; then the soak tests (needs root, and 40 minutes)
-	@$(PY) -m tests.system --seed $(SEED)
+test-system: setup  ## all features at once, in the labs that SEED chooses; then the soak tests (needs root, and 90 minutes)
+	@$(PY) -m tests.system --seed $(SEED) --check-all
 	@$(PY) -m tests.system --seed $(SEED) --soak $(SOAK_EVENTS)
 	@$(PY) -m tests.system --seed $(SEED) --chaos $(CHAOS_ROUNDS)
 	@$(PY) -m tests.system.churn

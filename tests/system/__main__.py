@@ -6,6 +6,7 @@
     python -m tests.system --seed 7 --chaos 10       one random lab with 10 rounds of overlapping faults
     python -m tests.system --lab 0 --events drain    one lab with other events; `--events none` probes only at rest
     python -m tests.system --setup egress sleeve --events flush --cells 'lan → external IP by ARP.*h2.*IPv4'
+    python -m tests.system --lab 0 --check-all       compare every cell with `weave check FROM TO`, not only a sample
     python -m tests.system --list                    the default labs, and the known failures in each
 """
 
@@ -27,7 +28,7 @@ from tests.system.runner import GRACE_S, run
 from tests.system.verdict import Verdict, cases, cause
 
 
-def report(grace_s: float, job: tuple[str, Scenario]) -> bool:
+def report(grace_s: float, checks_all: bool, job: tuple[str, Scenario]) -> bool:
     """Run a scenario, print its verdict, and return whether it passed."""
     command, scenario = job
     started = time.monotonic()
@@ -36,9 +37,10 @@ def report(grace_s: float, job: tuple[str, Scenario]) -> bool:
         print(f"{time.monotonic() - started:4.0f} s, event {event}, {scenario.setup}: {len(verdict.failures)} failures",
               *verdict.failures[-1:], sep="; the last: ", file=sys.stderr, flush=True)
 
-    verdict = run(scenario, grace_s, show_progress)
-    print(f"{'FAILED' if verdict.failures else 'passed'} in {time.monotonic() - started:.0f} s, {verdict.cells} cells: "
-          f"{scenario}", *(f"    known ({count}): {name}" for name, count in sorted(verdict.known.items())),
+    verdict = run(scenario, grace_s, show_progress, checks_all=checks_all)
+    print(f"{'FAILED' if verdict.failures else 'passed'} in {time.monotonic() - started:.0f} s, {verdict.cells} cells, "
+          f"{verdict.checked} compared with `weave check`: {scenario}",
+          *(f"    known ({count}): {name}" for name, count in sorted(verdict.known.items())),
           *([verdict.describe_failures(command)] if verdict.failures else []), sep="\n", flush=True)
     return not verdict.failures
 
@@ -62,6 +64,7 @@ def select(given: argparse.Namespace) -> list[tuple[str, Scenario]]:
         scenarios = {f"--lab {index}": lab for index, lab in enumerate(plan(given.seed)) if given.lab in (None, index)}
     options = ["--events", *given.events] if given.events else []
     options += ["--cells", given.cells] if given.cells else []
+    options += ["--check-all"] if given.check_all else []
     events = given.events and (Event.NONE, *(event for event in given.events if event is not Event.NONE))
     return [(replay_command(given.seed, f"{selection} {shlex.join(options)}".strip()),
              replace(scenario, events=events or scenario.events, only=given.cells))
@@ -80,7 +83,9 @@ def main() -> int:
     parser.add_argument("--events", nargs="+", type=Event, metavar="EVENT",
                         help=f"run these events instead of the planned events: {', '.join(Event)}")
     parser.add_argument("--cells", default="", metavar="REGEX",
-                        help="probe only the cells whose description matches, and skip `weave check`")
+                        help="probe only the cells whose description matches, and skip plain `weave check`")
+    parser.add_argument("--check-all", action="store_true",
+                        help="compare every cell with `weave check FROM TO`; takes minutes for each event")
     parser.add_argument("--list", action="store_true", help="run nothing")
     parser.add_argument("--jobs", type=int, default=3, help="labs that run at the same time (3)")
     parser.add_argument("--grace", type=float, default=GRACE_S, metavar="SECONDS",
@@ -97,7 +102,7 @@ def main() -> int:
         programs.link_programs(Path(directory))
         os.environ["PATH"] = directory
         longest_first = sorted(jobs, key=lambda job: -len(job[1].events))
-        passed = list(pool.map(partial(report, given.grace), longest_first))
+        passed = list(pool.map(partial(report, given.grace, given.check_all), longest_first))
     return 0 if all(passed) else 1
 
 

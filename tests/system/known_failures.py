@@ -9,8 +9,6 @@ from dataclasses import dataclass
 
 from tests.system.matrix import Case
 
-CHECK_MISSES_LOSS = "weave check says ok although a service or a VIP loses packets"
-
 
 @dataclass(frozen=True, slots=True)
 class KnownFailure:
@@ -20,8 +18,6 @@ class KnownFailure:
     applies: Callable[[Case], bool]
     is_certain: Callable[[Case], bool] = lambda _: True
     """False for the cases in which timing decides whether the fault shows. These may pass."""
-    is_reported: bool = False
-    """Whether `weave check` may say BROKEN because of this fault."""
 
 
 KNOWN_FAILURES: tuple[KnownFailure, ...] = ()

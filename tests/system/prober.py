@@ -51,13 +51,13 @@ def connection_id(cell: Cell) -> str:
 
 
 def _probe(site: Deployment, case: Case, hold: bool) -> dict[str, Any]:
-    cell, port = case.cell, PORTS[case.cell.traffic]
+    cell = case.cell
     is_ecmp = case.event is Event.SHUTDOWN and case.uses_spare and cell.is_balanced_by_bgp
     return {
         "id": connection_id(cell),
-        "address": _destination(site, cell),
+        "address": destination(site, cell),
         "resolver": site.resolvers[cell.client.host or ""] if cell.target is Target.NAME else None,
-        "port": SERVICE_PORTS[port] if cell.target in BALANCED else port,
+        "port": port(cell),
         "family": cell.family,
         "traffic": cell.traffic.name,
         "count": ATTEMPTS if cell.phase is Phase.RACING else 1,
@@ -68,7 +68,13 @@ def _probe(site: Deployment, case: Case, hold: bool) -> dict[str, Any]:
     }
 
 
-def _destination(site: Deployment, cell: Cell) -> str:
+def port(cell: Cell) -> int:
+    """Return the port that the client calls."""
+    return SERVICE_PORTS[PORTS[cell.traffic]] if cell.target in BALANCED else PORTS[cell.traffic]
+
+
+def destination(site: Deployment, cell: Cell) -> str:
+    """Return the address or the name that the client calls."""
     number = cell.backend or 1
     match cell.target:
         case Target.ADDRESS:

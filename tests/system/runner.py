@@ -1,6 +1,5 @@
 """Run one scenario: build its lab, and after each event probe all cells and ask `weave check`."""
 
-import json
 import re
 import time
 import traceback
@@ -8,9 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 
-from tests.system import busy, events, faults, invariants, prober
+from tests.system import busy, check_cells, events, faults, invariants, prober
 from tests.system.deployment import Deployment, deployment
-from tests.system.known_failures import CHECK_MISSES_LOSS
 from tests.system.matrix import HOSTS, Case, Event, Phase, Setup
 from tests.system.model import RECOVERY_S, is_answered
 from tests.system.plan import Fault, Scenario
@@ -26,16 +24,21 @@ RACE_S = 0.3
 """Head start of the racing connections over the failing health check, which takes at least 0.5 s more."""
 SPARES_S = 15.0
 """The longest wait for the spare backends. The racing connections then show whether one is missing."""
-CHECK_HOST = "h3"
+SAMPLED_CELLS = 2
+"""The cells that are compared with `weave check FROM TO` at rest. After each event, one cell is compared."""
 
 
 def run(scenario: Scenario, grace_s: float = GRACE_S,
-        on_step: Callable[[Event, Verdict], None] = lambda _event, _verdict: None) -> Verdict:
-    """Run a scenario, and return its verdict. An error ends the scenario, and becomes the first failure."""
+        on_step: Callable[[Event, Verdict], None] = lambda _event, _verdict: None, *,
+        checks_all: bool = False) -> Verdict:
+    """Run a scenario, and return its verdict. An error ends the scenario, and becomes the first failure.
+
+    With `checks_all`, every cell is compared with `weave check FROM TO`; otherwise only a sample is.
+    """
     verdict = Verdict()
     try:
         with deployment(scenario.setup) as site:
-            runner, samples = Runner(site, verdict, grace_s, scenario.only), []
+            runner, samples = Runner(site, verdict, grace_s, scenario.only, checks_all), []
             for event in scenario.events:
                 samples.append(invariants.usage(site.lab))
                 runner.step(event)
@@ -52,7 +55,8 @@ def run(scenario: Scenario, grace_s: float = GRACE_S,
 class Runner:
     """Takes a lab through events."""
 
-    def __init__(self, site: Deployment, verdict: Verdict, grace_s: float, only: str) -> None:
+    def __init__(self, site: Deployment, verdict: Verdict, grace_s: float, only: str, checks_all: bool) -> None:
+        self._checks_all = checks_all
         self._site, self._grace_s, self._only = site, grace_s, only
         self._verdict = verdict
         self._working = [case for case in self._cases(Event.NONE) if is_answered(case) and not cause(case)]
@@ -83,6 +87,7 @@ class Runner:
             self._lost_at_rest = lost(results)
         if not self._only:
             self._check(event, [*self._lost_at_rest, *lost(results)])
+        self._check_cells(event, results)
         prober.broadcast(site, "release")
         events.restore(site, event)
 
@@ -150,14 +155,19 @@ class Runner:
         """Run `weave check` until its verdict fits the packets, or until the deadline."""
         deadline = time.monotonic() + self._grace_s
         while True:
-            done = self._site.lab.execute(CHECK_HOST, "weave", "check", "--json", timeout=90)
-            refusal = {"Verdict": {"State": "broken"}, "Findings": [{"State": "broken", "Text": done.stderr.strip()}]}
-            answer = json.loads(done.stdout) if done.stdout else refusal
-            wrong = evaluate_check(answer["Verdict"]["State"], event, losses)
-            if wrong in (None, CHECK_MISSES_LOSS) or time.monotonic() > deadline:
+            answer = check_cells.run_check(self._site, check_cells.CHECK_HOST, {})
+            wrong = evaluate_check(answer.state, event, losses)
+            if wrong is None or time.monotonic() > deadline:
                 break
-        if wrong == CHECK_MISSES_LOSS:
-            self._verdict.known[wrong] += 1
-        elif wrong:
-            findings = "; ".join(finding["Text"] for finding in answer["Findings"] if finding["State"] == "broken")
-            self._verdict.failures.append(f"event {event}, {self._site.setup}: weave check {wrong}. {findings}")
+        if wrong:
+            self._verdict.failures.append(f"event {event}, {self._site.setup}: weave check {wrong}: {answer.text}")
+
+    def _check_cells(self, event: Event, results: Mapping[Case, Result]) -> None:
+        """Compare `weave check FROM TO` with the packets. After a disagreement, repeat both until the deadline."""
+        chosen = check_cells.select(results, None if self._checks_all else SAMPLED_CELLS if event is Event.NONE else 1)
+        wrong = check_cells.disagreements(self._site, {case: results[case] for case in chosen})
+        deadline = time.monotonic() + self._grace_s
+        while wrong and time.monotonic() < deadline:
+            wrong = check_cells.disagreements(self._site, prober.probe(self._site, wrong, MAX_PROBE_TIMEOUT_S))
+        self._verdict.checked += len(chosen)
+        self._verdict.failures += wrong.values()

@@ -6,10 +6,10 @@ import pytest
 
 from tests.system import verdict
 from tests.system.invariants import growth
-from tests.system.known_failures import CHECK_MISSES_LOSS, KnownFailure
+from tests.system.known_failures import KnownFailure
 from tests.system.matrix import Case, Cell, Client, Event, Phase, Setup, Target, Traffic
 from tests.system.model import Outcome, Source, expect
-from tests.system.verdict import Reply, Verdict, evaluate, evaluate_check, mismatch
+from tests.system.verdict import Reply, Verdict, disagreement, evaluate, evaluate_check, mismatch
 
 RIGHT = Reply("web2", Source.CLIENT)
 TIMEOUT = Reply(error="timeout")
@@ -87,13 +87,19 @@ def test_a_failure_names_its_cell_and_a_known_failure_is_strict() -> None:
     assert "passes, so narrow or remove" in found.failures[1]
 
 
-@pytest.mark.usefixtures("known")
-def test_weave_check_must_agree_with_the_packets() -> None:
+def test_plain_weave_check_is_ok_exactly_when_all_cells_are_right() -> None:
     assert evaluate_check("ok", Event.NONE, []) is None
     assert evaluate_check("broken", Event.NONE, [case()]) is None
-    assert evaluate_check("ok", Event.NONE, [case(egress=True)]) == CHECK_MISSES_LOSS
     assert evaluate_check("ok", Event.NONE, [case()]) == "says ok although packets are lost"
-    assert evaluate_check("broken", Event.NONE, [])
+    assert evaluate_check("doubt", Event.NONE, []) == "says doubt although every cell is right"
+    assert evaluate_check("ok", Event.POWER_LOSS, []) == "says ok although a host is unreachable"
+
+
+@pytest.mark.parametrize(("state", "reply", "agrees"), [
+    ("ok", RIGHT, True), ("broken", RIGHT, False), ("an error", RIGHT, False),
+    ("broken", TIMEOUT, True), ("ok", TIMEOUT, False), ("doubt", TIMEOUT, False)])
+def test_the_check_of_a_cell_must_agree_with_its_packets(state: str, reply: Reply, agrees: bool) -> None:
+    assert (disagreement(state, (reply,)) is None) == agrees
 
 
 def test_only_lasting_growth_counts() -> None:

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from tests.system.known_failures import CHECK_MISSES_LOSS, KNOWN_FAILURES, KnownFailure
+from tests.system.known_failures import KNOWN_FAILURES, KnownFailure
 from tests.system.matrix import FINAL_EVENTS, HOSTS, OWNER_DOWN, Case, Event, Phase, Setup, cells
 from tests.system.model import Outcome, expect, is_answered
 
@@ -30,6 +30,8 @@ class Verdict:
     """The outcome of a lab."""
 
     cells: int = 0
+    checked: int = 0
+    """The number of cells that were compared with `weave check FROM TO`."""
     failures: list[str] = field(default_factory=list)
     known: Counter[str] = field(default_factory=Counter)
     """The number of failed cells for each known cause."""
@@ -113,10 +115,16 @@ def lost(results: Mapping[Case, Result]) -> list[Case]:
 
 
 def evaluate_check(state: str, event: Event, losses: Iterable[Case]) -> str | None:
-    """Return what is wrong with the verdict of `weave check`: a failure, `CHECK_MISSES_LOSS`, or None."""
-    causes = {cause(case) for case in losses}
-    if state == "ok" and causes:
-        return "says ok although packets are lost" if None in causes else CHECK_MISSES_LOSS
-    if state == "broken" and event not in FINAL_EVENTS and not any(not known or known.is_reported for known in causes):
-        return "says BROKEN although every cell is right, or fails for a cause that it is not known to report"
-    return None
+    """Return what is wrong with the verdict of `weave check` without arguments; None if the verdict is right."""
+    if event in FINAL_EVENTS:
+        return None if state == "broken" else f"says {state} although a host is unreachable"
+    if any(losses):
+        return None if state == "broken" else f"says {state} although packets are lost"
+    return None if state == "ok" else f"says {state} although every cell is right"
+
+
+def disagreement(state: str, result: Result) -> str | None:
+    """Return how the verdict of `weave check FROM TO` contradicts the packets of that cell; None if they agree."""
+    if any(reply.error for reply in result):
+        return None if state == "broken" else f"says {state} although the client gets no answer"
+    return None if state in ("ok", "doubt") else f"says {state} although the client gets an answer"

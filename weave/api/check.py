@@ -16,6 +16,8 @@ LABELS: Mapping[FindingState, str] = {BROKEN: "BROKEN", WARNING: "?", "repaired"
 VerdictState = State
 PACKETS = "packets"
 """The subject of findings about probe packets."""
+THIS_HOST = "this host"
+"""The `Host` that a feature gives to a finding about its own host. A finding without a host is about the network."""
 _COMMAND = re.compile(r"`([^`]+)`")
 
 

@@ -48,7 +48,7 @@ class Part:
     warnings: Callable[[], Iterable[str]] = tuple
     """The warnings that `weave status` shows."""
     findings: Callable[[], Iterable[FindingReport]] = tuple
-    """The findings that `weave check` shows in addition to the warnings. Every host reports them."""
+    """The findings that `weave check` shows in addition to the warnings."""
     virtual_servers: Callable[[], Iterable[VirtualServer]] = tuple
     """The service IPs and VIPs that `weave check` probes."""
     explain: Callable[[EndpointReport | None, IPAddress], Iterable[StepReport]] = lambda _client, _destination: ()

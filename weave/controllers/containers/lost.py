@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from shlex import quote
 
-from weave.api.check import FindingReport, finding
+from weave.api.check import THIS_HOST, FindingReport, finding
 from weave.api.control import ContainerAttachment
 from weave.api.text.ids import short_id
 from weave.api.trace import BROKEN
@@ -58,5 +58,6 @@ def _finding(item: ContainerAttachment) -> FindingReport:
     cause = (f"{name} has lost its interface {item.interface} and is no longer attached (it had "
              f"{', '.join(str(address.ip) for address in item.addresses)})")
     if item.network is None:
-        return finding(BROKEN, "container", "", cause, "", f"weave attach {quote(item.container)}", safe=True)
-    return finding(BROKEN, "container", "", cause, "restart the container, so that its runtime attaches it again")
+        return finding(BROKEN, "container", THIS_HOST, cause, "", f"weave attach {quote(item.container)}", safe=True)
+    return finding(BROKEN, "container", THIS_HOST, cause,
+                   "restart the container, so that its runtime attaches it again")

@@ -122,6 +122,8 @@ class Checker:
         if flow.is_chosen and pairs[0][1].server is not None:  # services with different ports can share a VIP
             pairs = [(src, dst) for src, dst in pairs
                      if dst.server and dst.server.target(flow.protocol, flow.port)] or pairs[:1]
+        pairs = [(src, dst) for src, dst in pairs if dst.server is None or dst.server.backends
+                 or (dst.server.ports and dst.address.version == pairs[0][1].address.version)] or pairs
         found = await self._settled(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
         is_open = all(passes(path) or is_partly_open(path) for path in found["Paths"])
         return tolerate_denials(found) if is_open and not flow.is_chosen else found
@@ -163,7 +165,8 @@ class Checker:
         if path["Trace"][DIRECTIONS][0]["Steps"] or (is_answered and (server.is_pinned or not is_thorough)):
             return [path]
         report, failed = self._report(), failed_flows(path)
-        targets = [replace(item, port=port, resolves=False) for item in sorted(flows, key=lambda item: item.title not in failed)
+        targets = [replace(item, port=port, resolves=False)
+                   for item in sorted(flows, key=lambda item: item.title not in failed)
                    if (port := server.target(item.protocol, item.port))][:MAX_SERVICES]
         owners = owners_of(report)
         backends = [at_address(report, address, owners.get(str(address), "").rpartition(" on ")[0])
@@ -178,7 +181,10 @@ class Checker:
             partial(self._host_checker.findings, report, is_initiator=is_initiator),
             partial(probe_findings, report, servers,
                     lambda src, dst, flow: self._settled([(src, dst)], flow, is_thorough=False))])
-        return [*checked, *probed, *({**item, "Host": host} for item in self._parts.findings())]
+        for item in self._parts.findings():
+            if item["Host"] or is_initiator:
+                checked.append({**item, "Host": item["Host"] and host})
+        return [*checked, *probed]
 
     async def _lost_containers(self, args: Sequence[str]) -> CheckReport | None:
         """Return a report on the containers in `args` that lost their weave interface when they restarted.

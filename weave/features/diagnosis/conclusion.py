@@ -135,8 +135,8 @@ def _findings(path: PathReport) -> Iterator[FindingReport]:
 
 def _names_and_quality(path: PathReport, near: str, causes: Sequence[FindingReport]) -> Iterator[FindingReport]:
     """Yield the DNS and link quality findings. Omit DNS failures caused by a broken container or router."""
-    is_isolated = any(item["State"] == BROKEN and (
-        item["Subject"] in ("router", "isolation") or (item["Subject"] == "container" and item["Host"] == near)) for item in causes)
+    is_isolated = any(item["State"] == BROKEN and (item["Subject"] in ("router", "isolation") or (
+        item["Subject"] == "container" and item["Host"] == near)) for item in causes)
     for step in path["Names"]:
         item = _finding(step, near)
         if item is not None and not (is_isolated and item["Subject"] == "names"):

@@ -1,4 +1,4 @@
-"""Send probes from a local endpoint or from this host's LAN interface, and count them on each interface of the path on both hosts.
+"""Send probes from a local endpoint or from the LAN interface, and count them along the path on both hosts.
 
 The destination's router gets two requests: `watch` starts a capture before the first probe, and `count` ends it.
 
@@ -156,8 +156,8 @@ class Prober:
             outcomes = [item if item.answer else AttemptOutcome("answered") for item in outcomes]
         packets = _report(flow, (host, other.title), outcomes, hops, ingress.host)
         if ingress.is_host and packets["Verdict"]["State"] == "ok" and not hops[-1]["There"]:
-            packets["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: the probes to {other.address} were answered, but "
-                                      f"not through the VIP's owner {ingress.host}", "find the machine that answers: "
+            packets["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: the probes to {other.address} were answered, "
+                                      f"but not through the VIP's owner {ingress.host}", "find the machine that answers: "
                                       f"`ip neigh show {other.address}` on {host}")
         return packets, route.source
 
@@ -172,7 +172,8 @@ class Prober:
             capture, mtu = (None, 0) if other.is_local else await self._start_capture(other, probe)
             outcomes = await _send(attempts)
             here = _hops(end.host, counter.counts())
-        return outcomes, [*here, *_hops(other.host, [] if capture is None else await self._counted(other, capture))], mtu
+        far = [] if capture is None else await self._counted(other, capture)
+        return outcomes, [*here, *_hops(other.host, far)], mtu
 
     async def _start_capture(self, other: End, probe: ProbePacket) -> tuple[int | None, int]:
         """Request a capture from the destination's router. Return its id and the port's MTU, or None and 0."""

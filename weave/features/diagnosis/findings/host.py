@@ -130,9 +130,10 @@ def _other_source(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
     known = own_addresses(report)
     for link in report["Links"]:
         remote, own = host_of(link["Address"]), known.get(link["Peer"])
-        source = facts.routes[remote].source if remote in facts.routes else None
-        if (VXLAN_FAILED in link["Reason"] and own in facts.routes and facts.routes[own].device == "lo"
-                and source not in (None, own)):
+        if remote is None or own is None or VXLAN_FAILED not in link["Reason"]:
+            continue
+        source = facts.routes.get(remote, RouteLookup()).source
+        if source not in (None, own) and facts.routes.get(own, RouteLookup()).device == "lo":  # otherwise it is NAT
             yield _found(WARNING, "route", f"this host sends to {link['NickName']} from {source}, but "
                          f"{link['NickName']} accepts its VXLAN packets only from {own}, so traffic uses the slower "
                          "sleeve tunnel", f"set `src {own}` on the route, or start this router with "

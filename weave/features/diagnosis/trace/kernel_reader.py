@@ -87,7 +87,7 @@ class KernelReader:
             return None, LossCauses()
         inside = await self.inside(end, partial(interface_state, attached.interface, netns.listeners))
         found = await self.inside(end, partial(loss_causes_on, [attached.interface], [end.address, other.address]))
-        return inside and self._facts(attached, end.title, inside, kernel.device_mtus()), found
+        return None if inside is None else self._facts(attached, end.title, inside, kernel.device_mtus()), found
 
     async def _loss_causes(self, end: End, other: End) -> LossCauses:
         """Return causes of packet loss on this host."""
