@@ -16,6 +16,7 @@ from tests.system.matrix import FINAL_EVENTS, Case, Client, Phase, Traffic
 from tests.system.underlay import MACHINES, WAN
 from tests.system.verdict import Result, disagreement
 from weave.api.client import Refused
+from weave.lab.lab import ETC_NETNS
 
 CHECK_HOST = "h3"
 NAMED_TRAFFIC = (Traffic.GET, Traffic.STREAM, Traffic.UDP)
@@ -57,8 +58,18 @@ def disagreements(site: Deployment, results: Mapping[Case, Result]) -> dict[Case
         wrong = disagreement(answer.state, results[case])
         return wrong and f"{case}: `weave check {' '.join(query.values())}` {wrong}: {answer.text}"
 
+    _write_resolvers(site)
     with ThreadPoolExecutor(CONCURRENT_CHECKS) as pool:
         return {case: wrong for case, wrong in zip(results, pool.map(compare, results), strict=True) if wrong}
+
+
+def _write_resolvers(site: Deployment) -> None:
+    """Point the resolv.conf of the clients to weave DNS, as a container runtime does. The lab removes the files."""
+    for client in (client for client in Client if client.is_container):
+        if not (site.setup.docker and client is Client.C3):
+            directory = ETC_NETNS / site.container_netns(client)
+            directory.mkdir(parents=True, exist_ok=True)
+            (directory / "resolv.conf").write_text(f"nameserver {site.resolvers[client.host or '']}\n")
 
 
 def _host(case: Case) -> str:

@@ -134,15 +134,21 @@ class Checker:
             is_fallback = pair[1].address.version != pairs[0][1].address.version
             return await self._check(*pair, flow, is_fallback=is_fallback, is_thorough=is_thorough and not is_fallback)
 
+        async def check_all() -> CheckReport:
+            found = await gather(check, pairs)
+            first = [path for paths, (_, dst) in zip(found, pairs, strict=True) for path in paths
+                     if dst.address.version == pairs[0][1].address.version]  # IPv6 would only repeat a fault of IPv4
+            return path_report([path for paths in found for path in paths] if all(map(passes, first)) else first)
+
         report, deadline = self._report(), trio.current_time() + RETRY_DEADLINE_S
-        found = path_report([path for paths in await gather(check, pairs) for path in paths])
+        found = await check_all()
         with trio.move_on_at(deadline):
             for delay_s in SETTLE_S:
                 before, report = report, self._report()
                 if not is_unexplained(found) or (delay_s != SETTLE_S[0] and not is_changing(before, report)):
                     break
                 await trio.sleep(delay_s)
-                found = path_report([path for paths in await gather(check, pairs) for path in paths])
+                found = await check_all()
         return found
 
     async def _check(self, src: End, dst: End, flow: Flow, *, is_fallback: bool, is_thorough: bool) -> list[PathReport]:

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
-from functools import partial
 from os import getpid
 
 import trio
@@ -12,7 +11,7 @@ from weave.api.check import FindingReport, finding
 from weave.api.report import DnsReport, Report
 from weave.api.trace import WARNING
 from weave.config.settings import Settings
-from weave.errors import EnvironmentFailure, WeaveError
+from weave.errors import WeaveError
 from weave.features.diagnosis.facts import ArpReplies, HostFacts, SpoofedSource
 from weave.features.diagnosis.findings.containers import container_findings, owners_of, spoofing_findings
 from weave.features.diagnosis.findings.host import host_findings, own_addresses, underlay_addresses
@@ -30,9 +29,8 @@ from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.policy import PolicyController
 from weave.system.concurrency import gather
 
-SLEEP_S = 0.02
+SLEEP_S = 0.1
 """The sleep interval for measuring the scheduling latency of this process."""
-SLEEPS = 5
 REPAIRABLE = "forwarding"
 """The category (`Subject`) of findings that the router can repair."""
 PUBLIC_NAME = "example.com."
@@ -124,28 +122,11 @@ class HostChecker:
         return list(host_findings(report, facts, vxlan_port=self._settings.vxlan_port, is_gateway=self._is_gateway()))
 
     async def _gather(self, report: Report) -> HostFacts:
-        delays: list[float] = []
-        stopped: list[bool] = []
-
-        async def measure() -> None:
-            for _ in range(SLEEPS):
-                started = trio.current_time()
-                await trio.sleep(SLEEP_S)
-                delays.append(trio.current_time() - started - SLEEP_S)
-
-        async def query_policy() -> None:
-            stopped.append(await self._policy.is_stopped())
-
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(measure)
-                nursery.start_soon(query_policy)
-                read = partial(_read, self._settings, report["Bridge"]["Name"], [*_addresses(report)])
-                facts = await trio.to_thread.run_sync(read)
-        except* WeaveError as group:
-            raise EnvironmentFailure(str(group.exceptions[0])) from group
-        return replace(facts, delay_s=max(delays), is_policy_stopped=stopped[0],
-                       containers=self._reader.container_ports())
+        facts = await trio.to_thread.run_sync(_read, self._settings, report["Bridge"]["Name"], [*_addresses(report)])
+        started = trio.current_time()
+        await trio.sleep(SLEEP_S)
+        return replace(facts, delay_s=trio.current_time() - started - SLEEP_S,
+                       is_policy_stopped=await self._policy.is_stopped(), containers=self._reader.container_ports())
 
 
 async def _name_servers(dns: DnsReport | None) -> list[DnsResponse]:

@@ -1,7 +1,7 @@
 """Measure link quality by probing other hosts' overlay addresses through the container datapath."""
 
-from collections.abc import Callable, Mapping
-from typing import Protocol
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing, suppress
 
 import trio
 
@@ -10,6 +10,7 @@ from weave.api.report import SLEEVE_STARTS, Report
 from weave.api.text.hosts import EXPOSE
 from weave.features.diagnosis.facts import Quality
 from weave.features.diagnosis.gather.bursts import MAX_TARGETS, EchoBurst
+from weave.system.concurrency import gather
 
 SETTLE_S = 1.5
 """The time that both peers need to switch a link to another mode."""
@@ -18,17 +19,11 @@ PROOF_S = 9.0
 POLL_S = 0.5
 
 
-class Measure(Protocol):
-    """Sends probe bursts to other hosts."""
-
-    async def __call__(self, report: Report, *, is_initiator: bool) -> Mapping[str, Quality]:
-        """Return the quality of each link, by nickname of the host."""
-
-
 class LinkMeter:
     """Measures links, and measures again if a link changes its mode during the measurement."""
 
-    def __init__(self, report: Callable[[], Report], measure: Measure | None = None) -> None:
+    def __init__(self, report: Callable[[], Report],
+                 measure: Callable[..., Awaitable[Mapping[str, Quality]]] | None = None) -> None:
         self._report = report
         self._measure = measure or measure_links
         self._without_ping: set[str] = set()
@@ -82,25 +77,15 @@ def _is_starting(report: Report) -> bool:
 async def measure_links(report: Report, *, is_initiator: bool) -> Mapping[str, Quality]:
     """Measure the links to other hosts with probe bursts; return the results by the nickname of the host."""
     targets = host_addresses(report, is_initiator=is_initiator)
-    found: dict[str, Quality] = {}
 
-    async def measure(addresses: list[IPAddress]) -> None:
-        try:
-            burst = EchoBurst(addresses, report["Bridge"]["MTU"])
-        except OSError:  # the host lacks this address family or cannot open sockets, so the quality stays unknown
-            return
-        try:
-            for address, quality in (await burst.measure()).items():
-                found[targets[address]] = quality
-        finally:
-            burst.close()
+    async def measure(version: int) -> Mapping[IPAddress, Quality]:
+        if addresses := [address for address in targets if address.version == version]:
+            # If the host lacks this address family or cannot open sockets, the quality stays unknown.
+            with suppress(OSError), closing(EchoBurst(addresses, report["Bridge"]["MTU"])) as burst:
+                return await burst.measure()
+        return {}
 
-    async with trio.open_nursery() as nursery:
-        for version in (4, 6):
-            addresses = [address for address in targets if address.version == version]
-            if addresses:
-                nursery.start_soon(measure, addresses)
-    return found
+    return {targets[address]: quality for found in await gather(measure, (4, 6)) for address, quality in found.items()}
 
 
 def host_addresses(report: Report, *, is_initiator: bool) -> dict[IPAddress, str]:

@@ -170,11 +170,9 @@ class Paths:
                 steps.append(unsent(src.title, flow.title, exc))
 
         async def resolve_name() -> None:
-            steps.extend(await self._names(report, src, dst) if flow.resolves else ())
+            steps.extend(await self._names(report, src, dst))
 
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(probe)
-            nursery.start_soon(resolve_name)
+        await gather(lambda job: job(), [probe, resolve_name] if flow.resolves else [probe])
         return packets, steps
 
     async def respond(self, request: Body) -> Mapping[str, Plain]:

@@ -32,6 +32,7 @@ from weave.features.diagnosis.trace.messages import decode_address
 from weave.features.diagnosis.trace.path import Flow
 from weave.mesh.service import MeshService
 from weave.names import PeerName
+from weave.system.concurrency import gather
 from weave.wire import Plain, WireError, expect_int, expect_list, expect_str
 
 TIMEOUT_S = 1.5
@@ -157,8 +158,8 @@ class Prober:
         packets = _report(flow, (host, other.title), outcomes, hops, ingress.host)
         if ingress.is_host and packets["Verdict"]["State"] == "ok" and not hops[-1]["There"]:
             packets["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: the probes to {other.address} were answered, "
-                                      f"but not through the VIP's owner {ingress.host}", "find the machine that answers: "
-                                      f"`ip neigh show {other.address}` on {host}")
+                                      f"but not through the VIP's owner {ingress.host}",
+                                      f"find the machine that answers: `ip neigh show {other.address}` on {host}")
         return packets, route.source
 
     async def _run(self, attempts: Sequence[Attempt], flow: Flow, end: End, other: End,
@@ -198,16 +199,12 @@ class Prober:
 
 async def _send(attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
     """Send all probes concurrently. Return their outcomes once all are answered or the timeout has expired."""
-    outcomes = {attempt.mark: AttemptOutcome() for attempt in attempts}
+    async def send(attempt: Attempt) -> AttemptOutcome:
+        with trio.move_on_after(TIMEOUT_S):
+            return await attempt.send()
+        return AttemptOutcome()
 
-    async def send(attempt: Attempt) -> None:
-        outcomes[attempt.mark] = await attempt.send()
-
-    with trio.move_on_after(TIMEOUT_S):
-        async with trio.open_nursery() as nursery:
-            for attempt in attempts:
-                nursery.start_soon(send, attempt)
-    return [outcomes[attempt.mark] for attempt in attempts]
+    return await gather(send, attempts)
 
 
 def _report(flow: Flow, ends: tuple[str, str], outcomes: Sequence[AttemptOutcome], hops: list[HopReport],

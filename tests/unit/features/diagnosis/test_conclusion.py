@@ -9,7 +9,7 @@ from tests.unit.api.fake import a_trace
 from weave.api.check import PacketsReport, PathReport
 from weave.api.text.check import tried
 from weave.api.trace import StepReport, step
-from weave.features.diagnosis.conclusion import path_report
+from weave.features.diagnosis.conclusion import path_report, tolerate_denials
 
 
 def sent(flow: str, answered: int, *, arrived: int = 3) -> PacketsReport:
@@ -40,13 +40,50 @@ OPEN, SHUT = sent("tcp/5432", 3), sent("tcp/5432", 0)
 DROP = step("firewall", "broken", "a rule drops tcp/5432", "accept it", "nft ...")
 
 
-def test_a_service_that_answers_is_enough() -> None:
-    assert outcome(path(OPEN, sent("tcp/9090", 0), sent("icmp", 0), services=("tcp/5432", "tcp/9090"))) == (
-        "ok", "c1 reaches c3 (10.40.0.1)", [])
+BOTH = ("tcp/5432", "tcp/9090")
+DENIAL = step("policy", "broken", "tcp/9090: ingress is denied: default/db", "change the policy")
 
 
-def test_without_open_ports_any_reply_proves_reachability() -> None:
-    assert outcome(path(sent("tcp/80", 0), sent("icmp", 3), services=()))[0] == "ok"
+def test_one_failing_port_fails_the_check() -> None:
+    assert outcome(path(OPEN, sent("tcp/9090", 0), sent("icmp", 3), services=BOTH)) == (
+        "broken", "c1 does not reach c3 (10.40.0.1) on tcp/9090", [("broken", "packets", "")])
+
+
+def test_a_port_without_a_result_does_not_pass() -> None:
+    assert outcome(path(OPEN, services=BOTH))[0] == "broken"
+
+
+def test_ping_does_not_count_if_the_ports_work() -> None:
+    assert outcome(path(OPEN, sent("icmp", 0))) == ("ok", "c1 reaches c3 (10.40.0.1)", [])
+
+
+def test_without_open_ports_a_failed_probe_is_a_warning() -> None:
+    assert outcome(path(sent("tcp/80", 0), sent("icmp", 3), services=()))[0] == "doubt"
+
+
+def test_only_denials_by_policy_can_be_tolerated() -> None:
+    states = [tolerate_denials(path_report([path(OPEN, sent("tcp/9090", 0), services=BOTH, cause=cause)]))["Verdict"]
+              for cause in (DENIAL, DROP)]
+    assert [verdict["State"] for verdict in states] == ["doubt", "broken"]
+    assert "does not reach c3 (10.40.0.1) on tcp/9090" in states[0]["Text"]
+
+
+def test_silent_datagrams_do_not_refute_a_firewall_rule() -> None:
+    silent: PacketsReport = {**sent("udp/53", 3), "Answered": 0}
+    assert outcome(path(silent, services=("udp/53",)))[0] == "ok"
+    assert outcome(path(silent, services=("udp/53",), cause=DROP))[0] == "broken"
+
+
+def test_a_dead_service_ip_fails_although_its_backend_works() -> None:
+    front = path(SHUT)
+    front["Trace"]["To"] = {**front["Trace"]["To"], "Word": "shop", "Address": "10.32.0.77", "Peer": ""}
+    assert path_report([front, path(OPEN)])["Verdict"] == {"State": "broken",
+                                                           "Text": "c1 does not reach shop (10.32.0.77)"}
+    assert [item["Subject"] for item in path_report([front, path(SHUT, cause=DROP)])["Findings"]] == ["firewall"]
+
+
+def test_a_repair_is_no_finding() -> None:
+    assert outcome(path(OPEN, cause=step("repaired", "ok", "firewall: until 9 s ago, a rule dropped")))[2] == []
 
 
 def test_probe_counters_are_the_evidence_of_the_cause() -> None:
@@ -57,14 +94,6 @@ def test_probe_counters_are_the_evidence_of_the_cause() -> None:
 def test_a_rule_that_drops_no_probe_is_only_a_warning() -> None:
     assert outcome(path(OPEN, sent("icmp", 3), cause=DROP)) == (
         "doubt", "c1 reaches c3 (10.40.0.1); 1 warning", [("doubt", "firewall", "")])
-
-
-def test_tcp_loss_with_working_ping_points_to_checksum_offload() -> None:
-    report = path_report([path(sent("tcp/5432", 0, arrived=0), sent("icmp", 3))])
-    [found] = report["Findings"]
-    assert "checksum offload" in found["Cause"]
-    assert found["Command"].startswith("ethtool -K")
-    assert outcome(path(SHUT, sent("icmp", 3)))[2] == [("broken", "packets", "")]  # these did arrive
 
 
 def test_a_qdisc_is_reported_only_if_the_path_is_slow_or_lossy() -> None:

@@ -7,12 +7,7 @@ import pytest
 
 from tests.unit.api.fake import report
 from weave.features.diagnosis.facts import ContainerFacts, InterfaceState, Listener, SpoofedSource
-from weave.features.diagnosis.findings.containers import (
-    container_findings,
-    owners_of,
-    sending_findings,
-    spoofing_findings,
-)
+from weave.features.diagnosis.findings.containers import container_findings, owners_of, spoofing_findings
 from weave.features.diagnosis.gather.spoofing import spoofed_source
 
 MAC, OTHER = "02:00:00:00:00:01", "02:00:00:00:00:02"
@@ -37,13 +32,17 @@ HUNG = (Listener("tcp", ip_address("0.0.0.0"), 80, 6),)
 CASES = [
     (WEB, "", "", ""),
     (inside("10.32.0.9/32"), "", "", ""),
-    (replace(WEB, inside=None), "broken", "web was restarted and is no longer attached", "weave attach c0ffee"),
     (inside(is_up=False), "broken", "ethwe is down in web", f"{ENTER} ip link set ethwe up"),
     (inside(mac=OTHER), "broken", f"has the MAC {OTHER}", f"{ENTER} ip link set ethwe address {MAC}"),
     (inside(has_arp=False), "broken", "has ARP disabled", f"{ENTER} ip link set ethwe arp on"),
     (inside(mtu=1500), "broken", "has MTU 1500", f"{ENTER} ip link set ethwe mtu 1450"),
     (replace(WEB, inside=replace(INSIDE, addresses=frozenset({ip_interface("fd00::9/64")}))), "broken",
-     "web lost its address 10.32.0.9", f"{ENTER} ip address add 10.32.0.9/12 dev ethwe"),
+     "ethwe in web is missing the address 10.32.0.9", f"{ENTER} ip address add 10.32.0.9/12 dev ethwe"),
+    (replace(WEB, inside=replace(INSIDE, addresses=frozenset({ip_interface("10.32.0.9/12")}), has_ipv6=False)),
+     "broken", "IPv6 is disabled on ethwe in web",
+     f"{ENTER} sh -c 'sysctl -w net.ipv6.conf.ethwe.disable_ipv6=0; ip address add fd00::9/64 dev ethwe'"),
+    (replace(inside(mtu=1200), port=("vethwe1", 1200)), "", "", ""),
+    (replace(WEB, port=("vethwe1", 1300)), "broken", "vethwe1 of web has MTU 1300", "ip link set vethwe1 mtu 1450"),
     (inside("10.32.0.7/32"), "broken", "web uses 10.32.0.7, which is assigned to db on h2",
      "weave attach 10.32.0.7/12 c0ffee"),
     (inside("10.32.0.8/32"), "doubt", "web has the address 10.32.0.8, which weave did not assign to it",
@@ -72,8 +71,7 @@ def test_without_the_source_guard_any_address_is_allowed() -> None:
 
 def test_the_source_address_must_be_assigned_to_the_container() -> None:
     conflicting = inside("10.32.0.8/32")
-    assert [item["State"] for item in sending_findings("h1", conflicting, ip_address("10.32.0.9"), {})] == ["doubt"]
-    [found] = sending_findings("h1", conflicting, ip_address("10.32.0.8"), {})
+    [found] = container_findings("h1", [conflicting], {}, mtu=1450, is_guarded=True, source=ip_address("10.32.0.8"))
     assert (found["State"], found["Command"]) == ("broken", "weave attach 10.32.0.8/12 c0ffee")
 
 

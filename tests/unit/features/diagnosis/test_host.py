@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.unit.api.fake import report
+from weave.api.report import VXLAN_FAILED
 from weave.features.diagnosis.facts import BridgePort, DiskFacts, HostFacts, HostNetwork, ProcessFacts, RouteLookup
 from weave.features.diagnosis.findings.host import host_findings, underlay_addresses
 from weave.features.diagnosis.findings.offline import kernel_finding, report_without_router, router_finding
@@ -28,7 +29,11 @@ def found(facts: HostFacts) -> list[str]:
 
 
 def dropping(hook: str, family: str = "inet") -> HostFacts:
-    chain = ListedChain(family, "fw", "x", ([{"drop": None}],), hook)
+    return with_rule(hook, "drop", family)
+
+
+def with_rule(hook: str, verb: str, family: str = "inet") -> HostFacts:
+    chain = ListedChain(family, "fw", "x", ([{verb: None}],), hook)
     return replace(FINE, network=replace(FINE.network, rules=ListedRuleset({(family, "fw", "x"): chain})))
 
 
@@ -48,9 +53,9 @@ BROKEN = [
     (replace(FINE, routes={C2: RouteLookup("tun0")}), "this host routes container addresses such as 10.40.0.1 via"),
     (ports("vethwe1", is_isolated=True), "forwarding: the bridge port vethwe1 is isolated"),
     (ports("vxlan-6784", is_up=False),
-     "forwarding: the bridge port vxlan-6784, which carries the traffic to other hosts, is down"),
-    (ports("vethwe1", mtu=1300), "container: the host-side veth vethwe1 of a container has MTU 1300"),
-    (ports("vethwe1", is_up=False), "container: the host-side veth vethwe1 of a container is down"),
+     "forwarding: the bridge port vxlan-6784 is down, so other hosts are unreachable"),
+    (ports("vethwe1", is_up=False), "container: the bridge port vethwe1 is down, so a container is unreachable"),
+    (with_rule("prerouting", "notrack"), "disables connection tracking, and thus masquerading, for outbound"),
     (dropping("input"), "firewall: a rule in chain x (inet fw) drops UDP 6784 (vxlan) from h2"),
     (dropping("output"), "firewall: a rule in chain x (inet fw) drops UDP 6784 (vxlan) to h2"),
     (dropping("input", "bridge"), "drops DNS queries from containers (udp/53)"),
@@ -65,9 +70,9 @@ BROKEN = [
 
 @pytest.mark.parametrize(("facts", "text"), BROKEN, ids=[text for _, text in BROKEN])
 def test_each_fault_is_found_with_a_remedy(facts: HostFacts, text: str) -> None:
-    [text] = [text for text in found(facts) if text in text]
-    assert text.startswith("broken ")
-    assert "; " in text
+    [line] = [line for line in found(facts) if text in line]
+    assert line.startswith("broken ")
+    assert "; " in line
 
 
 def test_a_healthy_host_has_no_findings() -> None:
@@ -108,3 +113,21 @@ def test_an_underlay_mtu_that_is_too_small_is_reported() -> None:
     [reported] = found(replace(FINE, mtus={"eth0": 1300}))
     assert reported.startswith("doubt mtu: eth0 has MTU 1300, but VXLAN needs 1500")
     assert found(replace(FINE, mtus={"eth0": 1500})) == []
+
+
+def test_notrack_is_harmless_if_the_host_masquerades_nothing() -> None:
+    assert not list(host_findings(report(), with_rule("prerouting", "notrack"), vxlan_port=6784, is_gateway=False))
+
+
+@pytest.mark.parametrize(("source", "device", "count"), [("10.0.0.111", "lo", 1), ("10.0.0.1", "lo", 0),
+                                                         ("10.0.0.111", "eth0", 0)], ids=["other", "same", "NAT"])
+def test_a_source_address_that_the_peer_does_not_expect_is_reported(source: str, device: str, count: int) -> None:
+    seen = report()
+    seen["Links"][0]["Reason"] = VXLAN_FAILED
+    [peer] = [peer for peer in seen["Router"]["Peers"] if peer["Name"] == seen["Links"][0]["Peer"]]
+    peer["Connections"] = [{"Name": seen["Router"]["Name"], "NickName": "h1", "Address": "10.0.0.1:6783",
+                            "Outbound": True, "Established": True}]
+    facts = replace(FINE, routes={H2: RouteLookup("eth0", source=ip_address(source)),
+                                  ip_address("10.0.0.1"): RouteLookup(device)})
+    texts = [item["Text"] for item in host_findings(seen, facts, vxlan_port=6784, is_gateway=True)]
+    assert ["from 10.0.0.111" in text and "`src 10.0.0.1`" in text for text in texts] == [True] * count

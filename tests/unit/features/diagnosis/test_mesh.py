@@ -8,7 +8,6 @@ from tests.unit.api.fake import YOU, report
 from weave.api.report import BEHIND_NAT, MODE_SLEEVE, NOT_DIRECT, SLEEVE_STARTS, VXLAN_FAILED, ConnectionReport, Report
 from weave.features.diagnosis.findings.mesh import mesh_findings
 
-RMPEER = "if the host was removed permanently, run: `weave rmpeer h3`"
 DROPPED = "check that the host is up and that no firewall drops TCP 6783"
 
 
@@ -51,7 +50,7 @@ def test_a_connection_error_is_attributed_to_the_right_host() -> None:
     reported["Router"]["Connections"] += [failure(f"{name}:6783", "no answer")
                                           for name in ("web.example", "db.example")]
     assert found(reported) == [
-        f"broken mesh: the router of h3 cannot be reached; start that router; {RMPEER}",
+        "broken mesh: the router of h3 cannot be reached; start that router",
         f"doubt mesh: no connection to web.example:6783: no answer; {DROPPED}",
         f"doubt mesh: no connection to db.example:6783: no answer; {DROPPED}"]
 
@@ -86,7 +85,7 @@ def taken_over(reported: Report) -> None:
 
 
 def forgotten(reported: Report) -> None:
-    """h9 has been dead for so long that the mesh forgot it."""
+    """h9 is down, and the mesh has forgotten it, or this router has restarted since."""
     assert reported["IPAM"] is not None
     reported["IPAM"]["Owners"].append({"Peer": "x", "Nickname": "h9", "IPs": 64, "Percent": 1.0, "Active": None,
                                        "Reachable": False})
@@ -128,9 +127,9 @@ def quality(rtt: float | None, loss: float) -> dict[str, object]:
 PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
     (lambda reported: reported["Router"]["Warnings"].append("port 53 is taken"), "broken router: port 53 is taken"),
     (cloned, "broken router: another machine runs with the key of this peer (x); stop the copy"),
-    (unreachable, f"broken mesh: the router of h3 cannot be reached; start that router; {RMPEER}"),
+    (unreachable, "broken mesh: the router of h3 cannot be reached; start that router"),
     (refused, "broken mesh: the router of h3 cannot be reached: no connection to 10.0.0.3: connection refused; start "
-     f"the router on that host; {RMPEER}"),
+     "the router on that host"),
     (alone, f"broken mesh: this host cannot reach any peer: no connection to 10.0.0.9:6783: no answer; {DROPPED}"),
     (link(Mode="none", Reason="that peer cannot"), "broken link: there is no data path to h2: that peer cannot"),
     (link(Mode=MODE_SLEEVE),
@@ -143,8 +142,8 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
     (link(Mode=MODE_SLEEVE, Reason=f"{VXLAN_FAILED}: {BEHIND_NAT}", Quality=quality(1.0, 0.0)),
      f"note link: traffic to h2 uses the sleeve tunnel, because {BEHIND_NAT}: no action is needed"),
     (taken_over, ""),
-    (forgotten, "broken mesh: h9 has been unreachable for more than 30 minutes and still owns 64 addresses; start its "
-     "router; if the host was removed permanently, run: `weave rmpeer h9`"),
+    (forgotten, "broken mesh: the router of h9 cannot be reached, and owns 64 addresses; start that router; if the "
+     'host is gone for good, follow "Remove a host" in the guide'),
     (same_names, "doubt mesh: 2 hosts have the nickname h2, so their findings are ambiguous; start each router with a "
      "unique --nickname"),
     (mistyped, "doubt mesh: no connection to host-twoo: cannot resolve host-twoo: Name or service not known; correct "

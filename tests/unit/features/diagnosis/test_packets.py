@@ -39,6 +39,14 @@ def test_a_loss_is_located_whatever_its_cause(there: int, back: int, error: str)
     assert f"tcp/80: no reply to 3 packets: {error}" in verdict["Text"]
 
 
+@pytest.mark.parametrize(("seen", "far_host", "state"), [
+    (hops(4, 0), "h2", "ok"), (hops(3, 0), "h2", "broken"), (hops(2, 0)[:2], "h2", "doubt"),
+    (hops(1, 0)[:1], "", "doubt")])
+def test_a_silent_udp_port_passes_only_if_the_datagrams_arrived(seen: list[HopReport], far_host: str,
+                                                                state: str) -> None:
+    assert evaluate_probes("udp/53", ENDS, ["", "", ""], None, seen, far_host)["State"] == state
+
+
 def test_missing_remote_counters_are_reported() -> None:
     text = evaluate_probes("icmp", ENDS, ["", ""], None, hops(2, 0)[:2], "h2")["Text"]
     assert "the packets left h1, and h2 did not report whether they arrived" in text
@@ -84,6 +92,8 @@ def test_a_frame_is_known_by_its_mark() -> None:
     assert read_mark(frame("10.32.0.1", "10.40.0.1", port + service + bytes(16)), probe) == (4000, False)
     assert read_mark(frame("10.40.0.1", "10.32.0.1", service + port + bytes(16)), probe) == (4000, True)
     assert read_mark(frame("10.32.0.1", "10.40.0.1", service + service + bytes(16)), probe) is None
+    assert read_mark(frame("10.32.0.1", "10.40.0.7", port + service + bytes(16)), probe) == (4000, False), "DNAT"
+    assert read_mark(frame("10.32.0.7", "10.40.0.7", port + service + bytes(16)), probe) is None
     assert read_mark(b"short", probe) is None
 
 

@@ -1,5 +1,7 @@
 """Resolution of the source and destination arguments of a trace."""
 
+from ipaddress import ip_address
+
 import pytest
 
 from tests.unit.api.fake import ME, YOU, report
@@ -7,13 +9,14 @@ from weave.api.control import ExtraAttachment
 from weave.api.errors import NotFound
 from weave.api.report import EndpointReport, Report
 from weave.api.text.completion import refuse_extra
+from weave.api.virtual_servers import VirtualServer
 from weave.errors import LocalError
-from weave.features.diagnosis.trace.endpoints import find_ends
+from weave.features.diagnosis.trace.endpoints import find_ends, find_pairs
 from weave.features.diagnosis.trace.path import backend_flow, read_flow
 
 
 def endpoint(container: str, *addresses: str, local: bool = False, **labels: str) -> EndpointReport:
-    return {"MAC": "02:00:00:00:00:09", "Addresses": list(addresses), "ContainerID": container, "Interface": "ethwe",
+    return {"MAC": container, "Addresses": list(addresses), "ContainerID": container, "Interface": "ethwe",
             "Peer": ME if local else YOU, "NickName": "h1" if local else "h2", "Local": local,
             "Labels": {key.replace("__", "/").replace("_", "."): value for key, value in labels.items()}}
 
@@ -128,3 +131,30 @@ def test_an_address_in_another_network_is_named() -> None:
     refuse_extra(extras, ("10.32.0.5", "shop/web"))
     with pytest.raises(NotFound, match=r"192.0.2.5 is .* interface net1 of shop/web in the network shop/cameras"):
         refuse_extra(extras, ("10.32.0.5", "192.0.2.5"))
+
+
+SERVERS = [VirtualServer("shop", ip_address("10.32.0.77")),
+           VirtualServer("shop", ip_address("192.0.2.50"), is_external=True)]
+
+
+@pytest.mark.parametrize(("source", "destination", "addresses"), [
+    ("10.32.0.9", "shop", [("10.32.0.9", "10.32.0.77")]),
+    ("10.32.0.9", "192.0.2.50", [("10.32.0.9", "192.0.2.50")]),
+    ("lan", "shop", [("0.0.0.0", "192.0.2.50")]),
+    ("203.0.113.7", "shop", [("203.0.113.7", "192.0.2.50")]),
+])
+def test_a_check_probes_the_address_that_the_client_uses(source: str, destination: str,
+                                                         addresses: list[tuple[str, str]]) -> None:
+    pairs = find_pairs(network(), source, destination, SERVERS)
+    assert [(str(src.address), str(dst.address)) for src, dst in pairs if dst.server] == addresses
+
+
+def test_a_check_uses_both_families_and_only_the_shared_network() -> None:
+    reported = network(endpoint("app", "10.50.0.2/24", "fd00::2/64"), endpoint("app", "10.60.0.2/24"),
+                       endpoint("front", "10.50.0.3/24", "fd00::3/64"))
+    assert [str(dst.address) for _, dst in find_pairs(reported, "front", "app", ())] == ["10.50.0.2", "fd00::2"]
+
+
+def test_a_check_needs_one_end_on_the_weave_network() -> None:
+    with pytest.raises(LocalError, match=r"neither lan nor 192\.0\.2\.1 is on the weave network"):
+        find_pairs(network(), "lan", "192.0.2.1", SERVERS)

@@ -14,7 +14,9 @@ from tests.unit.api.fake import ME, report
 from weave.api.report import QualityReport, Report
 from weave.features.diagnosis.facts import (
     BridgePort,
+    ContainerFacts,
     HostNetwork,
+    InterfaceState,
     Listener,
     NamespaceState,
     PermanentNeighbour,
@@ -54,7 +56,11 @@ def found(kernel: KernelState, source: str = "10.32.0.9", destination: str = "c2
 
 
 def inside(**changes: Any) -> KernelState:
-    return replace(KERNEL, inside=replace(INSIDE, **changes))
+    state = replace(INSIDE, **changes)
+    return replace(KERNEL, inside=state, container=ContainerFacts(
+        "10.32.0.9", "c0ffee", "ethwe", "", C1, frozenset({ip_interface("10.32.0.9/12")}),
+        InterfaceState(state.mac, state.mtu, state.is_up, state.addresses - {ip_interface("10.32.0.10/12")}),
+        ("vethwe12345678", 1450)))
 
 
 def entries(**changes: Any) -> KernelState:
@@ -78,7 +84,7 @@ def test_addresses_of_the_other_family_do_not_matter() -> None:
     reported = network()
     reported["Bridge"]["Addresses"].append("fd00::1/64")
     assert found(both, reported=reported) == found(KERNEL)
-    assert found(KernelState(None, ENTRIES), "host",
+    assert found(KernelState(None, ENTRIES, netns=NamespaceState(RouteLookup("weave"))), "host",
                  reported=reported)["route"] == ("ok", "10.40.0.1 is on-link in 10.32.0.0/12")
 
 
@@ -98,7 +104,7 @@ CONTAINERS = [
     (replace(KERNEL, inside=None, read_error="no such file"), "doubt", "cannot inspect 10.32.0.9: no such file"),
     (inside(is_up=False), "broken", "ethwe is down"),
     (inside(on_bridge=False), "broken", "host-side veth vethwe12345678 of 10.32.0.9 is not a port"),
-    (inside(addresses=frozenset()), "broken", "ethwe in 10.32.0.9 is missing the address 10.32.0.9; `ip addr"),
+    (inside(addresses=frozenset()), "broken", "ethwe in 10.32.0.9 is missing the address 10.32.0.9; `nsenter"),
     (inside(mac=C2), "broken", f"has the MAC {C2} instead of {C1}, so the source guard drops its packets"),
     (inside(mtu=1500), "broken", "has MTU 1500, but the weave network has MTU 1450"),
     (inside(mtu=1400), "doubt", "has MTU 1400 instead of 1450, so larger incoming packets are lost"),
@@ -117,27 +123,33 @@ def test_a_container_unknown_to_the_policy_controller_is_isolated() -> None:
     assert "admission" not in found(KERNEL)
 
 
-def gateway(destination: str, address: str | None, **changes: Any) -> KernelState:
-    route = Route(ip_network(destination), None if address is None else ip_address(address))
-    return replace(inside(addresses=frozenset({ip_interface("10.32.0.9/16")}), routes=frozenset({route})), **changes)
+def routed(device: str = "", **answer: Any) -> KernelState:
+    return replace(KERNEL, netns=NamespaceState(RouteLookup(device, **answer)))
 
 
+def gateway(address: str = "10.32.0.1", **changes: Any) -> KernelState:
+    return replace(routed("ethwe", gateway=ip_address(address)), **changes)
+
+
+NO_ROUTE = routed(error="Network is unreachable")
 ROUTES = [
-    (gateway("0.0.0.0/0", "10.32.0.1"), "c2", "broken", "subnets are isolated by default"),
-    (gateway("0.0.0.0/0", "10.32.0.1", routes_subnets=True), "c2", "ok", "via the gateway 10.32.0.1 (this host)"),
-    (gateway("0.0.0.0/0", "10.32.0.66"), "c2", "doubt", "via the gateway 10.32.0.66, which is not this host"),
-    (gateway("0.0.0.0/0", "10.32.0.1"), "192.0.2.1", "ok", "192.0.2.1 is routed via the gateway 10.32.0.1"),
-    (gateway("10.40.0.0/16", None), "c2", "ok", "on-link in 10.40.0.0/16"),
-    (gateway("224.0.0.0/4", None), "c2", "broken", "cannot reach 10.40.0.1 via ethwe"),
-    (KERNEL, "192.0.2.1", "doubt", "10.32.0.9 has no route to the external address 192.0.2.1"),
-    (replace(KERNEL, netns=NamespaceState(RouteLookup(error="no"))), "192.0.2.1", "broken", "--default-route c0ffee"),
-    (replace(KERNEL, inside=None, read_error="?"), "c2", "ok", "on-link in 10.32.0.0/12"),
+    (gateway(), "c2", "broken", "subnets are isolated by default"),
+    (routed("eth1"), "c2", "broken", "10.40.0.1 is not in the subnet of 10.32.0.9 (10.32.0.0/16)"),
+    (NO_ROUTE, "c2", "broken", "attach both containers to one subnet"),
+    (gateway(routes_subnets=True), "c2", "ok", "via the gateway 10.32.0.1 (this host)"),
+    (gateway("10.32.0.66"), "192.0.2.1", "doubt", "via the gateway 10.32.0.66, which is not this host"),
+    (gateway(), "192.0.2.1", "ok", "192.0.2.1 is routed via the gateway 10.32.0.1"),
+    (KERNEL, "c2", "ok", "10.40.0.1 is on-link"),
+    (routed("eth1"), "192.0.2.1", "ok", "routes 192.0.2.1 via eth1, outside the weave network"),
+    (NO_ROUTE, "192.0.2.1", "broken", "--default-route c0ffee"),
 ]
 
 
 @pytest.mark.parametrize(("kernel", "destination", "state", "text"), ROUTES, ids=[text for *_, text in ROUTES])
 def test_where_a_container_sends_it(kernel: KernelState, destination: str, state: str, text: str) -> None:
-    step = found(kernel, destination=destination)["route"]
+    reported = network()
+    reported["Endpoints"][0]["Addresses"] = ["10.32.0.9/16"]
+    step = found(kernel, destination=destination, reported=reported)["route"]
     assert step[0] == state
     assert text in step[1]
 
@@ -145,7 +157,7 @@ def test_where_a_container_sends_it(kernel: KernelState, destination: str, state
 def test_a_host_without_an_address_in_the_subnet_cannot_send_there() -> None:
     reported = network()
     reported["Bridge"]["Addresses"] = reported["Endpoints"][-1]["Addresses"] = ["10.32.0.1/16"]
-    state, text = found(KernelState(None, ENTRIES), "host", reported=reported)["route"]
+    state, text = found(routed("eth0"), "host", reported=reported)["route"]
     assert state == "broken"
     assert "weave expose net:SUBNET" in text
 
@@ -157,9 +169,8 @@ def test_an_external_destination_of_a_host_is_not_broken(address: str, has_ring:
     reported["Endpoints"][-1]["Addresses"].append("fd00::1/64")
     if not has_ring:
         reported["IPAM"] = None
-    steps_found = found(KernelState(None, None), "host", address, reported)
-    assert steps_found["route"] == (
-        "doubt", f"{address} is outside the weave network, so the host's routing table applies")
+    steps_found = found(replace(routed("eth0"), entries=None), "host", address, reported)
+    assert steps_found["route"] == ("ok", f"h1 routes {address} via eth0, outside the weave network")
     assert steps_found["address"][0] == "ok"
     assert found(KernelState(None, None), "host", "fd00::99", reported)["address"][0] == "broken"
 
@@ -167,7 +178,7 @@ def test_an_external_destination_of_a_host_is_not_broken(address: str, has_ring:
 @pytest.mark.parametrize(("address", "state", "text"), [
     ("10.32.0.99", "broken", "that h1 allocates"),
     ("10.40.0.99", "broken", "that h2 allocates"),
-    ("192.0.2.1", "ok", "is outside 10.32.0.0/12"),
+    ("192.0.2.1", "ok", "is outside the weave network"),
 ])
 def test_an_unused_address_is_reported_with_the_owner_of_its_range(address: str, state: str, text: str) -> None:
     steps_found = found(replace(KERNEL, entries=None), destination=address)
@@ -179,8 +190,8 @@ def test_an_unused_address_is_reported_with_the_owner_of_its_range(address: str,
 def test_without_ipam_an_unused_address_has_no_owner() -> None:
     reported = network()
     reported["IPAM"] = None
-    assert found(replace(KERNEL, entries=None), destination="10.32.0.99", reported=reported)["address"] == (
-        "broken", "no container or host has 10.32.0.99")
+    assert found(replace(KERNEL, entries=None), destination="10.32.0.99", reported=reported)["address"][1].startswith(
+        "no container or host has 10.32.0.99; ")
 
 
 ENTRY_FAULTS = [
@@ -248,22 +259,18 @@ def test_the_sleeve_has_no_host_to_send_to() -> None:
         "ok", f"{C2} is forwarded via weave-sleeve")
 
 
-def routed(device: str = "", **answer: Any) -> KernelState:
-    return replace(KERNEL, netns=NamespaceState(RouteLookup(device, **answer)))
-
-
 MISROUTED = [
     (routed("tun0", table=9), "10.32.0.9 routes packets for 10.40.0.1 via tun0 instead of ethwe, because an ip rule"),
     (routed("eth0", table=254), "via eth0 instead of ethwe; remove the conflicting route"),
-    (routed(error="No route to host"), "a route in 10.32.0.9 makes 10.40.0.1 unreachable (No route to host)"),
+    (routed(error="Permission denied"), "ip rules of 10.32.0.9 reject tcp/80 to 10.40.0.1 (Permission denied)"),
 ]
 
 
 @pytest.mark.parametrize(("kernel", "text"), MISROUTED, ids=[text for _, text in MISROUTED])
 def test_the_actual_path_of_a_packet_is_read_from_the_kernel(kernel: KernelState, text: str) -> None:
-    state, text = found(kernel)["route"]
+    state, line = found(kernel)["route"]
     assert state == "broken"
-    assert text in text
+    assert text in line
 
 
 def test_a_host_may_send_its_packets_elsewhere() -> None:
@@ -275,20 +282,20 @@ def test_a_host_may_send_its_packets_elsewhere() -> None:
 UNDERLAYS = [
     (RouteLookup(error="Network is unreachable"), "no usable route to h2 at 10.0.0.9 (Network is unreachable)"),
     (RouteLookup("tun0"), "routes packets for h2 at 10.0.0.9 via tun0, although the peer is on-link on eth0"),
-    (RouteLookup("weave"), "the container range overlaps the underlay subnet"),
+    (RouteLookup("weave"), "routes packets for h2 at 10.0.0.9 via weave"),
 ]
 
 
 @pytest.mark.parametrize(("answer", "text"), UNDERLAYS, ids=[text for _, text in UNDERLAYS])
 def test_the_route_to_the_other_host_matters(answer: RouteLookup, text: str) -> None:
-    state, text = found(replace(KERNEL, host=replace(HOST, underlay=answer)))["underlay"]
+    state, line = found(replace(KERNEL, host=replace(HOST, underlay=answer)))["underlay"]
     assert state == "broken"
-    assert text in text
+    assert text in line
 
 
 def egress_route(answer: RouteLookup, **settings: str) -> KernelState:
     values = {name.replace("_", ".", 1): value for name, value in settings.items()}
-    return replace(gateway("0.0.0.0/0", "10.32.0.1"), entries=None,
+    return replace(gateway(), entries=None,
                    host=HostNetwork(settings=values, egress_route=answer))
 
 
@@ -338,7 +345,7 @@ def test_an_fdb_entry_with_the_wrong_vtep_is_broken() -> None:
 
 def test_isolated_and_idle_ports_are_found() -> None:
     isolated = {**PORTS, "vethwe12345678": replace(PORTS["vethwe12345678"], is_isolated=True)}
-    assert "vethwe12345678 and vxlan-6784 are both isolated" in found(
+    assert "the bridge port vethwe12345678 is isolated" in found(
         replace(KERNEL, host=replace(HOST, ports=isolated)))["forwarding"][1]
     blocked = {**PORTS, "vxlan-6784": replace(PORTS["vxlan-6784"], is_forwarding=False)}
     assert "port vxlan-6784 is not forwarding" in found(
@@ -362,10 +369,10 @@ FILTERS = [
 
 @pytest.mark.parametrize(("kernel", "text"), FILTERS, ids=[text for _, text in FILTERS])
 def test_a_firewall_in_the_container_or_on_its_host_is_found(kernel: KernelState, text: str) -> None:
-    state, text = found(kernel)["firewall"]
+    state, line = found(kernel)["firewall"]
     assert state == "broken"
-    assert text in text
-    assert "allow this traffic: `nft insert rule" in text
+    assert text in line
+    assert "allow this traffic: `nft insert rule" in line
 
 
 def test_routed_packets_do_not_matter_where_the_kernel_filters_no_bridges() -> None:

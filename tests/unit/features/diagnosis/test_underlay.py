@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 from weave.features.diagnosis.facts import ArpReplies, LossCauses
 from weave.features.diagnosis.findings.settings import SharedSettings, mismatch_findings
-from weave.features.diagnosis.findings.underlay import carrier_findings, loss_cause_findings, neighbour_findings
+from weave.features.diagnosis.findings.underlay import loss_cause_findings, neighbour_findings
 from weave.features.diagnosis.gather.underlay import read_policies
 
 H1, H2, H3 = (ip_address(f"10.0.0.{number}") for number in (1, 2, 3))
@@ -33,12 +33,6 @@ def test_an_address_with_two_machines_is_a_conflict() -> None:
     [found] = neighbour_findings("h1", {"h2": ArpReplies(H2, (B, C))}, {"h1": settings(A), "h2": settings(B)}, [])
     assert found["Cause"] == f"address conflict: 2 machines answer ARP for 10.0.0.2, the address of h2: {B}, {C}"
     assert list(neighbour_findings("h1", {"h2": ArpReplies(H2, (B, C))}, {"h2": settings(B, C)}, [])) == []
-
-
-def test_a_flapping_nic_is_reported_with_its_host() -> None:
-    assert list(carrier_findings("h2", {"eth0": (2, 60.0)})) == []
-    [found] = carrier_findings("h2", {"eth0": (7, 60.0)})
-    assert found["Cause"] == "eth0 on h2 is flapping: its carrier was lost 7 times in the last 60 s"
 
 
 def test_each_possible_loss_cause_has_a_command_that_removes_it() -> None:

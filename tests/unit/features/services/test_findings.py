@@ -1,10 +1,13 @@
-"""Services whose connections are refused."""
+"""What services report to `weave check`."""
+
+from ipaddress import ip_address
 
 import pytest
 
 from tests.unit.api.fake import SERVICE
-from weave.api.services import BackendReport
-from weave.features.diagnosis.findings.services import START_S, service_findings
+from weave.api.report import EndpointReport
+from weave.api.services import BackendReport, ServiceReport
+from weave.features.services.findings import START_S, explain, service_findings, virtual_servers
 
 
 def backend(state: str, reason: str = "", host: str = "h2") -> BackendReport:
@@ -37,3 +40,41 @@ def test_the_finding_explains_why_no_backend_is_ready() -> None:
                 backend("unreachable", host="h3")]
     [found] = service_findings([{**SERVICE, "Backends": backends}])
     assert found["Seen"] == "connection refused (2), h3 is not reachable (1)"
+
+
+SHOP: ServiceReport = {
+    **SERVICE, "Name": "shop", "Addresses": ["10.32.0.77"], "Ports": ["80:9999/tcp", "7000-7010/udp"],
+    "Outside": [{"Address": "192.0.2.50", "For": [], "Holder": "h1", "Hosts": []}],
+    "Backends": [{**backend("up"), "Address": "10.32.0.2"}, {**backend("draining"), "Address": "10.32.0.3"},
+                 {**backend("up"), "Address": "fd00::2"}]}
+
+
+def test_each_address_of_a_service_is_probed_on_the_ports_of_the_service() -> None:
+    inside, outside = virtual_servers([SHOP])
+    assert (str(inside.address), inside.is_external, str(outside.address), outside.is_external) == (
+        "10.32.0.77", False, "192.0.2.50", True)
+    assert [*inside.ports] == [("tcp", 80), ("udp", 7000)]
+    assert inside.backends == (ip_address("10.32.0.2"),)
+    assert [inside.target(*port) for port in (("tcp", 80), ("udp", 7005), ("udp", 80))] == [9999, 7005, None]
+
+
+def client(address: str, peer: str = "new", container: str = "c") -> EndpointReport:
+    return {"MAC": "", "Addresses": [address], "ContainerID": container, "Interface": "", "Peer": peer,
+            "NickName": "h3", "Local": False, "Labels": {}}
+
+
+@pytest.mark.parametrize(("service", "source", "destination", "text"), [
+    (SHOP, client("10.32.0.9/16"), "10.32.0.77", ""),
+    (SHOP, client("10.33.0.9/16"), "10.32.0.1", ""),
+    (SHOP, None, "192.0.2.50", ""),
+    (SHOP, client("10.33.0.9/16", container="weave:expose"), "192.0.2.50", ""),
+    (SHOP, client("10.33.0.9/16"), "192.0.2.50", "has no service IP in the client's subnet (10.33.0.0/16)"),
+    (SHOP, client("10.32.0.65/26"), "10.32.0.77", "has no healthy backend in the client's subnet"),
+    (SHOP, client("10.32.0.9/16", "old"), "10.32.0.77", "the weave version on h3 has no services"),
+    ({**SHOP, "Backends": SHOP["Backends"][1:]}, None, "192.0.2.50", "are draining"),
+    ({**SHOP, "Backends": []}, None, "192.0.2.50", "has no backends"),
+])
+def test_a_service_explains_why_a_client_cannot_use_it(service: ServiceReport, source: EndpointReport | None,
+                                                       destination: str, text: str) -> None:
+    found = [step["Text"] for step in explain([service], ["old"], source, ip_address(destination))]
+    assert [text in line for line in found] == ([True] if text else [])

@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator
 
 from weave.addresses import host_of
 from weave.api.check import FindingReport, FindingState, finding, read_finding
@@ -130,7 +130,7 @@ def _peers(report: Report) -> Iterator[FindingReport]:
         why = _reason(failing[0], port) if failing else ("", "check that the other routers are running and that TCP "
                                                          f"{port} is open", "")
         yield _found(BROKEN, "mesh", ": ".join(filter(None, ("this host cannot reach any peer", why[0]))),
-                     *why[1:], other=_first_missed(report, failing))
+                     *why[1:], other=next(iter(unreachable_hosts(report)), ""))
         return
     hosts = {link["Peer"]: host_of(link["Address"]) for link in report["Links"]}
     for peer in known_peers(report):
@@ -151,14 +151,6 @@ def _peers(report: Report) -> Iterator[FindingReport]:
             remedy = "; ".join(filter(None, (remedy, "to stop connecting to this address, run")))
             command = f"weave forget {connection['Address']}"
         yield _found(WARNING, "mesh", cause, remedy, command)
-
-
-def _first_missed(report: Report, failing: Sequence[ConnectionReport]) -> str:
-    """Return the nickname of an unreachable peer, for use as an example in a message."""
-    hosts = {host_of(link["Address"]): link["NickName"] for link in report["Links"]}
-    missed = [peer["NickName"] for peer in known_peers(report) if peer["Name"] != report["Router"]["Name"]]
-    return next((hosts[host_of(item["Address"])] for item in failing if host_of(item["Address"]) in hosts),
-                missed[0] if missed else "")
 
 
 def _same_names(report: Report) -> Iterator[FindingReport]:
@@ -192,9 +184,8 @@ def _reason(connection: ConnectionReport, port: int) -> tuple[str, str, str]:
     remedy = remedy or next((advice.format(port=port) for fragment, advice in _ADVICE.items() if fragment in why), "")
     if "cannot resolve" in why:
         remedy = "correct the host name, or remove it from the peers"
-        command = f"weave forget {address.rpartition(':')[0] or address}"
-        return f"no connection {direction} {address}: {cause}", remedy, command
-    return f"no connection {direction} {address}: {cause}", remedy, ""
+    command = f"weave forget {address.rpartition(':')[0] or address}" if "cannot resolve" in why else ""
+    return f"no connection {direction} {address}: {cause}", remedy, command
 
 
 def _link(report: Report, link: LinkReport, alive: Collection[str]) -> Iterator[FindingReport]:

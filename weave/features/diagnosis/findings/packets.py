@@ -8,14 +8,16 @@ import errno
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from weave.api.check import PACKETS, HopReport
-from weave.api.trace import BROKEN, WARNING, State, StepReport, step
+from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.features.diagnosis.findings.quality import milliseconds
 
 ANSWERS = frozenset({"answered", "refused"})
 """The outcomes that prove that a probe reached the destination."""
 _CHECK = "check `nft list ruleset`, `ip rule` and `ip route` in"
+_step = partial(step, PACKETS)
 _NO_PORT = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
 
 
@@ -128,7 +130,3 @@ def _between(what: str, start: str, last: HopReport | None, hop: HopReport) -> L
 
 def _place(hop: HopReport) -> str:
     return f"{hop['Place']} on {hop['Host']}"
-
-
-def _step(state: State, cause: str, remedy: str = "", command: str = "") -> StepReport:
-    return step(PACKETS, state, cause, remedy, command)

@@ -36,7 +36,7 @@ STUCK_S = 1.0
 _THREAD_NET = Path("/proc/thread-self/net")
 _SETTINGS = Path("/proc/sys/net")
 HOST_SETTINGS = ("ipv4.ip_forward", "ipv6.conf.all.forwarding", "bridge.bridge-nf-call-iptables",
-                 "bridge.bridge-nf-call-ip6tables", "bridge.bridge-nf-call-arptables", "ipv4.conf.all.rp_filter")
+                 "bridge.bridge-nf-call-ip6tables")
 PROTOCOLS = {"tcp": 6, "udp": 17}
 _FORWARDING = b"\3"
 """BR_STATE_FORWARDING of linux/if_bridge.h."""
@@ -89,7 +89,7 @@ def host_network(bridge: str, source: IPAddress | None = None, underlay: IPAddre
     with Netlink() as netlink:
         links = list_links(netlink)
         index = next((link.index for link in links if link.name == bridge), 0)
-        names = (*HOST_SETTINGS, f"ipv4.conf.{bridge}.forwarding", f"ipv4.conf.{bridge}.rp_filter")
+        names = (*HOST_SETTINGS, f"ipv4.conf.{bridge}.forwarding")
         return HostNetwork(
             ruleset(), settings(names), {link.name: _port(link) for link in links if index and link.master == index},
             None if underlay is None else route_to(netlink, underlay),

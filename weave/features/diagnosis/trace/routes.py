@@ -43,9 +43,10 @@ def _route(path: TracePath, lookup: RouteLookup) -> StepReport:
     match = f" ipproto {flow.protocol} dport {flow.port}" if flow.port and not flow.is_back else ""
     command = path.inside(f"ip route get {address}{match}")
     if not lookup.device and not (is_on_link or path.end.is_host) and lookup.error == NO_ROUTE:
+        ident = quote(path.end.report()["ContainerID"])
         return step("route", BROKEN, f"{title} has no route to the external address {address}",
                     "run `weave expose` on the host, and reattach the container with a default route",
-                    _default_route(path))
+                    f"weave expose; weave detach {ident}; weave attach --default-route {ident}")
     if not lookup.device:
         return step("route", BROKEN, f"the routes or ip rules of {title} reject {flow.title} to {address} "
                     f"({lookup.error})", "restore the route, or remove the rule. To test the route, run", command)
@@ -59,12 +60,6 @@ def _route(path: TracePath, lookup: RouteLookup) -> StepReport:
     if lookup.gateway not in path.bridge_addresses:
         return step("route", WARNING, f"{address} is routed via the gateway {lookup.gateway}, which is not this host")
     return step("route", "ok", f"{address} is routed via the gateway {lookup.gateway} (this host)")
-
-
-def _default_route(path: TracePath) -> str:
-    """Return the commands that give a container a default route through this network."""
-    ident = "CONTAINER" if path.end.endpoint is None else quote(path.end.endpoint["ContainerID"])
-    return f"weave expose; weave detach {ident}; weave attach --default-route {ident}"
 
 
 def _egress_steps(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:

@@ -77,19 +77,15 @@ def _host(path: TracePath) -> StepReport:
 
 def _container(path: TracePath) -> Iterator[StepReport]:
     end, inside, name = path.end, path.kernel.inside, path.interface
+    ident = quote(end.report()["ContainerID"])
     if inside is None and path.kernel.read_error:
         yield step("container", WARNING, f"cannot inspect {end.title}: {path.kernel.read_error}")
     elif inside is None:
         yield step("container", BROKEN, f"{name} is missing in {end.title}, or belongs to another network",
-                   "detach the container and attach it again", _reattach_command(path))
+                   "detach the container and attach it again", f"weave detach {ident}; weave attach {ident}")
     else:
         yield from list(_wrong_inside(path, inside)) or [step(
             "container", "ok", f"{name} is up, on the bridge, with {end.address}, {inside.mac} and MTU {inside.mtu}")]
-
-
-def _reattach_command(path: TracePath) -> str:
-    ident = "" if path.end.endpoint is None else quote(path.end.endpoint["ContainerID"])
-    return f"weave detach {ident}; weave attach {ident}" if ident else ""
 
 
 def _wrong_inside(path: TracePath, inside: InsideState) -> Iterator[StepReport]:
@@ -192,9 +188,7 @@ def _link_summary(link: LinkReport) -> str:
 
 def service_steps(path: TracePath) -> Iterator[StepReport]:
     """Yield the step that checks for a listener on the destination port, if the user specified a port."""
-    if path.kernel.netns is None:
-        return
-    if path.flow.is_back and path.flow.is_chosen and path.flow.port:
+    if path.kernel.netns is not None and path.flow.is_back and path.flow.is_chosen and path.flow.port:
         yield _service(path, path.kernel.netns)
 
 

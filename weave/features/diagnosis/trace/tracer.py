@@ -28,6 +28,7 @@ from weave.features.diagnosis.trace.policy import PolicyController
 from weave.features.diagnosis.trace.steps import steps
 from weave.mesh.service import MeshService
 from weave.names import PeerName
+from weave.system.concurrency import gather
 from weave.wire import Plain
 
 REPAIRABLE = frozenset({"host", "container", "neighbour", "forwarding"})
@@ -54,16 +55,9 @@ class Tracer:
 
     async def between(self, report: Report, src: End, other: End, flow: Flow) -> TraceReport:
         """Trace the forward and return paths between two endpoints."""
-        directions: dict[bool, DirectionReport] = {}
-
-        async def follow(end: End, far: End, *, is_back: bool) -> None:
-            directions[is_back] = await self.direction(report, end, far, replace(flow, is_back=is_back))
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(lambda: follow(src, other, is_back=False))
-            if other.endpoint is not None:
-                nursery.start_soon(lambda: follow(other, src, is_back=True))
-        return {"From": src.report(), "To": other.report(), DIRECTIONS: [directions[key] for key in sorted(directions)]}
+        sides = [(src, other, flow), *([(other, src, replace(flow, is_back=True))] if other.endpoint else [])]
+        return {"From": src.report(), "To": other.report(),
+                DIRECTIONS: await gather(lambda side: self.direction(report, *side), sides)}
 
     async def direction(self, report: Report, end: End, other: End, flow: Flow) -> DirectionReport:
         """Trace the packets that one endpoint sends, on the host of that endpoint."""
