@@ -17,6 +17,7 @@ from tests.system.underlay import MACHINES, WAN
 from tests.system.verdict import Result, disagreement
 from weave.api.client import Refused
 from weave.lab.lab import ETC_NETNS
+from weave.lab.state import make_directory
 
 CHECK_HOST = "h3"
 NAMED_TRAFFIC = (Traffic.GET, Traffic.STREAM, Traffic.UDP)
@@ -68,7 +69,7 @@ def _write_resolvers(site: Deployment) -> None:
     for client in (client for client in Client if client.is_container):
         if not (site.setup.docker and client is Client.C3):
             directory = ETC_NETNS / site.container_netns(client)
-            directory.mkdir(parents=True, exist_ok=True)
+            make_directory(directory)
             (directory / "resolv.conf").write_text(f"nameserver {site.resolvers[client.host or '']}\n")
 
 

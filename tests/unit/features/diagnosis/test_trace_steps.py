@@ -148,7 +148,7 @@ ROUTES = [
 @pytest.mark.parametrize(("kernel", "destination", "state", "text"), ROUTES, ids=[text for *_, text in ROUTES])
 def test_where_a_container_sends_it(kernel: KernelState, destination: str, state: str, text: str) -> None:
     reported = network()
-    reported["Endpoints"][0]["Addresses"] = ["10.32.0.9/16"]
+    next(row for row in reported["Endpoints"] if row["ContainerID"] == "c0ffee")["Addresses"] = ["10.32.0.9/16"]
     step = found(kernel, destination=destination, reported=reported)["route"]
     assert step[0] == state
     assert text in step[1]
@@ -382,7 +382,7 @@ def test_routed_packets_do_not_matter_where_the_kernel_filters_no_bridges() -> N
 SERVICES = [
     ([("0.0.0.0", 80)], "ok", "a process in 10.32.0.9 listens on tcp/80"),
     ([("::", 80)], "ok", "listens on tcp/80"),
-    ([("127.0.0.1", 80)], "broken", "listens on tcp/80 only at 127.0.0.1; bind the server to 0.0.0.0"),
+    ([("127.0.0.1", 80)], "broken", "listens on tcp/80 only at 127.0.0.1; bind the server to all addresses"),
     ([("0.0.0.0", 8080), ("127.0.0.1", 5432)], "broken", "nothing listens on tcp/80 in 10.32.0.9 (open ports: 8080)"),
     ([], "broken", "nothing listens on tcp/80 in 10.32.0.9; start the server"),
 ]
