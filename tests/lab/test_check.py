@@ -3,6 +3,7 @@
     h1: web        h2: db        h3: far        app labels are the names; a policy controller on each host
 """
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -13,11 +14,13 @@ import pytest
 from tests.lab.policy import Controllers, controllers, from_app, policy
 from tests.lab.world import LAB, SILENCE_S, TRUSTED, World
 from weave.lab.names import namespace, underlay_address
+from weave.lab.probes import background
 
 pytestmark = LAB
 H1, H2 = underlay_address(1), underlay_address(2)
 RECOVERY_S = 200.0
 """VXLAN is tried again 10 s after its first failure. The delay doubles with each further failure in this module."""
+SERVE = "import socket; s = socket.create_server(('', 9999)); [s.accept()[0].close() for _ in iter(int, 1)]"
 FILTER = """nft -f - <<'END'
 table {family} userfw {{
 chain c {{
@@ -208,6 +211,36 @@ def test_check_inspects_the_name_server_of_a_container(place: Place) -> None:
         assert "and it is not weave DNS" in place.check("web", "db")[1]
     finally:
         conf.write_text(before)
+
+
+# -- services and VIPs ------------------------------------------------------------------------------------------------
+
+def test_check_probes_a_service_at_the_addresses_that_its_clients_use(place: Place) -> None:
+    net, vip = place.net, str(underlay_address(50))
+    for host in ("h1", "h2"):
+        net.weave(host, "expose")
+    net.weave("h1", "service", "add", "shop", "80:9999", "--of=db", "--check=none", f"--external-ip={vip}",
+              "--prefer-host=h1")
+    try:
+        net.wait("h1", lambda seen: [row["Holder"] for row in seen["Outside"]] == ["h1"], "does not own the VIP")
+        place.sees("BROKEN service on h2: nothing listens on tcp/9999 in db", "web", "shop")
+        with background(net.lab, "db", sys.executable, "-ISc", SERVE):
+            place.sees(f"ok: lan reaches shop ({vip})\ntried: lan ({underlay_address(3)})", "lan", "shop")
+            with broken(place, filtered("", "h1", "forward", "tcp dport 9999 drop", "", "")):
+                place.sees(f"BROKEN firewall on h1: the external IP {vip} of shop does not work: a rule in chain c")
+    finally:
+        net.weave("h1", "service", "rm", "shop")
+        for host in ("h1", "h2"):
+            net.weave(host, "hide")
+
+
+def test_an_unused_nic_and_a_smaller_mtu_are_no_faults(place: Place) -> None:
+    spare = Break("", "h1", f"ip link add aaa0 type veth peer name aaa1; ip address add {H1}/23 dev aaa0",
+                  "ip link del aaa0", "", "")
+    with broken(place, spare), place.net.box("h2", "small") as box:
+        address = place.net.weave("h2", "attach", "--mtu=1280", box.netns).split()[0]
+        place.sees("ok: web reaches", "web", address)
+        place.sees("ok: 3 hosts, 4 containers")
 
 
 # -- hosts ------------------------------------------------------------------------------------------------------------

@@ -115,6 +115,8 @@ class Checker:
             lost = await self._lost_containers(unknown)
             if lost is not None:
                 return lost
+            if "." not in destination or source in unknown or is_registered_here(report, destination):
+                raise
             resolved = await self._resolve_external(report, source, destination)
             if isinstance(resolved, dict):
                 return resolved
@@ -193,10 +195,7 @@ class Checker:
         return [*checked, *probed]
 
     async def _lost_containers(self, args: Sequence[str]) -> CheckReport | None:
-        """Return a report on the containers in `args` that lost their weave interface when they restarted.
-
-        Return None if `args` names no such container.
-        """
+        """Return a report on the containers in `args` that have lost their weave interface; None if there are none."""
         if any("." in arg for arg in args):
             return None  # an external name
         report = await self.everywhere()
@@ -210,7 +209,7 @@ class Checker:
         Return the source and destination endpoints, or a failure report if the name does not resolve.
         """
         src, _ = find_ends(report, source, str(EXTERNAL[4]))
-        if "." not in name or src.is_host or not src.is_local or is_registered_here(report, name):
+        if src.is_host or not src.is_local:
             find_ends(report, source, name)  # raises an error that explains what is wrong with the name
         steps, addresses = await self._paths.resolve(report, src, name)
         if addresses:
