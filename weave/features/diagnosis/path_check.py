@@ -98,7 +98,9 @@ class Paths:
         if failed and (reasons := [*_unserved(dst, failed[0])] or self._parts.explain(src.endpoint, dst.address)):
             path["Trace"][DIRECTIONS][0]["Steps"] += reasons
             return path
-        for flow in failed or flows[:1]:
+        is_healthy = all(item["Step"] != QUALITY for item in path["Names"]) and all(
+            item["Answered"] in (0, item["Sent"]) for item in path["Packets"])
+        for flow in failed or [replace(flows[0], is_healthy=is_healthy)]:
             path["Trace"] = await trace(flow)
             path["Packets"].sort(key=lambda item, title=flow.title: item["Flow"] != title)  # type: ignore[misc]
             if not is_denied(path["Trace"]):

@@ -1,10 +1,10 @@
 """The tables that isolate container networks. Lab tests send packets through them."""
 
 from dataclasses import replace
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 
 from weave.addresses import IPNetwork
-from weave.features.docker.isolation_ruleset import Host, isolation_tables, outermost
+from weave.features.docker.isolation_ruleset import Host, is_isolated, isolation_tables, outermost
 
 FRONT, BACK = ip_network("10.40.1.0/24"), ip_network("10.40.2.0/24")
 HOST = Host("weave", "02:00:00:00:00:01")
@@ -34,3 +34,10 @@ def test_other_bridges_reach_only_exposed_subnets() -> None:
 
 def test_an_isolated_subnet_is_closed_unless_that_subnet_is_exposed() -> None:
     assert f"daddr {{ {BACK} }} counter drop" in routed_rules(FRONT, BACK, exposed=f"10.32.0.0/12 {FRONT}")
+
+
+def test_a_destination_is_isolated_from_a_container_outside_its_network() -> None:
+    subnets, one, other = [ip_network("10.40.1.0/24"), ip_network("10.40.2.0/24")], "10.40.1.2", "10.40.2.2"
+    assert is_isolated(subnets, [ip_address(one)], ip_address(other))
+    assert not is_isolated(subnets, [ip_address(one), ip_address("10.40.2.3")], ip_address(other))
+    assert not is_isolated(subnets, [ip_address(one)], ip_address("192.0.2.1"))

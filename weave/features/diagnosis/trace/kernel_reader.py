@@ -64,14 +64,17 @@ class KernelReader:
             netns = await self.inside(end, partial(kernel.namespace_state, other.address, flow.protocol,
                                                    0 if flow.is_back else flow.port))
             if not end.is_host:
-                facts, loss_causes = await self._container(end, other, netns)
+                facts = await self._container(end, netns)
+            if facts is not None and not flow.is_healthy:
+                loss_causes = await self.inside(end, partial(loss_causes_on, [facts.interface],
+                                                             [end.address, other.address]))
         except WeaveError as exc:
             read_error = str(exc)
         return KernelState(inside, entries, read_error, end.is_host or self._datapath.are_admitted([end.address]),
                            self._routes_subnets, netns, await self._host(end, other),
                            self.port_of(other) if other.is_local else device, self._vxlan_port, where,
                            facts, self._is_guarded, loss_causes, await self._sleeve(other),
-                           await self._loss_causes(end, other))
+                           LossCauses() if flow.is_healthy else await self._loss_causes(end, other))
 
     async def _sleeve(self, other: End) -> ProcessFacts | None:
         """Return the state of the sleeve process, if the link to the remote host is in sleeve mode."""
@@ -80,14 +83,11 @@ class KernelReader:
             return None
         return await trio.to_thread.run_sync(find_process, str(self._sleeve_socket))
 
-    async def _container(self, end: End, other: End, netns: NamespaceState) -> tuple[ContainerFacts | None, LossCauses]:
-        """Return a container's state, and the possible causes of packet loss in its network namespace."""
-        attached = self._attachment(end)
-        if attached is None:
-            return None, LossCauses()
+    async def _container(self, end: End, netns: NamespaceState) -> ContainerFacts | None:
+        if (attached := self._attachment(end)) is None:
+            return None
         inside = await self.inside(end, partial(interface_state, attached.interface, netns.listeners))
-        found = await self.inside(end, partial(loss_causes_on, [attached.interface], [end.address, other.address]))
-        return None if inside is None else self._facts(attached, end.title, inside, kernel.device_mtus()), found
+        return None if inside is None else self._facts(attached, end.title, inside, kernel.device_mtus())
 
     async def _loss_causes(self, end: End, other: End) -> LossCauses:
         """Return causes of packet loss on this host."""

@@ -2,7 +2,7 @@
 
     request   "f", "t": addresses (4 or 16 bytes); "p": protocol; "n": port; "c": whether the user chose the port;
               "b": whether this is the return path; "r": whether to repair first; "w": the user's names for both ends;
-              "d": whether to resolve the destination's name
+              "d": whether to resolve the destination's name; "h": whether all probes have passed
     response  "s": list of [step, state, text]; "d": for each step an empty list, or [cause, remedy, command, seen]
 
 Unknown keys are ignored. A request requires only the addresses. Strings that are shown to users must be printable and
@@ -47,7 +47,7 @@ def encode_request(request: TraceRequest) -> Mapping[str, Plain]:
     flow = request.flow
     return {"f": request.source.packed, "t": request.destination.packed, "p": flow.protocol, "n": flow.port,
             "c": flow.is_chosen, "b": flow.is_back, "r": flow.repairs, "d": flow.resolves,
-            "w": [arg[:MAX_TEXT] for arg in request.args]}
+            "h": flow.is_healthy, "w": [arg[:MAX_TEXT] for arg in request.args]}
 
 
 def decode_request(body: Mapping[str, object]) -> TraceRequest:
@@ -57,7 +57,8 @@ def decode_request(body: Mapping[str, object]) -> TraceRequest:
                 expect_bool(body.get("c", False), "whether a port was chosen"),
                 expect_bool(body.get("b", False), "whether it is a reply"),
                 expect_bool(body.get("r", False), "whether to repair"),
-                expect_bool(body.get("d", True), "whether to resolve the name"))
+                expect_bool(body.get("d", True), "whether to resolve the name"),
+                expect_bool(body.get("h", False), "whether the probes passed"))
     one, other = expect_list(body.get("w", ["", ""]), "two names", size=2)
     args = expect_str(one, "a name", most=MAX_TEXT), expect_str(other, "a name", most=MAX_TEXT)
     return TraceRequest(decode_address(body.get("f")), decode_address(body.get("t")), flow, args)

@@ -33,6 +33,8 @@ class Flow:
     """The router reconciles the kernel state before it reports a broken step."""
     resolves: bool = True
     """The source also resolves the name of the destination."""
+    is_healthy: bool = False
+    """All probes have passed, so the trace skips tc filters, qdiscs and IPsec policies, which are slow to read."""
 
     @property
     def title(self) -> str:
