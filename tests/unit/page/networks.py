@@ -13,7 +13,7 @@ from weave.api.check import conclude, finding
 from weave.api.server.serve import serve_public
 from weave.features.diagnosis.findings.mesh import mesh_findings, unreachable_hosts
 from weave.features.diagnosis.findings.network import denials, overview
-from weave.features.diagnosis.findings.services import service_findings
+from weave.features.services.findings import service_findings
 from weave.page import Access, page_routes
 
 Row = dict[str, Any]
