@@ -21,7 +21,7 @@ from weave.lab.state import make_directory
 
 CHECK_HOST = "h3"
 NAMED_TRAFFIC = (Traffic.GET, Traffic.STREAM, Traffic.UDP)
-CONCURRENT_CHECKS = 4
+CONCURRENT_CHECKS = 8
 """A check mostly waits for its probes."""
 TIMEOUT_S = 90.0
 
@@ -74,8 +74,9 @@ def _write_resolvers(site: Deployment) -> None:
 
 
 def _host(case: Case) -> str:
-    """Return the host on which to run the check. After a final event, only the client's own host reaches the client."""
-    return (case.cell.client.host if case.event in FINAL_EVENTS else None) or CHECK_HOST
+    """Return the host on which to run the check: for IPv6 h3, which then asks the client's host to send the probes."""
+    is_local = case.cell.family == 4 or case.event in FINAL_EVENTS  # h3 may not reach the client's host
+    return (case.cell.client.host if is_local else None) or CHECK_HOST
 
 
 def _query(site: Deployment, case: Case) -> dict[str, str]:

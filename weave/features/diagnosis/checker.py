@@ -24,6 +24,7 @@ from weave.controllers.rpc import CHECK, CHECKS_FEATURE, Body, RpcChannel, call_
 from weave.features.diagnosis.bundles import Bundles
 from weave.features.diagnosis.conclusion import (
     failed_flows,
+    is_answered,
     is_partly_open,
     is_unexplained,
     passes,
@@ -31,7 +32,6 @@ from weave.features.diagnosis.conclusion import (
     tolerate_denials,
 )
 from weave.features.diagnosis.facts import ArpReplies
-from weave.features.diagnosis.findings.containers import owners_of
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.findings.network import denials, outdated, overview, titled, unresponsive_router
@@ -50,6 +50,7 @@ from weave.features.diagnosis.trace.endpoints import (
     find_pairs,
     is_known,
     is_registered_here,
+    named_end,
 )
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import decode_findings, decode_settings, encode_findings, encode_settings
@@ -72,8 +73,8 @@ MAX_ADDRESSES = 8
 """The maximum number of addresses of one name that are probed."""
 MAX_BACKENDS = 6
 """The maximum number of backends of a service that are probed one by one."""
-RETRY_DEADLINE_S = 25.0
-"""The time after which a path is not checked again. The API ends a request after 30 s."""
+RETRY_DEADLINE_S = {True: 25.0, False: 10.0}
+"""When a repeated check is abandoned: for `weave check FROM TO`, and for the probes of plain `weave check`."""
 STRUCTURED = 2
 """The format version in which a finding has separate fields for cause, fix and evidence."""
 Flows = Callable[[FlowQuery], Awaitable[Sequence[FlowReport]]]
@@ -142,7 +143,7 @@ class Checker:
                      if dst.address.version == pairs[0][1].address.version]  # IPv6 would only repeat a fault of IPv4
             return path_report([path for paths in found for path in paths] if all(map(passes, first)) else first)
 
-        report, deadline = self._report(), trio.current_time() + RETRY_DEADLINE_S
+        report, deadline = self._report(), trio.current_time() + RETRY_DEADLINE_S[is_thorough]
         found = await check_all()
         with trio.move_on_at(deadline):
             for delay_s in SETTLE_S:
@@ -169,18 +170,17 @@ class Checker:
         if server is None:
             return [await self._paths.check(src, dst, flows if not flow.port else [*flows, PING], served)]
         path = await self._paths.check(src, dst, flows, served)
-        is_answered = passes(path) and all(item["Answered"] for item in path["Packets"])
-        if path["Trace"][DIRECTIONS][0]["Steps"] or (is_answered and (server.is_pinned or not is_thorough)):
+        is_working = all(map(is_answered, path["Packets"]))
+        if path["Trace"][DIRECTIONS][0]["Steps"] or (is_working and (server.is_pinned or not is_thorough)):
             return [path]
         report, failed = self._report(), failed_flows(path)
         targets = [replace(item, port=port, resolves=False)
                    for item in sorted(flows, key=lambda item: item.title not in failed)
                    if (port := server.target(item.protocol, item.port))][:MAX_SERVICES]
-        owners = owners_of(report)
-        backends = [at_address(report, address, owners.get(str(address), "").rpartition(" on ")[0])
-                    for address in server.backends if address != src.address and address in (src.network or ())]
+        backends = [item for item in server.backends if item != src.address and item in (src.network or ())]
         tried = [*targets, PING] if is_thorough else targets
-        return [path, *await gather(lambda end: self._paths.check(src, end, tried, targets), backends[:MAX_BACKENDS])]
+        return [path, *await gather(lambda item: self._paths.check(src, named_end(report, item), tried, targets),
+                                    backends[:MAX_BACKENDS])]
 
     async def _own_findings(self, report: Report, *, is_initiator: bool) -> list[FindingReport]:
         """Return the findings of this host, of its features, and of its probes. The initiator probes the VIPs."""

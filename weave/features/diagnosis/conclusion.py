@@ -96,18 +96,21 @@ def is_partly_open(path: PathReport) -> bool:
     return 0 < len(failed_flows(path)) < len(path["Services"])
 
 
-def _is_proven(path: PathReport) -> bool:
-    """Return whether every served port answered. If no port is served, one answered probe is enough."""
-    answered = {item["Flow"] for item in _decisive(path)
-                if item["Answered"] and item["Verdict"]["State"] != BROKEN and not item["Flow"].startswith("sctp")}
-    return bool(answered) and answered >= {*path["Services"]}
+def is_answered(packets: PacketsReport) -> bool:
+    """Return whether all probes of a flow were answered as expected. SCTP is probed only with ICMP."""
+    return bool(packets["Answered"]) and packets["Verdict"]["State"] == "ok" and not packets["Flow"].startswith("sctp")
 
 
 def passes(path: PathReport) -> bool:
-    """Return whether a path works. A UDP probe without a reply passes unless the trace has found a fault."""
+    """Return whether every served port works, or any probe if no port is served.
+
+    Silent UDP and the loss of a single probe are inconclusive: they pass unless the trace has found a fault.
+    """
+    answered = {item["Flow"] for item in _decisive(path) if is_answered(item)}
     steps = [step for direction in path["Trace"][DIRECTIONS] for step in direction["Steps"]]
-    return _is_proven(path) or (len(_decisive(path)) >= max(1, len(path["Services"])) and not failed_flows(path)
-                                and all(step["State"] != BROKEN for step in steps))
+    return (bool(answered) and answered >= {*path["Services"]}) or (
+        len(_decisive(path)) >= max(1, len(path["Services"])) and not failed_flows(path)
+        and all(step["State"] != BROKEN for step in steps))
 
 
 def _findings(path: PathReport) -> Iterator[FindingReport]:
@@ -120,6 +123,9 @@ def _findings(path: PathReport) -> Iterator[FindingReport]:
     quality = [item for item in others if item["Subject"] == QUALITY]
     lost = [found for item in _decisive(path) if (found := _finding(item["Verdict"], near)) is not None]
     lost = [{**item, "State": WARNING} for item in lost[:1]] if is_proven else lost[:1]
+    for item in lost:  # for an external destination, state how the packets left the weave network
+        item["Seen"] = "".join(step["Text"] for step in path["Trace"][DIRECTIONS][0]["Steps"]
+                               if (step["Step"], step["State"]) == ("forward", "ok"))
     if is_proven and quality:
         lost = []  # the probe bursts measure loss more accurately
     symptoms = quality if is_proven else [*lost, *quality]
@@ -150,7 +156,7 @@ def _explain(causes: Sequence[FindingReport], symptom: FindingReport) -> bool:
         return False
     if cause["State"] == WARNING:
         cause["State"] = symptom["State"]
-    cause["Seen"] = cause["Seen"] or symptom["Seen"] or symptom["Cause"]
+    cause["Seen"] = cause["Seen"] or (symptom["Subject"] == QUALITY and symptom["Seen"]) or symptom["Cause"]
     return True
 
 

@@ -17,10 +17,11 @@ from weave.api.text.hosts import EXPOSE
 from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, TraceReport, step
 from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
 from weave.errors import LocalError
+from weave.features.diagnosis.conclusion import is_answered
 from weave.features.diagnosis.path_check import TIMEOUT_S, Paths, is_denied, untraced
 from weave.features.diagnosis.prober import Prober
 from weave.features.diagnosis.trace import messages
-from weave.features.diagnosis.trace.endpoints import End, at_address
+from weave.features.diagnosis.trace.endpoints import End, at_address, named_end
 from weave.features.diagnosis.trace.path import Flow
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.mesh.service import MeshService
@@ -46,7 +47,7 @@ class LanPaths:
     async def check(self, src: End, dst: End, flows: Sequence[Flow]) -> PathReport:
         """Probe each flow from the LAN. If `src` has an address, evaluate network policy for that address."""
         report = self._report()
-        backends = [dst] if dst.server is None else [at_address(report, item) for item in dst.server.backends]
+        backends = [dst] if dst.server is None else [named_end(report, item) for item in dst.server.backends]
         owner = next((vip["Holder"] for vip in report["Outside"] if vip["Address"] == str(dst.address)), "")
         ingress = (bridge_of(report, owner, backends[0] if backends else dst) if owner else None) or dst
         hosts = {end.host for end in backends}
@@ -74,7 +75,7 @@ class LanPaths:
         results = {item["Flow"]: item for item in path["Packets"]}
 
         async def trace(flow: Flow, source: End = client if is_named else sender) -> TraceReport:
-            if source is sender and results[flow.title]["Verdict"]["State"] == "ok" and results[flow.title]["Answered"]:
+            if source is sender and is_answered(results[flow.title]):
                 return path["Trace"]
             found = await self._trace(source, dst, ingress, backends, flow)
             return {**path["Trace"], DIRECTIONS: [path["Trace"][DIRECTIONS][0], *found]}
@@ -82,7 +83,7 @@ class LanPaths:
         for flow in flows if is_named else ():
             if is_denied(await trace(flow)):
                 results[flow.title]["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: policy denies {client.title}")
-            elif not results[flow.title]["Answered"] and is_denied(await trace(flow, sender)):
+            elif not is_answered(results[flow.title]) and is_denied(await trace(flow, sender)):
                 results[flow.title]["Verdict"] = step(PACKETS, WARNING, f"{flow.title}: policy allows {client.title}, "
                                                       f"but not the probes from {sender.title}", "test from the client")
         return await self._paths.explain(sender, dst, flows, trace, path)
@@ -119,7 +120,7 @@ class LanPaths:
         decoded, report = messages.decode_request(request), self._report()
         with suppress(OSError):  # the caller then uses another host, or reports that the LAN was not tested
             if found := await self._prober.probe_from_lan(
-                    report, End(decoded.args[1], decoded.destination, None),
+                    report, self._paths.destination(report, decoded),
                     at_address(report, decoded.source, decoded.args[0]), decoded.flow):
                 return {"v": messages.encode_packets(found[:1]), "x": messages.encode_verdicts(found[:1]),
                         "f": found[1].packed}

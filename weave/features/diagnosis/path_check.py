@@ -19,7 +19,7 @@ from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport, TraceReport
 from weave.controllers.part import Parts
 from weave.controllers.rpc import MAX_CONCURRENT, Body, RpcChannel
 from weave.errors import WeaveError
-from weave.features.diagnosis.conclusion import QUALITY, is_denial
+from weave.features.diagnosis.conclusion import QUALITY, is_answered, is_denial
 from weave.features.diagnosis.findings.names import DnsResponse, ResolvConf, candidates, file_steps, names_steps
 from weave.features.diagnosis.findings.packets import unsent
 from weave.features.diagnosis.findings.quality import defects
@@ -92,14 +92,13 @@ class Paths:
 
         A flow that policy denies is traced last, because the denial may be intended and must not hide a fault.
         """
-        answered = [item["Flow"] for item in path["Packets"] if item["Answered"] and item["Verdict"]["State"] != BROKEN]
+        answered = [item["Flow"] for item in path["Packets"] if is_answered(item)]
         failed = [flow for flow in flows if flow.title not in answered
                   and (flow.title in path["Services"] or not (path["Services"] or answered))]
         if failed and (reasons := [*_unserved(dst, failed[0])] or self._parts.explain(src.endpoint, dst.address)):
             path["Trace"][DIRECTIONS][0]["Steps"] += reasons
             return path
-        is_healthy = all(item["Step"] != QUALITY for item in path["Names"]) and all(
-            item["Answered"] in (0, item["Sent"]) for item in path["Packets"])
+        is_healthy = all(item["Step"] != QUALITY for item in path["Names"])
         for flow in failed or [replace(flows[0], is_healthy=is_healthy)]:
             path["Trace"] = await trace(flow)
             path["Packets"].sort(key=lambda item, title=flow.title: item["Flow"] != title)  # type: ignore[misc]
@@ -181,12 +180,15 @@ class Paths:
         """Check a path for another router."""
         decoded, report = decode_request(request), self._report()
         src = at_address(report, decoded.source, decoded.args[0])
-        dst = replace(at_address(report, decoded.destination, decoded.args[1]), server=next(
-            (item for item in self._parts.virtual_servers() if item.address == decoded.destination), None))
         if src.endpoint is None or not src.is_local:
             raise WireError(f"the probe source {src.address} is not on this host")
-        packets, steps = await self._from_here(report, src, dst, decoded.flow)
+        packets, steps = await self._from_here(report, src, self.destination(report, decoded), decoded.flow)
         return {**encode_steps(steps), "v": encode_packets(packets), "x": encode_verdicts(packets)}
+
+    def destination(self, report: Report, request: TraceRequest) -> End:
+        """Return the destination of another router's request, which may be a service IP or a VIP."""
+        return replace(at_address(report, request.destination, request.args[1]), server=next(
+            (item for item in self._parts.virtual_servers() if item.address == request.destination), None))
 
     # -- names --------------------------------------------------------------------------------------------------------
 

@@ -119,7 +119,7 @@ class Prober:
         elif await self._bypasses_bridge(end, other):
             places = {}
         attempts = await self._reader.inside(end, partial(open_attempts, flow.transport, other.address, flow.port,
-                                                          source))
+                                                          source, is_balanced=other.is_balanced))
         outcomes, hops, far_mtu = await self._run(attempts, flow, end, other, places)
         packets = _report(flow, (end.title, other.title), outcomes, hops, end.host if other.server else other.host)
         if flow.protocol != "icmp" or not flow.is_chosen or not packets["Answered"]:
@@ -148,7 +148,7 @@ class Prober:
             route = kernel.route(EXTERNAL[other.address.version])
         if route.source is None or (ingress.is_host and route.gateway and not is_overlay):
             return None
-        attempts = open_attempts(flow.transport, other.address, flow.port)
+        attempts = open_attempts(flow.transport, other.address, flow.port, is_balanced=other.is_balanced)
         for attempt in attempts:
             attempt.leave_by_lan(route.device if is_overlay else "")
         outcomes, hops, _ = await self._run(attempts, flow, End(host, route.source, None), ingress, {"the LAN": ""})

@@ -15,7 +15,7 @@ from weave.features.diagnosis.conclusion import tolerate_denials
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.lan_check import bridge_of
-from weave.features.diagnosis.trace.endpoints import LAN, End, at_address
+from weave.features.diagnosis.trace.endpoints import LAN, End, at_address, named_end
 from weave.features.diagnosis.trace.path import ANY_FLOW, PING, Flow
 from weave.system.concurrency import gather
 
@@ -43,7 +43,8 @@ async def probe_findings(report: Report, servers: Sequence[VirtualServer], check
                 return [finding("note", "probe", host, f"{what} was not probed: {exc}")]
             return [finding(BROKEN, item["Subject"], item["Host"], f"{what} does not work: {item['Cause']}",
                             item["Remedy"], item["Command"], seen=item["Seen"])
-                    for item in found["Findings"] if item["State"] == BROKEN][:1]
+                    for item in found["Findings"]
+                    if item["State"] == BROKEN and item["Subject"] != "vip"][:1]  # the router warns of a missing owner
         return [finding(WARNING, "probe", host, f"the probes of {what} did not finish in {DEADLINE_S:g} s")]
 
     jobs = [*_egress_paths(report), *_server_paths(report, servers)]
@@ -62,11 +63,11 @@ async def _answers(bridge: End | None, gateway: End, check: Check) -> bool:
 def _egress_paths(report: Report) -> Iterator[tuple[End, End, str]]:
     """Yield the path from one local container of each egress IP to this host's default gateway."""
     for rule in report.get("Egress", ()):
-        clients = (at_address(report, ip_address(row["Address"])) for row in rule["Clients"] if rule["Holder"])
+        clients = (named_end(report, ip_address(row["Address"])) for row in rule["Clients"] if rule["Holder"])
         if (client := next((end for end in clients if end.is_local), None)) is not None:
             external = EXTERNAL[client.address.version]
             yield (client, at_address(report, kernel.route(external).gateway or external),
-                   f"the egress IP {rule['Address']} (on {rule['Holder']})")
+                   f"the egress IP {rule['Address']} (owned by {rule['Holder']})")
 
 
 def _server_paths(report: Report, servers: Sequence[VirtualServer]) -> Iterator[tuple[End, End, str]]:

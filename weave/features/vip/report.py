@@ -55,5 +55,6 @@ def explain_ownerless(reports: Iterable[VipReport], address: IPAddress) -> Itera
     for report in reports:
         if report["Address"] == str(address) and all(
                 host["State"] not in ("holds", "by BGP") for host in report["Hosts"]):
-            yield step("vip", BROKEN, f"no host owns the VIP {address} ({host_reasons(report)})",
-                       "make one host eligible to own the VIP")
+            reasons = dict.fromkeys(host["Reason"] or host["State"] for host in report["Hosts"])
+            yield step("vip", BROKEN, f"no host owns the VIP {address} ({'; '.join(reasons)})",
+                       "remove that cause, or choose another address")

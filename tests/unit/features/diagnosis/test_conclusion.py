@@ -82,6 +82,17 @@ def test_a_dead_service_ip_fails_although_its_backend_works() -> None:
     assert [item["Subject"] for item in path_report([front, path(SHUT, cause=DROP)])["Findings"]] == ["firewall"]
 
 
+def test_a_partly_answered_probe_does_not_refute_a_firewall_rule() -> None:
+    partial: PacketsReport = {**OPEN, "Answered": 2, "Verdict": step("packets", "doubt", "1 of 3 got no reply")}
+    assert outcome(path(partial, cause=DROP))[0] == "broken"
+
+
+def test_a_loss_behind_an_egress_ip_names_that_address() -> None:
+    found = path(SHUT)
+    found["Trace"]["Legs"][0]["Steps"].append(step("forward", "ok", "SNATed to the egress IP 192.0.2.60 on h2"))
+    assert outcome(found)[2] == [("broken", "packets", "SNATed to the egress IP 192.0.2.60 on h2")]
+
+
 def test_a_repair_is_no_finding() -> None:
     assert outcome(path(OPEN, cause=step("repaired", "ok", "firewall: until 9 s ago, a rule dropped")))[2] == []
 

@@ -47,6 +47,10 @@ def test_a_silent_udp_port_passes_only_if_the_datagrams_arrived(seen: list[HopRe
     assert evaluate_probes("udp/53", ENDS, ["", "", ""], None, seen, far_host)["State"] == state
 
 
+def test_a_service_of_which_some_connections_fail_is_broken() -> None:
+    assert evaluate_probes("tcp/80", ENDS, ["answered", ""] * 4, 0.25, [], "", is_served=True)["State"] == "broken"
+
+
 def test_missing_remote_counters_are_reported() -> None:
     text = evaluate_probes("icmp", ENDS, ["", ""], None, hops(2, 0)[:2], "h2")["Text"]
     assert "the packets left h1, and h2 did not report whether they arrived" in text
@@ -55,7 +59,7 @@ def test_missing_remote_counters_are_reported() -> None:
 @pytest.mark.parametrize(("outcomes", "state", "error"), [
     (["answered", "answered"], "ok", "2 packets reached db; RTT 0.25 ms"),
     (["refused", "refused"], "ok", "2 packets reached db, which refused the connections"),
-    (["answered", ""], "doubt", "1 of 2 packets between web and db got no reply"),
+    (["answered", ""], "doubt", "1 of 2 probes from web to db got no reply"),
     (["No route to host", ""], "broken", "the packets are rejected after the port of db on h2 (No route to host)"),
 ])
 def test_answers_and_errors_count(outcomes: list[str], state: str, error: str) -> None:

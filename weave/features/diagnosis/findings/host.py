@@ -159,7 +159,7 @@ def _underlay_mtu(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
         reported.add(device)
         yield _found(WARNING, MTU, f"{device} has MTU {facts.mtus[device]}, but VXLAN needs {needed}, so large "
                      "container packets are slow or lost",
-                     f"start all routers with a smaller --mtu, or raise the MTU of {device}",
+                     f"start one router with a smaller --mtu, or raise the MTU of {device}",
                      f"ip link set {device} mtu {needed}")
 
 

@@ -227,7 +227,7 @@ def no_reply(link: LinkReport, port: int) -> tuple[str, str]:
     name = link["NickName"] or link["Peer"]
     if LARGE_VANISH in link["Reason"]:
         return (f"large packets to {name} are lost, because the path MTU is smaller than the interface MTU",
-                "raise the MTU on the path, or start all routers with a smaller --mtu")
+                "raise the MTU on the path, or start one router with a smaller --mtu")
     return f"no reply from {name} on UDP {port}", f"allow UDP {port} on both hosts, and check the network between them"
 
 

@@ -128,7 +128,7 @@ def names_steps(title: str, name: str, conf: ResolvConf | None, responses: Seque
             return [_step(severity, f"{title} cannot resolve {name}: the host's upstream DNS server "
                           f"{', '.join(upstream)} does not respond or has no such record; {UPSTREAM_FIX}")]
         why = next(response.failure for response in responses if response.server == silent[0] and response.failure)
-        fix = DNS_ARGS_FIX if foreign else "check that firewall and network policy allow udp/53: `weave policy status`"
+        fix = DNS_ARGS_FIX if foreign else "to search the hosts' firewalls for the cause, run: `weave check`"
         return [_step(severity, f"{title} cannot resolve {name}: its nameserver {silent[0]} does not respond "
                       f"({why}){foreign}; {fix}")]
     if found is None and lost:
@@ -175,4 +175,3 @@ def _compared(title: str, name: str, found: DnsResponse, known: Collection[str])
 
 def _step(state: State, text: str) -> StepReport:
     return {"Step": "names", "State": state, "Text": text}
-

@@ -51,9 +51,10 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
         refused = ", which refused the connections" if "refused" in outcomes else ""
         return _step("ok", f"{flow}: {sent} packets reached {ends[1]}{refused}; RTT "
                      f"{milliseconds((rtt_ms or 0) / 1000)}")
-    if answered:
-        return _step(WARNING, f"{flow}: {sent - answered} of {sent} packets between {ends[0]} and {ends[1]} got no "
-                     "reply", "check for an overloaded host or a lossy link", "weave status links")
+    if answered:  # TCP has retransmitted, so even a lossy link rarely costs two connections
+        return _step(BROKEN if is_served and flow.startswith("tcp/") and sent - answered > 1 else WARNING,
+                     f"{flow}: {sent - answered} of {sent} probes from {ends[0]} to {ends[1]} got no reply",
+                     "to test all links and backends, run", "weave check")
     errors = Counter(outcome for outcome in outcomes if outcome)
     if errors:
         lost = _rejected(errors.most_common(1)[0][0], ends, hops)

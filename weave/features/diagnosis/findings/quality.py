@@ -38,8 +38,8 @@ def defects(found: Quality, ends: str) -> Iterator[Defect]:
     lost = found.small - found.small_replies
     share = lost / found.small
     if found.is_flapping:
-        yield Defect(BROKEN, f"the path between {ends} is flapping: {round(100 * share)}% of the packets are lost, in "
-                     "long runs", "check both hosts for link changes (`ip monitor link`) and router restarts",
+        yield Defect(BROKEN, f"the path between {ends} is flapping or failing over: {round(100 * share)}% of the "
+                     "packets are lost, in long runs", "check again; if the loss repeats, watch `ip monitor link`",
                      f"{found.small_replies} of {found.small} small packets were answered")
         return
     if lost >= MIN_LOST and share >= WARNING_LOSS:
@@ -49,7 +49,7 @@ def defects(found: Quality, ends: str) -> Iterator[Defect]:
                      f"{found.small_replies} of {found.small} small packets were answered")
     elif found.large and not found.large_replies and not found.burst_replies:
         yield Defect(BROKEN, f"large packets between {ends} are lost, but small packets pass",
-                     "the path MTU is too small: raise it, or start all routers with a smaller --mtu",
+                     "the path MTU is too small: raise it, or start one router with a smaller --mtu",
                      f"{found.small_replies} of {found.small} small packets and none of {found.large + found.burst} "
                      "large packets were answered")
     elif found.burst and found.burst - found.burst_replies >= WARNING_BURST_LOSS * found.burst:

@@ -16,7 +16,8 @@ from weave.addresses import IPAddress
 from weave.nft.hooks import LAN_PROBE
 from weave.system.checksum import with_checksum
 
-ATTEMPTS = 3
+ATTEMPTS, BALANCED_ATTEMPTS = 3, 8
+"""A load-balanced address gets more probes, because each probe tests only one backend."""
 _ECHO = Struct("!BBHHH")
 
 
@@ -80,9 +81,10 @@ class Attempt:
                 return 0
 
 
-def open_attempts(protocol: str, destination: IPAddress, port: int, source: IPAddress | None = None) -> list[Attempt]:
-    """Open `ATTEMPTS` probe sockets to one destination, in the network namespace of the calling thread."""
-    return [Attempt(protocol, destination, port, source) for _ in range(ATTEMPTS)]
+def open_attempts(protocol: str, destination: IPAddress, port: int, source: IPAddress | None = None, *,
+                  is_balanced: bool) -> list[Attempt]:
+    """Open the probe sockets to one destination, in the network namespace of the calling thread."""
+    return [Attempt(protocol, destination, port, source) for _ in range(BALANCED_ATTEMPTS if is_balanced else ATTEMPTS)]
 
 
 def echo(mark: int, size: int, *, is_v4: bool, number: int = 1) -> bytes:

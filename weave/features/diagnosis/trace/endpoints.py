@@ -45,6 +45,11 @@ class End:
         return "" if self.endpoint is None else self.endpoint["NickName"] or self.endpoint["Peer"]
 
     @property
+    def is_balanced(self) -> bool:
+        """Return whether connections to the address are spread over several backends."""
+        return self.server is not None and len(self.server.backends) > 1
+
+    @property
     def network(self) -> IPNetwork | None:
         """Return the subnet of the address, as configured on the interface."""
         if self.endpoint is None:
@@ -139,6 +144,13 @@ def at_address(report: Report, address: IPAddress, arg: str = "") -> End:
     prefix = f"{address}/"  # comparing texts is faster than parsing all addresses of all endpoints
     found = (row for row in report["Endpoints"] if any(text.startswith(prefix) for text in row["Addresses"]))
     return End(arg or str(address), address, next(found, None))
+
+
+def named_end(report: Report, address: IPAddress) -> End:
+    """Return the trace endpoint with this address, titled with its DNS name if it has one."""
+    rows = [] if report["DNS"] is None else report["DNS"]["Entries"]
+    return at_address(report, address, next(
+        (row["Hostname"].partition(".")[0] for row in rows if row["Address"] == str(address)), ""))
 
 
 def is_known(report: Report, arg: str) -> bool:
