@@ -238,14 +238,12 @@ class Checker:
         arp_replies: dict[str, ArpReplies] = {}
         host = report["Router"]["NickName"]
 
-        async def check_neighbours() -> None:
-            settings[host] = await self._host_checker.settings(report)
-            arp_replies.update(await self._host_checker.neighbours(report))
-
         async def check_host() -> None:
             local.extend(await self._own_findings(report, is_initiator=True))
 
-        async def find_denials() -> None:
+        async def check_network() -> None:
+            settings[host] = await self._host_checker.settings(report)
+            arp_replies.update(await self._host_checker.neighbours(report))
             with trio.move_on_after(FLOWS_S):
                 local.extend(denials(await self._flows(FlowQuery(denied=True))))
 
@@ -254,8 +252,7 @@ class Checker:
         old = sorted(titles[peer.name] for peer in targets if CHECKS_FEATURE not in peer.features)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(check_host)
-            nursery.start_soon(check_neighbours)
-            nursery.start_soon(find_denials)
+            nursery.start_soon(check_network)
             responses, missing = await call_all({titles[peer.name]: peer.name for peer in targets
                                                  if CHECKS_FEATURE in peer.features}, self._query_host, TIMEOUT_S
                                                 + EXTRA_TIMEOUT_S)
@@ -267,9 +264,9 @@ class Checker:
                  *neighbour_findings(host, arp_replies, {**settings, **remote_settings},
                                      [*silent, *unreachable_hosts(report)]),
                  *(unresponsive_router(name, host) for name in silent), *(outdated(name) for name in old)]
-        unreachable = unreachable_hosts(report)
         return conclude(without_harmless(in_order(found)), hosts=[host, *responses],
-                        silent=[*silent, *old, *unreachable], summary=overview(report, 1 + len(responses)))
+                        silent=[*silent, *old, *unreachable_hosts(report)],
+                        summary=overview(report, 1 + len(responses)))
 
     async def _query_host(self, peer: PeerName, host: str) -> HostResponse:
         """Request another host's findings. Extend the timeout if that host's router answers a liveness query."""

@@ -65,8 +65,6 @@ class HostChecker:
 
         async def check_host() -> None:
             found.extend(await self._check_host(report, host))
-
-        async def probe_name_servers() -> None:
             found.extend(upstream_findings(host, await _name_servers(report["DNS"])))
 
         async def find_spoofing() -> None:
@@ -75,7 +73,6 @@ class HostChecker:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(check_host)
             nursery.start_soon(find_spoofing)
-            nursery.start_soon(probe_name_servers)
             report, measured = await self._meter.measure(report, is_initiator=is_initiator)
         known = {token for item in found for token in item["Cause"].replace(",", " ").split()}
         new = [item for item in spoofed if (item.mac or str(item.address)) not in known]

@@ -8,7 +8,6 @@ The destination's router gets two requests: `watch` starts a capture before the 
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
-from dataclasses import replace
 from functools import partial
 
 import trio
@@ -192,8 +191,9 @@ class Prober:
         assert other.endpoint is not None
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
             body = await self._calls.call(PeerName(other.endpoint["Peer"]), {"o": "count", "w": capture})
-            found = [_count(row) for row in expect_list(body.get("c"), "counts", most=MAX_PLACES)]
-            return [replace(count, place=count.place.replace(str(other.address), other.title)) for count in found]
+            rows = [expect_list(row, "a count", size=3) for row in expect_list(body.get("c"), "hops", most=MAX_PLACES)]
+            return [Count(expect_str(place, "a place").replace(str(other.address), other.title),
+                          expect_int(probes, "a count"), expect_int(back, "a count")) for place, probes, back in rows]
         return []
 
 
@@ -238,8 +238,3 @@ def _probe(request: Body) -> ProbePacket:
         raise WireError("invalid capture request: the addresses must be of the same IP version")
     return ProbePacket(str(protocol), source, destination,
                        tuple(expect_int(mark, "a mark", high=0xFFFF) for mark in marks))
-
-
-def _count(row: object) -> Count:
-    place, probes, replies = expect_list(row, "a count", size=3)
-    return Count(expect_str(place, "a place"), expect_int(probes, "a count"), expect_int(replies, "a count"))

@@ -6,12 +6,12 @@ from dataclasses import replace
 import trio
 
 from weave.addresses import ip_address
-from weave.api.check import CheckReport, FindingReport, finding
+from weave.api.check import CheckReport, FindingReport, finding, is_broken
 from weave.api.report import Report
 from weave.api.trace import BROKEN, WARNING
 from weave.api.virtual_servers import VirtualServer
 from weave.errors import WeaveError
-from weave.features.diagnosis.conclusion import tolerate_denials
+from weave.features.diagnosis.conclusion import is_denial
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.lan_check import bridge_of
@@ -38,19 +38,27 @@ async def probe_findings(report: Report, servers: Sequence[VirtualServer], check
                 if dst.server is None and not await _answers(bridge_of(report, host, src), dst, check):
                     return [finding("note", "probe", host, f"{what} was not probed: this host has no default gateway "
                                     "with a routable address that answers ping")]
-                found = tolerate_denials(await check(src, dst, QUICK_PING if dst.server is None else ANY_FLOW))
+                found = await check(src, dst, QUICK_PING if dst.server is None else ANY_FLOW)
+                if dst.server is None and is_broken(found):  # the gateway may answer ping only from known addresses
+                    found = await check(src, dst, replace(ANY_FLOW, resolves=False))
             except WeaveError as exc:
                 return [finding("note", "probe", host, f"{what} was not probed: {exc}")]
-            return [finding(BROKEN, item["Subject"], item["Host"], f"{what} does not work: {item['Cause']}",
-                            item["Remedy"], item["Command"], seen=item["Seen"])
-                    for item in found["Findings"]
-                    if item["State"] == BROKEN and item["Subject"] != "vip"][:1]  # the router warns of a missing owner
+            return first_fault(found, what)
         return [finding(WARNING, "probe", host, f"the probes of {what} did not finish in {DEADLINE_S:g} s")]
 
     jobs = [*_egress_paths(report), *_server_paths(report, servers)]
     found = [item for some in await gather(probe, jobs[:MAX_ADDRESSES]) for item in some]
     return found + [finding("note", "probe", host, f"only {MAX_ADDRESSES} of {len(jobs)} VIPs and service IPs were "
                             "probed", "to probe one, run", "weave check lan ADDRESS")] * (len(jobs) > MAX_ADDRESSES)
+
+
+def first_fault(found: CheckReport, what: str) -> list[FindingReport]:
+    """Return the first fault of a probed path, except a denial by policy and a missing owner, of which routers warn."""
+    is_complete = all(item["Subject"] != "router" for item in found["Findings"])  # a silent router may hide a denial
+    return [finding(BROKEN if is_complete else WARNING, item["Subject"], item["Host"],
+                    f"{what} does not work: {item['Cause']}", item["Remedy"], item["Command"], seen=item["Seen"])
+            for item in found["Findings"] if item["State"] == BROKEN and item["Subject"] != "vip"
+            and not is_denial(item["Subject"], item["Cause"])][:1]
 
 
 async def _answers(bridge: End | None, gateway: End, check: Check) -> bool:

@@ -10,6 +10,7 @@ from weave.api.check import PacketsReport, PathReport
 from weave.api.text.check import tried
 from weave.api.trace import StepReport, step
 from weave.features.diagnosis.conclusion import path_report, tolerate_denials
+from weave.features.diagnosis.vip_check import first_fault
 
 
 def sent(flow: str, answered: int, *, arrived: int = 3) -> PacketsReport:
@@ -91,6 +92,13 @@ def test_a_loss_behind_an_egress_ip_names_that_address() -> None:
     found = path(SHUT)
     found["Trace"]["Legs"][0]["Steps"].append(step("forward", "ok", "SNATed to the egress IP 192.0.2.60 on h2"))
     assert outcome(found)[2] == [("broken", "packets", "SNATed to the egress IP 192.0.2.60 on h2")]
+
+
+def test_the_probe_of_a_vip_reports_faults_but_no_denials() -> None:
+    silent = path(SHUT, cause=step("router", "doubt", "the router of h2 does not respond"))
+    assert [[item["State"] for item in first_fault(path_report(paths), "the VIP")] for paths in (
+        [path(SHUT, cause=DENIAL)], [path(SHUT, cause=DENIAL), path(SHUT, cause=DROP)], [silent])] == [
+        [], ["broken"], ["doubt"]]
 
 
 def test_a_repair_is_no_finding() -> None:

@@ -12,6 +12,8 @@ from weave.api.report import VXLAN_FAILED
 from weave.features.diagnosis.facts import BridgePort, DiskFacts, HostFacts, HostNetwork, ProcessFacts, RouteLookup
 from weave.features.diagnosis.findings.host import host_findings, underlay_addresses
 from weave.features.diagnosis.findings.offline import kernel_finding, report_without_router, router_finding
+from weave.features.diagnosis.firewall.evaluator import TracedPacket
+from weave.features.diagnosis.firewall.required_flows import RequiredFlow, drops, forwarded
 from weave.features.diagnosis.firewall.ruleset import ListedChain, ListedRuleset
 
 H2, C2 = ip_address("10.0.0.9"), ip_address("10.40.0.1")
@@ -131,3 +133,9 @@ def test_a_source_address_that_the_peer_does_not_expect_is_reported(source: str,
                                   ip_address("10.0.0.1"): RouteLookup(device)})
     texts = [item["Text"] for item in host_findings(seen, facts, vxlan_port=6784, is_gateway=True)]
     assert ["from 10.0.0.111" in text and "`src 10.0.0.1`" in text for text in texts] == [True] * count
+
+
+def test_a_fix_matches_only_the_interfaces_that_its_hook_knows() -> None:
+    flow = RequiredFlow(TracedPacket("tcp", 443, C2, H2), forwarded(4, "weave", "eth0"), "", iif="weave", oif="eth0")
+    [drop] = drops(dropping("prerouting").network.rules, [flow])
+    assert drop.command == "nft insert rule inet fw x iifname weave tcp dport 443 accept"

@@ -46,7 +46,7 @@ FOREIGN = ResolvConf(("192.0.2.53",))
     (ResolvConf((WEAVE_DNS,)), [DnsResponse(WEAVE_DNS, "db.", failure="NXDOMAIN")], "broken",
      "add its domain to `search`"),
     (ResolvConf((WEAVE_DNS,)), [DnsResponse(WEAVE_DNS, "db.", failure="Connection refused")], "broken",
-     "network policy allow udp/53"),
+     "firewalls for the cause"),
     (CONF, [DnsResponse(WEAVE_DNS, "db.", ("203.0.113.7",))], "broken",
      "but its address on the weave network is 10.40.0.1"),
 ])

@@ -141,7 +141,7 @@ ROUTES = [
     (gateway(), "192.0.2.1", "ok", "192.0.2.1 is routed via the gateway 10.32.0.1"),
     (KERNEL, "c2", "ok", "10.40.0.1 is on-link"),
     (routed("eth1"), "192.0.2.1", "ok", "routes 192.0.2.1 via eth1, outside the weave network"),
-    (NO_ROUTE, "192.0.2.1", "broken", "--default-route c0ffee"),
+    (NO_ROUTE, "192.0.2.1", "broken", "`ip route add default via 10.32.0.1`"),
 ]
 
 

@@ -50,7 +50,7 @@ def denials(flows: Sequence[FlowReport]) -> Iterator[FindingReport]:
     first = denied[0]
     ends = " -> ".join(end["Name"] or end["Address"] for end in (first["From"], first["To"]))
     reason = f" by {first['Policy']}" if first["Policy"] else ""
-    yield finding("note", "policy", "", f"network policy denies connections between {len(pairs)} "
+    yield finding("note", "policy", "", f"network policy has denied connections between {len(pairs)} "
                   f"pair{'' if len(pairs) == 1 else 's'} of endpoints, such as {ends} "
                   f"{first['Protocol']}/{first['Port']}{reason}",
                   "to list the denied connections, run", "weave flows --denied")

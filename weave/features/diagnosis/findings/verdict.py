@@ -90,6 +90,5 @@ def _links_once(findings: Sequence[FindingReport]) -> Iterable[FindingReport]:
 
 def _merge_hosts(item: FindingReport, hosts: Sequence[str]) -> FindingReport:
     """Merge identical findings of several hosts into one finding, which `weave check --fix` does not repair."""
-    shown = ", ".join(hosts[:MAX_HOSTS])
-    together = shown if len(hosts) <= MAX_HOSTS else f"{shown} and {len(hosts) - MAX_HOSTS} others"
-    return {**item, "Host": together, "Safe": False}
+    more = f" and {len(hosts) - MAX_HOSTS} others" if len(hosts) > MAX_HOSTS else ""
+    return {**item, "Host": ", ".join(hosts[:MAX_HOSTS]) + more, "Safe": False}

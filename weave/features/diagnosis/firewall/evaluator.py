@@ -63,6 +63,7 @@ class DroppedAt:
     verb: str
     """`drop`, `reject` or `notrack`."""
     is_certain: bool
+    stage: HookPoint
 
 
 @dataclass(slots=True)
@@ -93,7 +94,7 @@ def find_drop(rules: ListedRuleset, packet: TracedPacket, path: Sequence[HookPoi
         if isinstance(verdict, DroppedAt):
             return verdict
         if verdict == "" and chain.policy == "drop":
-            return DroppedAt(chain, None, "drop", is_certain=not walk.may_be_accepted)
+            return DroppedAt(chain, None, "drop", is_certain=not walk.may_be_accepted, stage=walk.stage)
     return None
 
 
@@ -115,10 +116,10 @@ def _run(walk: _Walk, chain: ListedChain, depth: int) -> DroppedAt | str:
         for verb, target in _verdicts(walk, rule):
             if matches is None:
                 if verb in ("drop", "reject") and _is_sampled(walk, rule):
-                    walk.partial_drop = walk.partial_drop or DroppedAt(chain, rule, verb, is_certain=False)
+                    walk.partial_drop = walk.partial_drop or DroppedAt(chain, rule, verb, False, walk.stage)
                 walk.may_be_accepted |= verb in ("accept", "jump", "goto")
             elif verb in ("drop", "reject", "notrack"):
-                return DroppedAt(chain, rule, verb, not walk.may_be_accepted)
+                return DroppedAt(chain, rule, verb, not walk.may_be_accepted, walk.stage)
             elif verb in ("accept", "queue"):
                 return "accept"
             elif verb == "return":

@@ -23,7 +23,7 @@ def cause(drop: DroppedAt, what: str) -> str:
 
 def remedy(drop: DroppedAt, packet: TracedPacket, *, iif: str = "", oif: str = "", last_port: int = 0) -> str:
     """Return the command that inserts an accept rule for the packet, for all ports up to `last_port`."""
-    chain = drop.chain
+    chain, iif, oif = drop.chain, drop.stage.iif and iif, drop.stage.oif and oif  # a hook may know only one interface
     last = last_port if last_port > packet.port else 0
     if chain.command:
         table = chain.table.removesuffix(LEGACY)

@@ -97,6 +97,7 @@ class EchoBurst:
                 self._send(number, is_large=False, targets=silent)
                 await trio.sleep(LATE_INTERVAL_S)
             nursery.cancel_scope.cancel()
+        self._drain()
         return {target.address: self._quality(target) for target in self._targets.values()}
 
     def close(self) -> None:
@@ -113,7 +114,12 @@ class EchoBurst:
     async def _receive(self) -> None:
         while True:
             await trio.lowlevel.wait_readable(self._socket)
-            with suppress(OSError):
+            self._drain()
+
+    def _drain(self) -> None:
+        """Read all queued replies, so that a stall of this process does not count as packet loss."""
+        with suppress(OSError):
+            for _ in range(MAX_TARGETS * (FIRST_LATE + LATE)):
                 self._record_reply(*self._socket.recvmsg(64, 64))
 
     def _record_reply(self, reply: bytes, ancillary: list[tuple[int, int, bytes]], _: int,

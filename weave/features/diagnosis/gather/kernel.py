@@ -75,17 +75,12 @@ def routes(addresses: Iterable[IPAddress]) -> tuple[Mapping[IPAddress, RouteLook
 def device_mtus() -> Mapping[str, int]:
     """Return the MTU of each network device."""
     with Netlink() as netlink:
-        links = list_links(netlink)
-    return {link.name: link.mtu for link in links}
+        return {link.name: link.mtu for link in list_links(netlink)}
 
 
 def host_network(bridge: str, source: IPAddress | None = None, underlay: IPAddress | None = None,
                  external: IPAddress | None = None) -> HostNetwork:
-    """Read the host's firewall rules, sysctls and bridge ports, and look up two routes.
-
-    The routes lead to `underlay`, another host's underlay IP, and to `external`, a destination outside the weave
-    network.
-    """
+    """Read the host's firewall, sysctls and bridge ports, and its routes to a peer (`underlay`) and to `external`."""
     with Netlink() as netlink:
         links = list_links(netlink)
         index = next((link.index for link in links if link.name == bridge), 0)

@@ -104,11 +104,9 @@ def loss_causes_on(devices: Collection[str], addresses: Collection[IPAddress]) -
 
 
 def _json(text: str) -> list[dict[str, object]]:
-    try:
-        found = json.loads(text or "[]")
-    except ValueError:
-        return []
-    return [item for item in found if isinstance(item, dict)]
+    with suppress(ValueError):
+        return [item for item in json.loads(text) if isinstance(item, dict)]
+    return []
 
 
 def read_policies(text: str, hosts: Collection[IPAddress]) -> Iterable[tuple[str, str, str]]:

@@ -29,7 +29,7 @@ from weave.features.diagnosis.gather.process import find_process
 from weave.features.diagnosis.gather.underlay import loss_causes, loss_causes_on
 from weave.features.diagnosis.trace.endpoints import End
 from weave.features.diagnosis.trace.path import Flow, KernelState
-from weave.net import Datapath, InsideState
+from weave.net import Datapath
 from weave.net.host.namespace import namespace, run_there, run_there_async
 
 T = TypeVar("T")
@@ -60,7 +60,7 @@ class KernelReader:
         try:
             if not end.is_host:
                 where = str(self.namespace_of(end))
-                inside = await self._inspect(end)
+                inside = await self._datapath.inspect(*_key(end), Path(where))
             netns = await self.inside(end, partial(kernel.namespace_state, other.address, flow.protocol,
                                                    0 if flow.is_back else flow.port))
             if not end.is_host:
@@ -144,10 +144,7 @@ class KernelReader:
 
     def port_of(self, end: End) -> str:
         """Return the bridge port of a local endpoint. For the host itself, return the bridge."""
-        assert end.endpoint is not None
-        if end.is_host:
-            return self._report()["Bridge"]["Name"]
-        return self._datapath.host_end(end.endpoint["ContainerID"], end.endpoint["Interface"])[0]
+        return self._report()["Bridge"]["Name"] if end.is_host else self._datapath.host_end(*_key(end))[0]
 
     def place_of(self, end: End) -> dict[str, str]:
         """Return the bridge port of a local endpoint, keyed by its description in the probe counters."""
@@ -162,15 +159,8 @@ class KernelReader:
         return attached.netns
 
     def _attachment(self, end: End) -> ContainerAttachment | None:
-        assert end.endpoint is not None
-        key = (end.endpoint["ContainerID"], end.endpoint["Interface"])
-        return next((item for item in self._containers.attachments() if (item.container, item.interface) == key), None)
-
-    async def _inspect(self, end: End) -> InsideState | None:
-        attached = self._attachment(end)
-        if attached is None:
-            return None
-        return await self._datapath.inspect(attached.container, attached.interface, self.namespace_of(end))
+        return next((item for item in self._containers.attachments() if (item.container, item.interface) == _key(end)),
+                    None)
 
     async def _host(self, end: End, other: End) -> HostNetwork | None:
         report = self._report()
@@ -180,6 +170,11 @@ class KernelReader:
             return await trio.to_thread.run_sync(job)
         except WeaveError:
             return None
+
+
+def _key(end: End) -> tuple[str, str]:
+    assert end.endpoint is not None
+    return end.endpoint["ContainerID"], end.endpoint["Interface"]
 
 
 def _names(report: Report) -> dict[str, str]:

@@ -146,8 +146,7 @@ def _found_as_text(value: object, host: str) -> FindingReport:
 
 
 def _state(raw: object) -> FindingState:
-    state = next((known for known in LABELS if known == raw), None)
-    if state is None:
+    if (state := next((known for known in LABELS if known == raw), None)) is None:
         raise WireError(f"invalid finding severity: expected one of {', '.join(LABELS)}")
     return state
 

@@ -64,10 +64,7 @@ def read_flow(port: str | None) -> Flow:
 
 
 def backend_flow(report: Report, arg: str, flow: Flow) -> Flow:
-    """If the argument `arg` names a service, return the flow with the backends' target port as its port.
-
-    Otherwise return the flow unchanged.
-    """
+    """Return the flow with the backends' target port if the argument `arg` names a service, otherwise unchanged."""
     service = service_of(report, arg)
     if service is None or (flow.is_chosen and not flow.port):
         return flow

@@ -1,7 +1,6 @@
 """Compare the actual routes of the sender and its host with the desired routes. Pure."""
 
 from collections.abc import Iterator
-from shlex import quote
 
 from weave.addresses import host_of, ip_interface
 from weave.api.egress import EgressReport
@@ -43,10 +42,10 @@ def _route(path: TracePath, lookup: RouteLookup) -> StepReport:
     match = f" ipproto {flow.protocol} dport {flow.port}" if flow.port and not flow.is_back else ""
     command = path.inside(f"ip route get {address}{match}")
     if not lookup.device and not (is_on_link or path.end.is_host) and lookup.error == NO_ROUTE:
-        ident = quote(path.end.report()["ContainerID"])
+        gateway = next((item for item in path.bridge_addresses if item in (path.end.network or ())), "BRIDGE_IP")
         return step("route", BROKEN, f"{title} has no route to the external address {address}",
-                    "run `weave expose` on the host, and reattach the container with a default route",
-                    f"weave expose; weave detach {ident}; weave attach --default-route {ident}")
+                    "run `weave expose` on the host, and add a default route, as `weave attach --default-route` does",
+                    path.inside(f"ip route add default via {gateway}"))
     if not lookup.device:
         return step("route", BROKEN, f"the routes or ip rules of {title} reject {flow.title} to {address} "
                     f"({lookup.error})", "restore the route, or remove the rule. To test the route, run", command)

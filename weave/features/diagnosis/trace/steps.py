@@ -40,7 +40,8 @@ def steps(path: TracePath) -> Iterator[StepReport]:
         yield from _forwarding_steps(path, kernel.entries)
     yield from filter_steps(path)
     yield from _loss_causes(path)
-    yield from service_steps(path)
+    if kernel.netns is not None and path.flow.is_back and path.flow.is_chosen and path.flow.port:
+        yield _service(path, kernel.netns)
 
 
 def _forwarding_steps(path: TracePath, entries: NextHop) -> Iterator[StepReport]:
@@ -185,12 +186,6 @@ def _link_summary(link: LinkReport) -> str:
 
 
 # -- listeners ---------------------------------------------------------------------------------------------------------
-
-def service_steps(path: TracePath) -> Iterator[StepReport]:
-    """Yield the step that checks for a listener on the destination port, if the user specified a port."""
-    if path.kernel.netns is not None and path.flow.is_back and path.flow.is_chosen and path.flow.port:
-        yield _service(path, path.kernel.netns)
-
 
 def _service(path: TracePath, netns: NamespaceState) -> StepReport:
     flow, title = path.flow, path.end.title

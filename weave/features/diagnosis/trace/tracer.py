@@ -78,7 +78,7 @@ class Tracer:
 
     async def _compare(self, report: Report, end: End, other: End, flow: Flow) -> list[StepReport]:
         path = TracePath(report, await self._reader.read(end, other, flow), end, other, flow)
-        if end.is_host:
+        if end.is_host or (flow.is_back and other.is_host and other.is_local):  # a host may call its own containers
             return list(steps(path))
         return [*steps(path), *await self._policy.steps(end.address, other.address, flow, _name_server(report, end))]
 
