@@ -41,8 +41,8 @@ def path_report(paths: Sequence[PathReport]) -> CheckReport:
     findings = in_order(item for path, item in found  # a failing backend explains the failure of its service IP
                         if path["Trace"]["To"]["Peer"] or item["Subject"] != PACKETS or not has_cause)
     is_v6 = ":" in paths[0]["Trace"]["To"]["Address"]
-    reached = [_destination_name(path) for path in paths
-               if passes(path) and (":" in path["Trace"]["To"]["Address"]) == is_v6]
+    reached = dict.fromkeys(_destination_name(path) for path in paths
+                            if passes(path) and (":" in path["Trace"]["To"]["Address"]) == is_v6)
     lost = [_destination_name(path) + (f" on {', '.join(failed_flows(path))}" if is_partly_open(path) else "")
             for path in paths if not passes(path)]
     if lost and all(item["State"] != BROKEN for item in findings):

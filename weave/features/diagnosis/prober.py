@@ -155,7 +155,12 @@ class Prober:
         if is_overlay and hops[0]["Back"]:  # rp_filter drops a reply from the container range that arrives from the LAN
             outcomes = [item if item.answer else AttemptOutcome("answered") for item in outcomes]
         packets = _report(flow, (host, other.title), outcomes, hops, ingress.host)
-        if ingress.is_host and packets["Verdict"]["State"] == "ok" and not hops[-1]["There"]:
+        is_lost = packets["Verdict"]["State"] == BROKEN and not packets["Answered"]
+        if is_overlay and is_lost and not any(hop["There"] for hop in hops[1:]):
+            packets["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: {other.address} is no external IP, and probes "
+                                      f"via the gateway {route.gateway} got no reply", "use a service with "
+                                      "--external-ip, or route the container range from the gateway to a host")
+        elif ingress.is_host and packets["Verdict"]["State"] == "ok" and not hops[-1]["There"]:
             packets["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: the probes to {other.address} were answered, "
                                       f"but not through the VIP's owner {ingress.host}",
                                       f"find the machine that answers: `ip neigh show {other.address}` on {host}")

@@ -79,7 +79,7 @@ def test_a_refused_connection_proves_reachability_but_fails_a_served_port() -> N
     served = evaluate_probes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2", is_served=True)
     assert (served["State"], served["Cause"]) == ("broken", "tcp/80: db refuses the connections")
     at_home = evaluate_probes("tcp/80", ENDS, refused, 0.25, hops(0, 0), "h2")
-    assert "a firewall rule or route in web rejects the packets" in at_home["Text"]
+    assert "the packets are rejected inside web" in at_home["Text"]
 
 
 A, B = ip_address("10.32.0.1"), ip_address("10.40.0.1")

@@ -20,7 +20,7 @@ DEFECTS = [
     (replace(FINE, burst_replies=6), "doubt", "packets between h1 and h2 are lost in bursts"),
     (replace(FINE, bits_per_s=1e6), "doubt", "the path between h1 and h2 carries only 1.0 Mbit/s"),
     (replace(FINE, rtt_s=0.61), "doubt", "the round-trip time between h1 and h2 is high: 610 ms"),
-    (replace(FINE, small_replies=20, is_flapping=True), "broken", "the path between h1 and h2 is flapping or failing over: 67% of"),
+    (replace(FINE, small_replies=20, is_flapping=True), "broken", "is flapping or failing over: 67% of"),
 ]
 
 

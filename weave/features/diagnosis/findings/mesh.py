@@ -146,11 +146,7 @@ def _peers(report: Report) -> Iterator[FindingReport]:
         yield _found(BROKEN, "mesh", f"the router of {name} cannot be reached, and owns {owner['IPs']} addresses",
                      'start that router; if the host is gone for good, follow "Remove a host" in the guide')
     for connection in failing:
-        cause, remedy, command = _reason(connection, port)
-        if not command and connection["Address"] in router["Targets"]:
-            remedy = "; ".join(filter(None, (remedy, "to stop connecting to this address, run")))
-            command = f"weave forget {connection['Address']}"
-        yield _found(WARNING, "mesh", cause, remedy, command)
+        yield _found(WARNING, "mesh", *_reason(connection, port))
 
 
 def _same_names(report: Report) -> Iterator[FindingReport]:

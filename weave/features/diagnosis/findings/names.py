@@ -14,6 +14,7 @@ SLOW_UPSTREAM_S = 1.0
 """The threshold for a slow upstream server. A recursive lookup may normally take several hundred milliseconds."""
 UPSTREAM_FIX = "correct the host's /etc/resolv.conf, or select another file with --resolv-conf"
 DNS_ARGS_FIX = "start the container with the options that `weave dns-args` prints"
+NO_ROUTE_FIX = "run `weave expose net:SUBNET` for the container's subnet, and use that address as its nameserver"
 SLOW_S = 0.7
 """The threshold for a slow response to a container. Such a response delays every new connection noticeably."""
 MAX_SERVERS = 3
@@ -128,7 +129,8 @@ def names_steps(title: str, name: str, conf: ResolvConf | None, responses: Seque
             return [_step(severity, f"{title} cannot resolve {name}: the host's upstream DNS server "
                           f"{', '.join(upstream)} does not respond or has no such record; {UPSTREAM_FIX}")]
         why = next(response.failure for response in responses if response.server == silent[0] and response.failure)
-        fix = DNS_ARGS_FIX if foreign else "to search the hosts' firewalls for the cause, run: `weave check`"
+        fix = DNS_ARGS_FIX if foreign else NO_ROUTE_FIX if "Network is unreachable" in why else (
+            "to search the hosts' firewalls for the cause, run: `weave check`")
         return [_step(severity, f"{title} cannot resolve {name}: its nameserver {silent[0]} does not respond "
                       f"({why}){foreign}; {fix}")]
     if found is None and lost:

@@ -41,8 +41,7 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
     answered = sum(outcome in ANSWERS for outcome in outcomes)
     sent = len(outcomes)
     if "refused" in outcomes and hops and not any(hop["There"] for hop in hops):
-        return _step(BROKEN, f"{flow}: a firewall rule or route in {ends[0]} rejects the packets",
-                     f"{_CHECK} {ends[0]}")
+        return _step(BROKEN, f"{flow}: the packets are rejected inside {ends[0]}", f"{_CHECK} {ends[0]}")
     if "refused" in outcomes and is_served:
         return _step(BROKEN, f"{flow}: {ends[1]} refuses the connections",
                      "check that the server is running, that it listens on all addresses, and that no firewall rule "

@@ -65,14 +65,12 @@ class PacketCounter:
             sniffer.close()
 
     def _seen(self, sniffer: socket.socket) -> tuple[int, int]:
-        probes: set[int] = set()
-        replies: set[int] = set()
+        seen: set[tuple[int, bool] | None] = set()
         with suppress(BlockingIOError):
             while True:
-                found = read_mark(sniffer.recv(MAX_BYTES), self._probe)
-                if found is not None:
-                    (replies if found[1] else probes).add(found[0])
-        return len(probes), len(replies)
+                seen.add(read_mark(sniffer.recv(MAX_BYTES), self._probe))
+        replies = sum(is_reply for _, is_reply in filter(None, seen))
+        return len(seen - {None}) - replies, replies
 
 
 def _listen(device: str, probe: ProbePacket) -> socket.socket:
