@@ -4,7 +4,7 @@ A cell is named by its client, its target and its port. The clients `lan` and `r
 host sends their probes. Two kinds of traffic cannot be named: a large datagram, and a forbidden HTTP request.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from random import Random
@@ -12,7 +12,8 @@ from typing import Any
 
 from tests.system import prober
 from tests.system.deployment import Deployment
-from tests.system.matrix import FINAL_EVENTS, Case, Client, Phase, Traffic
+from tests.system.matrix import FINAL_EVENTS, Case, Client, Event, Phase, Traffic
+from tests.system.model import Outcome, expect
 from tests.system.underlay import MACHINES, WAN
 from tests.system.verdict import Result, disagreement
 from weave.api.client import Refused
@@ -24,6 +25,8 @@ NAMED_TRAFFIC = (Traffic.GET, Traffic.STREAM, Traffic.UDP)
 CONCURRENT_CHECKS = 8
 """A check mostly waits for its probes."""
 TIMEOUT_S = 90.0
+LOAD_SUBJECTS = ("cpu", "link", "probe")
+"""The subjects of the warnings that a busy machine causes: scheduling latency, loss in bursts, and slow probes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,20 +37,29 @@ class Answer:
     text: str
 
 
-def run_check(site: Deployment, host: str, query: Mapping[str, str]) -> Answer:
-    """Run `weave check` through the API. A refusal, as of a name that does not exist, counts as broken."""
+def run_check(site: Deployment, host: str, query: Mapping[str, str], ignored: Collection[str] = ()) -> Answer:
+    """Run `weave check` through the API. A refusal, as of a name that does not exist, counts as broken.
+
+    Warnings about the subjects in `ignored` do not count.
+    """
     try:
         report: Any = site.lab.client(host).value("GET", "check", query=query, timeout_s=TIMEOUT_S)
     except Refused as exc:
         return Answer("broken" if exc.reason == "not-found" else "an error", str(exc))
-    return Answer(report["Verdict"]["State"], "; ".join(
+    counted = [item for item in report["Findings"]
+               if item["State"] == "broken" or (item["State"] == "doubt" and item["Subject"] not in ignored)]
+    return Answer(report["Verdict"]["State"] if counted or report["Silent"] else "ok", "; ".join(
         [report["Verdict"]["Text"], *(item["Text"] for item in report["Findings"] if item["State"] != "note")]))
 
 
 def select(cases: Iterable[Case], count: int | None) -> list[Case]:
-    """Return the cases that `weave check` can name: all, or a sample that depends only on the cases."""
-    named = sorted((case for case in cases if case.cell.phase is Phase.NEW and case.cell.traffic in NAMED_TRAFFIC),
-                   key=str)
+    """Return the cases that `weave check` can name: all, or a seeded sample of those with a defined outcome.
+
+    A partition between the hosts separates the host that plays an external client, but not the real client.
+    """
+    named = sorted((case for case in cases if case.cell.phase is Phase.NEW and case.cell.traffic in NAMED_TRAFFIC
+                    and (case.cell.client.host or case.event is not Event.PARTITION)
+                    and (count is None or expect(case).outcome is not Outcome.ANY)), key=str)
     return named if count is None or count >= len(named) else Random(str(named[0])).sample(named, count)
 
 

@@ -155,7 +155,8 @@ class Runner:
         """Run `weave check` until its verdict fits the packets, or until the deadline."""
         deadline = time.monotonic() + self._grace_s
         while True:
-            answer = check_cells.run_check(self._site, check_cells.CHECK_HOST, {})
+            answer = check_cells.run_check(self._site, check_cells.CHECK_HOST, {},
+                                           () if self._checks_all else check_cells.LOAD_SUBJECTS)
             wrong = evaluate_check(answer.state, event, losses)
             if wrong is None or time.monotonic() > deadline:
                 break

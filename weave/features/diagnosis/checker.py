@@ -8,8 +8,9 @@ A request to another router names its operation in the key "o":
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
+from typing import NamedTuple
 
 import trio
 
@@ -80,8 +81,7 @@ STRUCTURED = 2
 Flows = Callable[[FlowQuery], Awaitable[Sequence[FlowReport]]]
 
 
-@dataclass(frozen=True, slots=True)
-class HostResponse:
+class HostResponse(NamedTuple):
     """The findings and settings of another host."""
 
     findings: Sequence[FindingReport]
@@ -179,8 +179,10 @@ class Checker:
                    if (port := server.target(item.protocol, item.port))][:MAX_SERVICES]
         backends = [item for item in server.backends if item != src.address and item in (src.network or ())]
         tried = [*targets, PING] if is_thorough else targets
-        return [path, *await gather(lambda item: self._paths.check(src, named_end(report, item), tried, targets),
-                                    backends[:MAX_BACKENDS])]
+        found = await gather(lambda item: self._paths.check(src, named_end(report, item), tried, targets),
+                             backends[:MAX_BACKENDS])
+        current = {str(item) for each in self._parts.virtual_servers() for item in each.backends}  # some may have left
+        return [path, *(item for item in found if item["Trace"]["To"]["Address"] in current)]
 
     async def _own_findings(self, report: Report, *, is_initiator: bool) -> list[FindingReport]:
         """Return the findings of this host, of its features, and of its probes. The initiator probes the VIPs."""
@@ -204,10 +206,7 @@ class Checker:
         return conclude(found, hosts=report["Hosts"], silent=(), summary="") if found else None
 
     async def _resolve_external(self, report: Report, source: str, name: str) -> tuple[End, End] | CheckReport:
-        """Resolve an external DNS name with the resolver of the source container.
-
-        Return the source and destination endpoints, or a failure report if the name does not resolve.
-        """
+        """Resolve an external name with the source's resolver. Return both endpoints, or a report of the failure."""
         src, _ = find_ends(report, source, str(EXTERNAL[4]))
         if src.is_host or not src.is_local:
             find_ends(report, source, name)  # raises an error that explains what is wrong with the name

@@ -7,6 +7,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import trio
 
@@ -54,7 +55,8 @@ class LanPaths:
         senders = [peer for peer in self._mesh.core.peers() if peer.reachable and LAN_PROBES_FEATURE in peer.features
                    and peer.nickname not in ({owner} if owner else hosts)]  # these would receive their own probes
         for peer in sorted(senders, key=lambda peer: (peer.nickname in hosts, not peer.is_self))[:MAX_SENDERS]:
-            sent = await gather(lambda flow, peer=peer: self._send(peer, dst, ingress, flow), flows)  # type: ignore[misc]
+            send = partial(self._send, peer, dst, ingress)  # the first flow alone resolves the VIP's MAC
+            sent = [await send(flows[0]), *await gather(send, [replace(flow, resolves=False) for flow in flows[1:]])]
             if all(sent):
                 packets, sources = zip(*filter(None, sent), strict=True)
                 return await self._explain(replace(src, address=sources[0]), src, dst, ingress, backends, flows, {

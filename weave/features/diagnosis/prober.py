@@ -13,14 +13,13 @@ from functools import partial
 import trio
 
 from weave.addresses import IPAddress, is_address
-from weave.api.check import PACKETS, HopReport, PacketsReport
+from weave.api.check import HopReport, PacketsReport
 from weave.api.report import Report
-from weave.api.trace import BROKEN, step
 from weave.clock import sleep_about
 from weave.controllers.rpc import Body, RpcChannel
 from weave.features.diagnosis.facts import Quality
 from weave.features.diagnosis.findings.host import EXTERNAL
-from weave.features.diagnosis.findings.packets import evaluate_probes
+from weave.features.diagnosis.findings.packets import evaluate_probes, lan_fault
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.gather.bursts import EchoBurst
 from weave.features.diagnosis.gather.frames import Count, PacketCounter, ProbePacket
@@ -147,6 +146,8 @@ class Prober:
             route = kernel.route(EXTERNAL[other.address.version])
         if route.source is None or (ingress.is_host and route.gateway and not is_overlay):
             return None
+        if flow.resolves:  # a cached MAC would hide that the VIP's owner does not answer ARP or NDP
+            await trio.to_thread.run_sync(kernel.run, "ip", "neighbour", "flush", "to", str(other.address))
         attempts = open_attempts(flow.transport, other.address, flow.port, is_balanced=other.is_balanced)
         for attempt in attempts:
             attempt.leave_by_lan(route.device if is_overlay else "")
@@ -155,15 +156,8 @@ class Prober:
         if is_overlay and hops[0]["Back"]:  # rp_filter drops a reply from the container range that arrives from the LAN
             outcomes = [item if item.answer else AttemptOutcome("answered") for item in outcomes]
         packets = _report(flow, (host, other.title), outcomes, hops, ingress.host)
-        is_lost = packets["Verdict"]["State"] == BROKEN and not packets["Answered"]
-        if is_overlay and is_lost and not any(hop["There"] for hop in hops[1:]):
-            packets["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: {other.address} is no external IP, and probes "
-                                      f"via the gateway {route.gateway} got no reply", "use a service with "
-                                      "--external-ip, or route the container range from the gateway to a host")
-        elif ingress.is_host and packets["Verdict"]["State"] == "ok" and not hops[-1]["There"]:
-            packets["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: the probes to {other.address} were answered, "
-                                      f"but not through the VIP's owner {ingress.host}",
-                                      f"find the machine that answers: `ip neigh show {other.address}` on {host}")
+        if fault := lan_fault(packets, other.address, ingress.host if ingress.is_host else "", is_overlay=is_overlay):
+            packets["Verdict"] = fault
         return packets, route.source
 
     async def _run(self, attempts: Sequence[Attempt], flow: Flow, end: End, other: End,

@@ -4,8 +4,8 @@ from ipaddress import ip_address
 
 import pytest
 
-from weave.api.check import HopReport
-from weave.features.diagnosis.findings.packets import evaluate_probes
+from weave.api.check import HopReport, PacketsReport
+from weave.features.diagnosis.findings.packets import evaluate_probes, lan_fault
 from weave.features.diagnosis.gather.frames import ProbePacket, read_mark
 from weave.features.diagnosis.gather.probes import echo
 
@@ -49,6 +49,17 @@ def test_a_silent_udp_port_passes_only_if_the_datagrams_arrived(seen: list[HopRe
 
 def test_a_service_of_which_some_connections_fail_is_broken() -> None:
     assert evaluate_probes("tcp/80", ENDS, ["answered", ""] * 4, 0.25, [], "", is_served=True)["State"] == "broken"
+
+
+@pytest.mark.parametrize(("outcome", "seen", "owner", "text"), [
+    ("", hops(0, 0)[1:3], "h2", "h1 gets no ARP or NDP reply for 192.0.2.50 from its owner h2"),
+    ("answered", hops(2, 0)[1:3], "h2", "were answered, but not through its owner h2"),
+    ("answered", hops(4, 4)[1:3], "h2", ""), ("", hops(2, 0)[1:2], "", "192.0.2.50 is no external IP")])
+def test_probes_from_the_lan_must_pass_the_owner(outcome: str, seen: list[HopReport], owner: str, text: str) -> None:
+    packets: PacketsReport = {"Flow": "tcp/80", "Sent": 1, "Answered": len(outcome[:1]), "RTTms": None, "Hops": seen,
+                              "Verdict": evaluate_probes("tcp/80", ENDS, [outcome], 1, seen, owner)}
+    found = lan_fault(packets, ip_address("192.0.2.50"), owner, is_overlay=not owner)
+    assert (text in found["Text"] and text) if found else not text
 
 
 def test_missing_remote_counters_are_reported() -> None:

@@ -142,7 +142,10 @@ def names_steps(title: str, name: str, conf: ResolvConf | None, responses: Seque
                       f"record for {' or '.join(candidates(conf, name))}{foreign}; {fix}")]
     late = [] if slow is None else [_step(WARNING, f"the DNS server {slow.server} takes {slow.seconds:.1f} s to "
                                           f"respond to {title}; check that server, or use another")]
-    return [*late, *_late(title, silent, found), *_compared(title, name, found, known)]
+    late += [_step(WARNING, f"the first nameserver of {title}, {server}, does not respond, so every lookup takes "
+                   f"seconds; remove it from the container's resolv.conf, or list {found.server} first")
+             for server in silent[:1]]
+    return [*late, *_compared(title, name, found, known)]
 
 
 def upstream_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[FindingReport]:
@@ -156,13 +159,6 @@ def upstream_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[F
         if not response.failure and response.seconds >= SLOW_UPSTREAM_S:
             yield finding(WARNING, "names", host, f"the upstream DNS server {response.server} of {host} takes "
                           f"{response.seconds:.1f} s to respond", UPSTREAM_FIX)
-
-
-def _late(title: str, silent: Sequence[str], found: DnsResponse) -> list[StepReport]:
-    if not silent:
-        return []
-    return [_step(WARNING, f"the first nameserver of {title}, {silent[0]}, does not respond, so every lookup takes "
-                  f"seconds; remove it from the container's resolv.conf, or list {found.server} first")]
 
 
 def _compared(title: str, name: str, found: DnsResponse, known: Collection[str]) -> list[StepReport]:

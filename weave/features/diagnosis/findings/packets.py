@@ -7,10 +7,11 @@
 import errno
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
+from typing import NamedTuple
 
-from weave.api.check import PACKETS, HopReport
+from weave.addresses import IPAddress
+from weave.api.check import PACKETS, HopReport, PacketsReport
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.features.diagnosis.findings.quality import milliseconds
 
@@ -21,8 +22,7 @@ _step = partial(step, PACKETS)
 _NO_PORT = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
 
 
-@dataclass(frozen=True, slots=True)
-class Lost:
+class Lost(NamedTuple):
     """The location at which probes were lost, and a fix."""
 
     where: str
@@ -56,8 +56,8 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
                      "to test all links and backends, run", "weave check")
     errors = Counter(outcome for outcome in outcomes if outcome)
     if errors:
-        lost = _rejected(errors.most_common(1)[0][0], ends, hops)
-        return _step(BROKEN, f"{flow}: {lost.where}", lost.remedy, lost.command)
+        where, *fix = _rejected(errors.most_common(1)[0][0], ends, hops)
+        return _step(BROKEN, f"{flow}: {where}", *fix)
     if flow.startswith("udp/") and all(hop["There"] for hop in hops):
         if hops and hops[-1]["Host"] == far_host:
             return _step("ok", f"{flow}: {sent} datagrams passed {_place(hops[-1])} (UDP requires no reply)")
@@ -65,6 +65,23 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
                      "test with the application's own client")
     lost = locate(ends, hops, far_host)
     return _step(BROKEN, f"{flow}: no reply to {sent} packets: {lost.where}", lost.remedy, lost.command)
+
+
+def lan_fault(packets: PacketsReport, address: IPAddress, owner: str, *, is_overlay: bool) -> StepReport | None:
+    """Return a more precise verdict on probes from the LAN that did not arrive. `owner` is set for a VIP."""
+    (near, *far), flow = packets["Hops"], packets["Flow"]
+    if any(hop["There"] for hop in far) or packets["Verdict"]["State"] == WARNING:
+        return None
+    if owner and not near["There"]:
+        return _step(BROKEN, f"{flow}: {near['Host']} gets no ARP or NDP reply for {address} from its owner {owner}",
+                     f"check the LAN, and the ARP and NDP filters of {owner}")
+    if owner and far and packets["Verdict"]["State"] == "ok":
+        return _step(BROKEN, f"{flow}: the probes to {address} were answered, but not through its owner {owner}",
+                     f"find the machine that answers: `ip neigh show {address}` on {near['Host']}")
+    if is_overlay and not packets["Answered"]:
+        return _step(BROKEN, f"{flow}: {address} is no external IP, and the probes through the gateway got no reply",
+                     "use a service with --external-ip, or route the container range from the gateway to a host")
+    return None
 
 
 def unsent(title: str, flow: str, exc: Exception) -> StepReport:

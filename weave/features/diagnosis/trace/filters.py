@@ -64,9 +64,10 @@ def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
     version = path.end.address.version
     for packet, iif, oif in ((path.packet, near, far), (path.packet.reply, far, near)):
         what = f"{_describe(packet)} between containers"
+        hook = "output" if iif == path.bridge else "input" if oif == path.bridge else "forward"
         yield RequiredFlow(packet, (
             HookPoint(("netdev",), "ingress", iif=iif), HookPoint(("bridge",), "prerouting", iif=iif),
-            HookPoint(("bridge",), _hook(path, iif, oif), iif=iif, oif=oif),
+            HookPoint(("bridge",), hook, iif=iif, oif=oif),
             HookPoint(("bridge",), "postrouting", oif=oif)), what)
         if path.end.is_host:
             yield _host_flow(path, packet, iif == near)
@@ -74,10 +75,6 @@ def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
             yield RequiredFlow(packet, forwarded(version, path.bridge, path.bridge), what,
                                f", and {BRIDGE_NF_CALL[version].partition('.')[2]} is 1", iif=path.bridge,
                                oif=path.bridge)
-
-
-def _hook(path: TracePath, iif: str, oif: str) -> str:
-    return "output" if iif == path.bridge else "input" if oif == path.bridge else "forward"
 
 
 def _host_flow(path: TracePath, packet: TracedPacket, is_sent: bool) -> RequiredFlow:

@@ -76,8 +76,11 @@ def _egress_steps(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
         yield step("forward", BROKEN, f"{name} is 0, so this host does not forward container traffic", "",
                    f"sysctl -w {name}=1", safe=True)
     elif host.egress_route is not None and not host.egress_route.device:
+        is_reverse = "cross-device" in host.egress_route.error.lower()
+        address = path.end.address if is_reverse else path.other.address
         yield step("forward", BROKEN, f"this host does not forward packets from {path.end.title} to "
-                   f"{path.other.address} ({host.egress_route.error})", *_lookup_fix(path, host.egress_route))
+                   f"{path.other.address} ({host.egress_route.error})", f"correct the route to {address}"
+                   + " for the reverse path filter (rp_filter)" * is_reverse, f"ip route get {address}")
     elif host.egress_route is not None:
         yield step("forward", "ok", f"this host forwards the packet via {host.egress_route.device}")
 
@@ -88,14 +91,6 @@ def _egress_ip_step(rule: EgressReport) -> StepReport:
     return step("forward", BROKEN,
                 f"the container must use the egress IP {rule['Address']}, but no host owns that address",
                 "to see the reason, run", "weave status")
-
-
-def _lookup_fix(path: TracePath, lookup: RouteLookup) -> tuple[str, str]:
-    """Return the fix for a failed route lookup, and a command that shows the cause."""
-    if "cross-device" in lookup.error.lower():
-        return (f"correct the route back to {path.end.address}, which fails the reverse path filter (rp_filter). To "
-                "show the route, run", f"ip route get {path.end.address}")
-    return f"add a route to {path.other.address}. To test the route, run", f"ip route get {path.other.address}"
 
 
 # -- unknown addresses ------------------------------------------------------------------------------------------------

@@ -179,10 +179,8 @@ def _link(path: TracePath, link: LinkReport | None) -> StepReport:
 def _link_summary(link: LinkReport) -> str:
     towards = link["Address"] if link["Address"].startswith("via ") else f"to {link['Address']}"
     quality = link["Quality"]
-    if quality is None:
-        return f"{towards}, MTU {link['MTU']}"
-    rtt = "" if quality["RTTms"] is None else f", RTT {quality['RTTms']:g} ms"
-    return f"{towards}, MTU {link['MTU']}{rtt}, loss {quality['LossPercent']:g}%"
+    rtt = "" if quality is None or quality["RTTms"] is None else f", RTT {quality['RTTms']:g} ms"
+    return f"{towards}, MTU {link['MTU']}{rtt}" + ("" if quality is None else f", loss {quality['LossPercent']:g}%")
 
 
 # -- listeners ---------------------------------------------------------------------------------------------------------
