@@ -90,7 +90,7 @@ class Paths:
                       path: PathReport) -> PathReport:
         """Add the cause to a probed path: a reason that a feature gives, or else the trace of a failed flow.
 
-        A flow that policy denies is traced last, because the denial may be intended and must not hide a fault.
+        A flow that policy denies is reported last: the denial may be intended and must not hide a fault.
         """
         answered = [item["Flow"] for item in path["Packets"] if is_answered(item)]
         failed = [flow for flow in flows if flow.title not in answered
@@ -99,12 +99,14 @@ class Paths:
             path["Trace"][DIRECTIONS][0]["Steps"] += reasons
             return path
         is_healthy = all(item["Step"] != QUALITY for item in path["Names"])
+        traces: dict[str, TraceReport] = {}
         for flow in failed or [replace(flows[0], is_healthy=is_healthy)]:
-            path["Trace"] = await trace(flow)
-            path["Packets"].sort(key=lambda item, title=flow.title: item["Flow"] != title)  # type: ignore[misc]
-            if not is_denied(path["Trace"]):
+            traces[flow.title] = await trace(flow)
+            if not is_denied(traces[flow.title]):
                 break
-        return path
+        title = min(traces, key=lambda title: is_denied(traces[title]))
+        path["Packets"].sort(key=lambda row: row["Flow"] != title)
+        return {**path, "Trace": traces[title]}
 
     async def listening(self, end: End) -> list[Flow]:
         """Return an endpoint's listening TCP ports, sorted. If there are none, return its UDP ports."""
