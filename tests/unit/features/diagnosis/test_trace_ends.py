@@ -155,6 +155,12 @@ def test_a_check_uses_both_families_and_only_the_shared_network() -> None:
     assert [str(dst.address) for _, dst in find_pairs(reported, "front", "app", ())] == ["10.50.0.2", "fd00::2"]
 
 
+def test_a_name_stands_for_all_interfaces_of_its_container() -> None:
+    reported = network(endpoint("beef" * 16, "10.60.0.2/24"), endpoint("db", "10.60.0.3/24"))
+    for ends in (("c2", "db"), ("db", "c2")):
+        assert {str(end.address) for end in find_ends(reported, *ends)} == {"10.60.0.2", "10.60.0.3"}
+
+
 def test_a_check_needs_one_end_on_the_weave_network() -> None:
     with pytest.raises(LocalError, match=r"neither lan nor 192\.0\.2\.1 is on the weave network"):
         find_pairs(network(), "lan", "192.0.2.1", SERVERS)

@@ -242,7 +242,10 @@ def _by_name(report: Report, arg: str) -> Iterator[End]:
     names = {bare, f"{bare}.{dns['Domain'].rstrip('.')}"}
     rows = [row for row in dns["Entries"] if row["Hostname"].lower().rstrip(".") in names]
     for row in [row for row in rows if row["Reachable"]] or rows:  # as weave DNS answers
-        yield at_address(report, ip_address(row["Address"]), arg)
+        yield (end := at_address(report, ip_address(row["Address"]), arg))
+        yield from (item for other in report["Endpoints"] if other is not end.endpoint and not end.is_host
+                    and (other["Peer"], other["ContainerID"]) == (end.report()["Peer"], end.report()["ContainerID"])
+                    for item in _ends(arg, other))  # the container's interfaces in other networks
 
 
 def _ends(arg: str, row: EndpointReport) -> Iterator[End]:
