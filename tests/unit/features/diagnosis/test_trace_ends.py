@@ -156,9 +156,10 @@ def test_a_check_uses_both_families_and_only_the_shared_network() -> None:
 
 
 def test_a_name_stands_for_all_interfaces_of_its_container() -> None:
-    reported = network(endpoint("beef" * 16, "10.60.0.2/24"), endpoint("db", "10.60.0.3/24"))
+    reported = network(endpoint("beef" * 16, "10.46.0.2/24"), endpoint("db", "10.46.0.3/24"))  # inside 10.32.0.0/12
     for ends in (("c2", "db"), ("db", "c2")):
-        assert {str(end.address) for end in find_ends(reported, *ends)} == {"10.60.0.2", "10.60.0.3"}
+        assert {str(end.address) for end in find_ends(reported, *ends)} == {"10.46.0.2", "10.46.0.3"}
+    assert [str(dst.address) for _, dst in find_pairs(reported, "10.32.0.9", "c2", ())] == ["10.40.0.1"]
 
 
 def test_a_check_needs_one_end_on_the_weave_network() -> None:

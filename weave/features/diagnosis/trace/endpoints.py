@@ -1,7 +1,6 @@
 """Resolve the source and destination arguments of a trace: addresses, hosts, pods, containers, services or names. Pure.
 
-An argument may match several addresses: both address families, or all containers with one DNS name. Pairs in a common
-subnet are preferred, and IPv4 comes before IPv6.
+An argument may match several addresses. Pairs in a common subnet are preferred, and IPv4 comes before IPv6.
 """
 
 from collections import defaultdict
@@ -103,8 +102,7 @@ def find_pairs(report: Report, source: str, destination: str,
 
 
 def _senders(report: Report, source: str) -> list[End]:
-    found = [end for end in _find(report, source) if end.endpoint is not None]
-    if not found:
+    if not (found := [end for end in _find(report, source) if end.endpoint is not None]):
         raise NotFound(f"no container or host has the source address {source}; to list the addresses, run: `weave "
                        "status endpoints`")
     return found
@@ -120,7 +118,9 @@ def _pairs(senders: Sequence[End], receivers: Sequence[End]) -> list[tuple[End, 
             raise LocalError(f"{ends} are the same endpoint; specify two different endpoints")
         raise LocalError(f"{ends} have no address family in common, so they cannot communicate")
     best: dict[object, tuple[End, End]] = {}
-    for src, dst in [(src, dst) for src, dst in pairs if dst.address in (src.network or ())] or pairs:
+    near = sorted((pair for pair in pairs if pair[1].address in (pair[0].network or ())),  # subnets may be nested
+                  key=lambda pair: -(pair[0].network.prefixlen if pair[0].network else 0))
+    for src, dst in [(src, dst) for src, dst in near if dst.network == src.network] or near or pairs:
         best.setdefault((dst.address.version, dst.endpoint["MAC"]) if dst.endpoint else dst, (src, dst))
     return sorted(best.values(), key=lambda pair: pair[0].address.version)
 
