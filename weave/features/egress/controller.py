@@ -73,6 +73,8 @@ EXPOSE_TIMEOUT_S = 5.0
 ATTACH_TIMEOUT_S = 60.0
 """A container that is not attached within this time after `prepare` is removed from the tables."""
 MAX_RULES = 1000
+BYPASS_RECHECK_S = 3.0
+"""How soon a container that bypasses weave is checked again. Docker adds the default route after the attachment."""
 
 
 class BypassDetector:
@@ -99,7 +101,7 @@ class BypassDetector:
                 due.setdefault(item.container, []).append(item)
         for container, interfaces in due.items():
             results = [await routes_through_weave(item, egress_ips[container]) for item in interfaces]
-            self._results[container] = not any(results), now + ROUTE_CHECK_INTERVAL_S
+            self._results[container] = (False, now + ROUTE_CHECK_INTERVAL_S) if any(results) else (True, now)
 
 
 class Egress:
@@ -317,6 +319,8 @@ class Egress:
         local = {client.endpoint.container: client.egress_ip for client in found
                  if client.endpoint.peer == self._me and client.egress_ip is not None}
         await self._bypass.check(local, self._containers.attachments() if local else ())
+        if self._bypass.containers:
+            self._routes.trigger_at(trio.current_time() + BYPASS_RECHECK_S)
 
     def _clients(self) -> list[Client]:
         """Return the containers on all hosts that must use an egress IP, including those being attached here."""
