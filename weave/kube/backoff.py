@@ -1,8 +1,8 @@
 """Compute the backoff after failed requests to the API server. Pure.
 
-The delay grows with each failure. It has a low limit while the server is unreachable, and resets when the server
-responds again. A server that is starting denies requests that it will allow a moment later, so its denials get the
-normal backoff.
+The delay grows with each failure. While the server is unreachable, the maximum delay is low. The delay resets when the
+server responds again. HTTP 401 or 403 causes a long delay, unless the server may be starting: a starting server denies
+requests only briefly.
 """
 
 from typing import TYPE_CHECKING

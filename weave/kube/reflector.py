@@ -1,9 +1,11 @@
 """The list-and-watch state machine for one kind of object, including recovery from failures. No I/O.
 
-    LIST, page by page ──complete──> WATCH from the list's version ──ended──> WATCH from the last version seen
-      ^  ^                              │                     │                 ^
-      │  └── too old (410), too large ──┘        ended early or without events  │
-      └───────────── the server's version is older ── COMPARE <┘ ── it is not ──┘
+    LIST      complete -> WATCH from the list's version
+    WATCH     ends normally -> WATCH from the last version seen
+    WATCH     ends early or without events -> COMPARE
+    WATCH     too old (410), or too large -> LIST
+    COMPARE   the server's version is older -> LIST
+    COMPARE   otherwise -> WATCH
 
 After any other failure the reflector WAITs with exponential backoff, then resumes. A list restarts if a page is
 rejected or keeps failing. After an outage, retries are fast whatever the response: a starting server reports versions
@@ -13,7 +15,7 @@ COMPARE detects an API server whose etcd was restored from a backup. Such a serv
 a watch from the newer version, and sends nothing until it has caught up. The first list may come from the server's
 cache (version "0"); later lists must be current, so that the state never moves backwards.
 
-`action` is the next step. The caller passes its outcome to one of the other methods, which returns the changes.
+`action` is the next step. The caller runs the step and reports the outcome to a method, which returns the changes.
 Invariant: after `Synced`, the upserts and deletions add up to the last list plus the watch events since.
 """
 

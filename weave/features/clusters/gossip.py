@@ -1,4 +1,4 @@
-"""The wire formats of the inter-cluster mesh that the cluster's own mesh does not have. Pure.
+"""The wire formats that only the inter-cluster mesh uses. Pure.
 
 channel `clusters`   key: the cluster as text     value: map {"v": version, "j": joined (true) or left (false)}
 """

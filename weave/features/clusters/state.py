@@ -5,7 +5,7 @@ left is never deleted, so that a host that was offline cannot register the clust
 
 Invariant: the ranges of the local cluster and of the clusters in `joined` do not overlap, and lie in `--network-range`.
 The handshake refuses a conflicting cluster. Two conflicting clusters can still register during a partition; a router
-then keeps the cluster that it already uses, and reports the other cluster.
+then stays joined to its current cluster, and reports the conflicting one.
 """
 
 from collections import Counter
@@ -91,7 +91,7 @@ class ClusterState:
     def check_invited(self, remote: Cluster) -> Refusal | None:
         """Check a cluster that presents an invitation token. A cluster joins only once.
 
-        A second request with the same name and range may come from another cluster, which has the same addresses.
+        A second request with the same name and range is refused: it may come from a different cluster.
         """
         others = self.registered()
         if remote in others:

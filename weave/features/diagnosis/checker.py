@@ -155,9 +155,9 @@ class Checker:
         return found
 
     async def _check(self, src: End, dst: End, flow: Flow, *, is_fallback: bool, is_thorough: bool) -> list[PathReport]:
-        """Check the path to one address. For a service, check each backend too if `is_thorough` or after a failure.
+        """Check the path to one address. Also check a service's backends if a probe fails or `is_thorough` is set.
 
-        `is_fallback`: the name also has an IPv4 address, which a client uses if this address refuses the connection.
+        `is_fallback`: the destination's name also has an IPv4 address, which clients try after a refused connection.
         """
         server = dst.server
         ports = [Flow(protocol, port, is_chosen=True) for protocol, port in server.ports] if server else []

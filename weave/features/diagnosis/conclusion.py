@@ -1,6 +1,6 @@
 """Reduce all results for a path to one verdict and its causes. Pure.
 
-An answered probe outweighs any comparison of settings. A path works only if every port that is served on it works.
+An answered probe outweighs any comparison of settings. A path works only if every served port works.
 """
 
 from collections.abc import Iterator, Sequence
@@ -103,9 +103,9 @@ def is_answered(packets: PacketsReport) -> bool:
 
 
 def passes(path: PathReport) -> bool:
-    """Return whether every served port works, or any probe if no port is served.
+    """Return whether every port that the destination serves works. If it serves none, one reply is enough.
 
-    Silent UDP and the loss of a single probe are inconclusive: they pass unless the trace has found a fault.
+    Unanswered UDP probes, or a single lost probe, count as a failure only if the trace found a fault.
     """
     answered = {item["Flow"] for item in _decisive(path) if is_answered(item)}
     steps = [step for direction in path["Trace"][DIRECTIONS] for step in direction["Steps"]]

@@ -1,6 +1,6 @@
 """Check the path from an external client. Another host plays the client, and sends the probes from its LAN interface.
 
-    lan  a trace request whose "f" is the endpoint that also counts the probes
+    lan  a trace request; "f": the ingress endpoint, where probes are counted
          response  "v", "x": as for `path`; "f": the source address. Empty if the host has no suitable route.
 """
 

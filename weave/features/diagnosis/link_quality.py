@@ -47,7 +47,7 @@ class LinkMeter:
                                     is_initiator: bool) -> tuple[Report, Mapping[str, Quality]]:
         """Wait for the router to switch unresponsive links to another transport, then measure the links again.
 
-        If the router switches no link, the links work, and the peers that did not reply are assumed to block ICMP.
+        If no link switches within `PROOF_S`, assume that the links work and that the silent peers block ICMP.
         """
         with trio.move_on_after(PROOF_S):
             while True:

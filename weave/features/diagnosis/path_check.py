@@ -1,7 +1,7 @@
 """Check the path between two endpoints: send probes, resolve the destination, and trace the settings.
 
     path   a trace request (see `trace.messages`)
-           response "v": probe results (see `encode_packets`); "x": the fields of their verdicts; "s", "d": DNS steps
+           response "v": probe results (see `encode_packets`); "x": see `encode_verdicts`; "s", "d": DNS steps
     ports  "t": address        response "l": [[protocol, port], ...], the open ports
 """
 
@@ -88,7 +88,7 @@ class Paths:
 
     async def explain(self, src: End, dst: End, flows: Sequence[Flow], trace: Callable[[Flow], Awaitable[TraceReport]],
                       path: PathReport) -> PathReport:
-        """Add the cause to a probed path: a reason that a feature gives, or else the trace of a failed flow.
+        """Add the cause of a failure to `path`: a weave feature's explanation, or else a failed flow's trace.
 
         A flow that policy denies is reported last: the denial may be intended and must not hide a fault.
         """

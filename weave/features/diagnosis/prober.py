@@ -2,7 +2,7 @@
 
 The destination's router gets two requests: `watch` starts a capture before the first probe, and `count` ends it.
 
-    watch  "f", "t": addresses; "p": protocol; "m": marks      response  "w": capture id; "u": MTU of the port
+    watch  "f", "t": addresses; "p": protocol; "m": probe ids  response  "w": capture id; "u": MTU of the port
     count  "w": capture id                                     response  "c": list of [interface, probes, replies]
 """
 
@@ -138,7 +138,7 @@ class Prober:
                              flow: Flow) -> tuple[PacketsReport, IPAddress] | None:
         """Probe as an external client. Return the result and the source address; None if this host has no route.
 
-        The probes are also counted at `ingress`, if that is an endpoint: the bridge of the VIP's owner, or a container.
+        If `ingress` is an endpoint (a container, or the bridge of the VIP's owner), its host also counts the probes.
         """
         route, host = kernel.route(other.address), report["Router"]["NickName"]
         is_overlay = route.device == report["Bridge"]["Name"]

@@ -3,8 +3,8 @@
 Conntrack sees only one packet per second of a cached connection. That packet is outside the tracked TCP window, so it
 would be INVALID. Like nftables' flowtable, this module disables the window check for the cached connections only.
 
-It also clears two conntrack flags that would go stale. With the flag for the highest ACK, conntrack would reject a
-valid RST after 2 GiB. With the flag for unacknowledged data, it would expire an idle connection after five minutes.
+The module also clears two conntrack flags. A stale "highest ACK" flag would make conntrack reject a valid RST after
+2 GiB. A stale "unacknowledged data" flag would make conntrack expire an idle connection after five minutes.
 
 A connection without a conntrack entry needs no change, because conntrack does not check the window of a connection that
 it picks up midstream.

@@ -5,7 +5,7 @@
                                            3. add the new IPs to the status of services, and create events
 
 The informer's cache may be stale, so a service is read again before its IP is released. After a conflict, the
-allocation is recomputed. Several agents may allocate concurrently; the order of `allocator_delay` only saves requests.
+allocation is recomputed. Several agents may allocate concurrently; `allocator_delay` only reduces API requests.
 """
 
 from collections.abc import Mapping

@@ -7,8 +7,8 @@
 `excluded` names the local node if that node must not announce the IPs.
 
 `sources` has the `loadBalancerSourceRanges` of a service. Backends outside the pod network have `"host": true`.
-Such a service has `extended_ports` instead of `ports`. An older router ignores that key and leaves the service to
-kube-proxy, so it never admits other clients.
+A service with `sources` or host backends lists its ports in `extended_ports`. An older router ignores that key and
+leaves the service to kube-proxy, so the source ranges still apply.
 """
 
 import json

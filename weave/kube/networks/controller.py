@@ -1,7 +1,7 @@
 """Sync the desired interfaces of local pods to the router, and update the pods' network-status annotations.
 
     NetworkAttachmentDefinitions ──┐
-    local pods, namespaces ────────┴──> a document for each pod ──> the router, which waits for it during CNI ADD
+    local pods, namespaces ────────┴──> a document for each pod ──> the router (CNI ADD waits for the document)
     the router's interfaces ──> the pod's network-status annotation
 
 There is no debounce, because the kubelet is already starting the pod. While the API server is unreachable, the router

@@ -3,10 +3,11 @@
 The record is stored in a ConfigMap, and every change is a compare-and-swap. If two agents change the record
 concurrently, one of them gets a conflict and reads the record again.
 
-    not in the record --admit--> member --its node is deleted: claim--> leaving --taken over: finish--> not in the
-    record
+    admit    adds a peer as a member
+    claim    marks the peer of a deleted node as leaving
+    finish   removes the peer after the takeover of its IP ranges
 
-`seal` runs once and fixes the peers of the initial allocation. Every router derives the same allocation from those
+`seal` runs once and freezes the peers of the initial allocation. Every router derives the same allocation from those
 peers, so there is only one ring, in whatever order nodes join or fail.
 """
 

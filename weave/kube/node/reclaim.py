@@ -4,11 +4,11 @@
     2. take     the local router takes over the peer's blocks    (idempotent)
     3. finish   remove the peer from the record                  (compare-and-swap)
 
-A deleted node keeps its addresses while the router can still reach its peer. A claim would remove the peer and
-disconnect its pods.
+A deleted node keeps its addresses while the router can still reach its peer. An earlier claim would disconnect the
+node's pods.
 
 A claim is a lease. An agent that crashes after step 1 or 2 finds its claim after the restart, and renews it. If a claim
-makes no progress for `LEASE_S`, another agent claims the peer. A claim expires after `CLAIM_VALID_S`, so two agents
+makes no progress for `LEASE_S`, another agent claims the peer. A claim expires sooner (`CLAIM_VALID_S`), so two agents
 never act on a peer at the same time.
 """
 

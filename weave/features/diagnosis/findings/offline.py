@@ -35,7 +35,7 @@ def router_finding(host: str, found: ProcessFacts | None, socket: str, use: Proc
                    reason: str = "", log: str = "", start: str = LAUNCH) -> FindingReport:
     """Diagnose an unresponsive router. `found` is the process that listens on the router's socket, if any.
 
-    If the router has exited, `reason` is the last message in its `log`. `start` is the command that starts it.
+    `reason` is the last message in `log`, if the router has exited. `start` is the command to start the router.
     """
     if found is None or not found.state:
         if not reason:

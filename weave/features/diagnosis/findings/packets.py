@@ -1,7 +1,7 @@
 """Locate packet loss from the probe counters of each interface on the path. Pure.
 
-    FROM's port -> tunnel -> | -> tunnel -> TO's port -> TO
-                   this host | other host
+    this host:   source's port -> tunnel
+    other host:  tunnel -> destination's port -> destination
 """
 
 import errno

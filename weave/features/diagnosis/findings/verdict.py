@@ -60,9 +60,9 @@ def _with_evidence(found: list[FindingReport]) -> list[FindingReport]:
 
 
 def _explained_by(cause: FindingReport) -> tuple[bool, ...]:
-    """Return which kinds of link symptom a root cause can explain.
+    """Return the kinds of link problem that `cause` can explain.
 
-    In the result, True stands for symptoms that probes measured, and False for symptoms that a router reported.
+    The tuple contains True for problems that probes measured, and False for problems that a router reported.
     """
     if cause["Subject"] == "sleeve" and cause["State"] == BROKEN:
         return True, False

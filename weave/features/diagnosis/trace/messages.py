@@ -110,7 +110,7 @@ def decode_packets(value: object, verdicts: object = None) -> list[PacketsReport
 def encode_findings(findings: Sequence[FindingReport], *, structured: bool) -> Mapping[str, Plain]:
     """Encode the findings of a host. Strings and lists above the limits are truncated.
 
-    Routers of earlier versions do not request separate fields, and receive one string per finding.
+    If `structured` is false (an older router sent the request), each finding's text is one string.
     """
     known = [item for item in findings if item["State"] != "note"][:MAX_FINDINGS]
     if not structured:

@@ -56,7 +56,7 @@ class PolicyController:
     async def unmatched(self, *near: IPAddress) -> list[str]:
         """Return a warning for each policy selector that matches no container or node.
 
-        The search is limited to the cluster policies and to the namespaces of the pods with the IPs `near`.
+        `near` lists pod IPs. Only cluster-wide policies and policies in those pods' namespaces are checked.
         """
         value = await self._value("unmatched", near=",".join(map(str, near)))
         found = value.get("unmatched") if value is not None else None
