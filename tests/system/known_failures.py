@@ -1,4 +1,4 @@
-"""The cells that fail today, by cause. Pure.
+"""The cells that fail today, by cause. No I/O.
 
 Each entry is strict: a cell to which it applies must fail, so a fix must narrow or remove the entry. The first entry
 that applies names the cause. `python -m tests.system --list` shows the labs in which each cause appears.

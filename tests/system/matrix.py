@@ -1,4 +1,4 @@
-"""The dimensions of the system test and their values. Pure.
+"""The dimensions of the system test and their values. No I/O.
 
          server   remote                      h1 owns every VIP and runs the backend web1
             └───┬───┘                         h2 runs the backend web2, and the spare backends

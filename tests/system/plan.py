@@ -1,4 +1,4 @@
-"""Choose labs and events that cover every pair of values. Pure: the seed decides.
+"""Choose labs and events that cover every pair of values. No I/O: the seed decides.
 
 Each lab probes all cells, so only the pairs among features, host settings and events need planning.
 """

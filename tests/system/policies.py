@@ -1,4 +1,4 @@
-"""The network policies of a lab, as Kubernetes objects. Pure."""
+"""The network policies of a lab, as Kubernetes objects. No I/O."""
 
 from collections.abc import Iterable
 from typing import Any

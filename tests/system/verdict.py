@@ -1,4 +1,4 @@
-"""Compare results with the model and with the known failures. Pure."""
+"""Compare results with the model and with the known failures. No I/O."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping

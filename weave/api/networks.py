@@ -1,4 +1,4 @@
-"""The data types and the text output of `weave networks`. Pure."""
+"""The data types and the text output of `weave networks`. No I/O."""
 
 from collections.abc import Sequence
 from typing import TypedDict

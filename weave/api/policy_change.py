@@ -1,4 +1,4 @@
-"""The API encoding of a policy change that the router monitors and may roll back. Pure.
+"""The API encoding of a policy change that the router monitors and may roll back. No I/O.
 
 A policy change consists of the new contents of policy files, or of Kubernetes policy objects.
 """

@@ -1,4 +1,4 @@
-"""Group containers into workloads, for the web UI and for `weave flows` on a terminal. Pure.
+"""Group containers into workloads, for the web UI and for `weave flows` on a terminal. No I/O.
 
 A container's workload name comes from the first matching row:
 

@@ -1,4 +1,4 @@
-"""List the removed commands and options of Weave Net, each with its replacement. Pure, and fast to import.
+"""List the removed commands and options of Weave Net, each with its replacement. No I/O, and fast to import.
 
 A script that was written for Weave Net has to fail at a removed command. Otherwise the script would continue, and
 start containers outside the network.

@@ -1,4 +1,4 @@
-"""Render services, their backends and their VIPs for a terminal. Pure.
+"""Render services, their backends and their VIPs for a terminal. No I/O.
 
 Scripts get the stable format of `weave.api.services.render_services`.
 """

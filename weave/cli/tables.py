@@ -1,4 +1,4 @@
-"""Format tables for terminals, with headings, colours, and columns that fit the width. Pure."""
+"""Format tables for terminals, with headings, colours, and columns that fit the width. No I/O."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

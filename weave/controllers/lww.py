@@ -1,4 +1,4 @@
-"""Replicated state: each peer's entries by key, and the last-writer-wins (LWW) rule that merges them. Pure.
+"""Replicated state: each peer's entries by key, and the last-writer-wins (LWW) rule that merges them. No I/O.
 
 A peer writes only its own gossip entries. To change a key of an `LwwMap`, it writes an entry with a higher version than
 every other entry for that key. A deletion is a tombstone: an entry without a value.

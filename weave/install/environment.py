@@ -1,4 +1,4 @@
-"""Read and change the options file, /etc/weave/weave.env. Pure; `files` reads and writes it.
+"""Read and change the options file, /etc/weave/weave.env. No I/O; `files` reads and writes it.
 
 The file has `NAME=value` lines (systemd.exec(5)). This module does not change a line that has quotes or a line
 continuation: an error asks the user to edit that line.

@@ -1,4 +1,4 @@
-"""Define the paths and contents of the files that `weave install` creates. Pure; the module `files` does the I/O.
+"""Define the paths and contents of the files that `weave install` creates. No I/O; the module `files` does the I/O.
 
     /etc/weave/weave.env, password      owned by the operator: changed only to add peers or to join
     /etc/systemd/system/weave*.service  owned by weave: rewritten after each upgrade

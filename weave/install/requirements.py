@@ -1,4 +1,7 @@
-"""Check the requirements of a router before `weave install` changes the host. Pure: callers pass versions and paths."""
+"""Check the requirements of a router before `weave install` changes the host.
+
+No I/O: callers pass versions and paths.
+"""
 
 import re
 from collections.abc import Iterable

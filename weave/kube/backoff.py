@@ -1,4 +1,4 @@
-"""Compute the backoff after failed requests to the API server. Pure.
+"""Compute the backoff after failed requests to the API server. No I/O.
 
 The delay grows with each failure. While the server is unreachable, the maximum delay is low. The delay resets when the
 server responds again. HTTP 401 or 403 causes a long delay, unless the server may be starting: a starting server denies

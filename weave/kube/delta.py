@@ -1,4 +1,4 @@
-"""Encode the messages that sync a set of documents (services or pods) to the router. Pure.
+"""Encode the messages that sync a set of documents (services or pods) to the router. No I/O.
 
     {"changed": [DOCUMENT, ...], "gone": [KEY, ...], "begins": BOOL, "ends": BOOL}
 

@@ -1,4 +1,4 @@
-"""Detect from rtnetlink notifications that another program changed weave's FDB or neighbour entries. Pure.
+"""Detect from rtnetlink notifications that another program changed weave's FDB or neighbour entries. No I/O.
 
 The router itself changes these entries for every container, and reads the notifications with a short delay. So only the
 latest notification for an entry is evaluated. If that notification differs from the router's last write, another

@@ -1,4 +1,4 @@
-"""Choose the MTU of the overlay network: the largest MTU that all hosts support. Pure.
+"""Choose the MTU of the overlay network: the largest MTU that all hosts support. No I/O.
 
 Hosts differ in their underlay MTU and in their encryption overhead, and a host silently drops a frame that is too
 large. So every host announces the MTU that it supports, and all hosts use the lowest. The MTU is lowered at once, but

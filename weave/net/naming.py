@@ -1,4 +1,4 @@
-"""Derive stable device names and MACs from the container id, the interface name and the peer name. Pure."""
+"""Derive stable device names and MACs from the container id, the interface name and the peer name. No I/O."""
 
 import re
 from hashlib import blake2s

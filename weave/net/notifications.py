@@ -1,4 +1,4 @@
-"""Detect drift of weave's devices and firewall rules from kernel notifications. Pure.
+"""Detect drift of weave's devices and firewall rules from kernel notifications. No I/O.
 
 Any removal of a weave device or address is drift, even if the router removed it. An unnecessary resync costs
 milliseconds, while a missed resync costs packets. `altered_entries` handles forwarding entries.

@@ -1,4 +1,4 @@
-"""Compute the changes that bring the kernel from its actual state to the desired state. Pure.
+"""Compute the changes that bring the kernel from its actual state to the desired state. No I/O.
 
 `bridge.devices`, `bridge.forwarding` and `containers.veth` translate the steps into netlink messages and apply them in
 order. If nothing differs, there are no steps.

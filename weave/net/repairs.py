@@ -1,4 +1,4 @@
-"""Record the recent drift repairs, in which the router reverted another program's kernel changes. Pure.
+"""Record the recent drift repairs, in which the router reverted another program's kernel changes. No I/O.
 
 `weave trace` lists the repairs. A silent repair would hide that a program keeps changing weave's configuration.
 """

@@ -1,4 +1,4 @@
-"""Encode and decode netlink messages and attributes. Pure.
+"""Encode and decode netlink messages and attributes. No I/O.
 
     message    len u32 | type u16 | flags u16 | seq u32 | pid u32 | fixed header of the type | attributes
     attribute  len u16 | type u16 (top bits: nested, network order) | payload | padding to 4 bytes

@@ -1,4 +1,4 @@
-"""List, update and delete conntrack entries, and destroy the sockets of NATed connections. Pure.
+"""List, update and delete conntrack entries, and destroy the sockets of NATed connections. No I/O.
 
 A client's socket has only the address before DNAT; conntrack also has the backend. So conntrack identifies the sockets
 that belong to a removed backend, and SOCK_DESTROY closes them. Their processes get an error at once, instead of waiting

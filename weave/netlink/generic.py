@@ -1,4 +1,4 @@
-"""Look up the ID of a generic netlink family. Pure.
+"""Look up the ID of a generic netlink family. No I/O.
 
 The kernel assigns the ID when it loads the family's module. A lookup also loads a missing module.
 """

@@ -1,4 +1,4 @@
-"""Build requests for rtnetlink. Pure.
+"""Build requests for rtnetlink. No I/O.
 
 Requests that are rare use the generic packers of `codec`. Forwarding and neighbour entries are sent by the thousand, so
 one `Struct` packs each of them.

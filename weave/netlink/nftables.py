@@ -1,4 +1,4 @@
-"""Netlink messages for frequent operations on nftables: change elements, list tables, read events. Pure.
+"""Netlink messages for frequent operations on nftables: change elements, list tables, read events. No I/O.
 
     message   header | family u8 | version u8 | resource u16, network order | attributes
     BEGIN | DELSETELEM … | NEWSETELEM … | END          one transaction, acknowledged by its last change

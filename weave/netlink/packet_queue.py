@@ -1,4 +1,4 @@
-"""The NFQUEUE messages with which a process receives packets and returns verdicts. Pure.
+"""The NFQUEUE messages with which a process receives packets and returns verdicts. No I/O.
 
 A verdict either accepts the packet (NF_ACCEPT), or replaces the packet and runs the hook again (NF_REPEAT).
 

@@ -1,4 +1,4 @@
-"""Build the rtnetlink requests for policy routing by packet mark. Pure. Source: linux/fib_rules.h."""
+"""Build the rtnetlink requests for policy routing by packet mark. No I/O. Source: linux/fib_rules.h."""
 
 from weave.addresses import IPAddress
 from weave.netlink import codec

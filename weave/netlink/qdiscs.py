@@ -1,4 +1,4 @@
-"""List the queueing disciplines (qdiscs) of all devices. Pure. Source: linux/rtnetlink.h, linux/pkt_sched.h."""
+"""List the queueing disciplines (qdiscs) of all devices. No I/O. Source: linux/rtnetlink.h, linux/pkt_sched.h."""
 
 from struct import Struct
 from typing import NamedTuple

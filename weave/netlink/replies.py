@@ -1,4 +1,4 @@
-"""Decode the kernel's replies. Pure; the only error is `GarbledNetlink`."""
+"""Decode the kernel's replies. No I/O; the only error is `GarbledNetlink`."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

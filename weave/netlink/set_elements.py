@@ -1,4 +1,4 @@
-"""Read the elements of an nftables set with their counters. Pure.
+"""Read the elements of an nftables set with their counters. No I/O.
 
 Twenty thousand elements take a tenth of a second; `nft -j list set` takes half a second and 70 MB for them.
 Source: linux/netfilter/nf_tables.h.

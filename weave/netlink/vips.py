@@ -1,4 +1,4 @@
-"""Build the rtnetlink requests for VIPs: proxy neighbour entries, host routes and the lease address. Pure.
+"""Build the rtnetlink requests for VIPs: proxy neighbour entries, host routes and the lease address. No I/O.
 
 The entries and routes carry weave's protocol number, so that a restarted router finds them.
 """

@@ -1,4 +1,4 @@
-"""Build and read the messages of WireGuard's generic netlink family. Pure.
+"""Build and read the messages of WireGuard's generic netlink family. No I/O.
 
 The numbers are from linux/wireguard.h. A device is identified by its name, a peer by its public key. The kernel splits
 a long list of peers, and even the addresses of one peer, into several replies. `read_device` reads one of them, and

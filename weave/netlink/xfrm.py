@@ -1,4 +1,4 @@
-"""Build and read the messages of XFRM, the kernel's IPsec. Pure.
+"""Build and read the messages of XFRM, the kernel's IPsec. No I/O.
 
 Numbers and layouts are from linux/xfrm.h. weave uses only ESP in transport mode with rfc4106(gcm(aes)), 256 bits, and
 extended sequence numbers. A key has 36 bytes: 32 for the cipher and 4 of salt. weave's associations and policy

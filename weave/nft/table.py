@@ -1,4 +1,4 @@
-"""Describe the desired state of an nftables table, and generate the nft transaction that applies it. Pure.
+"""Describe the desired state of an nftables table, and generate the nft transaction that applies it. No I/O.
 
 The *structure* of a table is its set definitions, chains and rules. Every loaded table has one more chain, `revision`,
 whose comment is a digest of the structure. A new router process uses the digest to recognise a table that it can keep.

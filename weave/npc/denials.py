@@ -1,4 +1,4 @@
-"""Track the connections that policies recently denied. Pure."""
+"""Track the connections that policies recently denied. No I/O."""
 
 from collections import Counter, OrderedDict
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Parse the router's endpoints, and keep remote endpoints valid while the router restarts. Pure."""
+"""Parse the router's endpoints, and keep remote endpoints valid while the router restarts. No I/O."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""Combine the policy source's pods with the router's endpoints, to find the local pods and their IPs. Pure.
+"""Combine the policy source's pods with the router's endpoints, to find the local pods and their IPs. No I/O.
 
 The router learns a pod's addresses earlier and more reliably than the API server, so a local pod has the addresses of
 its endpoints. The pod also keeps its addresses from the source, unless another pod uses them: the pod may have moved to

@@ -1,4 +1,4 @@
-"""Extract the web UI's overview data from the router's report. Pure.
+"""Extract the web UI's overview data from the router's report. No I/O.
 
 The report is read every second. Containers and names, of which there can be thousands, are only encoded again after one
 of them has changed.

@@ -1,4 +1,4 @@
-"""The settings that this router sends to an invited host: the password, peer addresses and shared options. Pure."""
+"""The settings that this router sends to an invited host: the password, peer addresses and shared options. No I/O."""
 
 from collections.abc import Iterable
 

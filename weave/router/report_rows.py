@@ -1,4 +1,4 @@
-"""Cache the endpoint and DNS rows of the status report, because there can be thousands of rows. Pure.
+"""Cache the endpoint and DNS rows of the status report, because there can be thousands of rows. No I/O.
 
 The cache returns the same list object until the data changes, so callers can detect changes by identity. Callers must
 not modify the lists or their rows.

@@ -1,4 +1,4 @@
-"""The Internet checksum (RFC 1071) of IP, ICMP, IGMP, TCP and UDP. Pure."""
+"""The Internet checksum (RFC 1071) of IP, ICMP, IGMP, TCP and UDP. No I/O."""
 
 MOST = 0xFFFF
 

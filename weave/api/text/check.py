@@ -1,4 +1,4 @@
-"""Render the result of a check as plain text, one finding per line, for scripts and `grep`. Pure.
+"""Render the result of a check as plain text, one finding per line, for scripts and `grep`. No I/O.
 
 `weave.cli.diagnosis.check_page` renders the result for terminals.
 """

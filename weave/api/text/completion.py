@@ -1,4 +1,4 @@
-"""List the host, container, pod and DNS names for argument validation and shell completion. Pure."""
+"""List the host, container, pod and DNS names for argument validation and shell completion. No I/O."""
 
 from collections.abc import Iterable, Iterator
 

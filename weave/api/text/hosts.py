@@ -1,4 +1,4 @@
-"""The hosts of a report as table rows: address, path and number of containers of each host. Pure."""
+"""The hosts of a report as table rows: address, path and number of containers of each host. No I/O."""
 
 from collections import Counter
 from typing import Literal, TypedDict

@@ -1,4 +1,4 @@
-"""Describe the problems in the IPAM report, for `weave status`, `weave check` and waiting commands. Pure."""
+"""Describe the problems in the IPAM report, for `weave status`, `weave check` and waiting commands. No I/O."""
 
 from collections.abc import Iterator
 

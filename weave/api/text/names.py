@@ -1,4 +1,4 @@
-"""Explain why a DNS name does or does not resolve, based on the router's report. Pure.
+"""Explain why a DNS name does or does not resolve, based on the router's report. No I/O.
 
 `weave status dns NAME` and `weave trace` use this module. The explanation covers only the router's DNS server. A
 container may be configured with another DNS server, which `weave check FROM TO` detects.

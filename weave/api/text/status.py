@@ -1,4 +1,4 @@
-"""Write the text of `weave status` from the report, in the format of Weave Net. Pure.
+"""Write the text of `weave status` from the report, in the format of Weave Net. No I/O.
 
 Columns have Weave Net's widths and grow for longer values, such as IPv6 addresses. Every list is sorted, so that two
 outputs can be compared.

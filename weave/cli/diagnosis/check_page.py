@@ -1,4 +1,4 @@
-"""Format the result of `weave check` for a terminal: the verdict, each fix with its host, and the evidence. Pure.
+"""Format the result of `weave check` for a terminal: the verdict, each fix with its host, and the evidence. No I/O.
 
     BROKEN  web does not reach db: ethwe is down in db
       on h2:  nsenter --net=/run/netns/db ip link set ethwe up

@@ -1,4 +1,4 @@
-"""Format the status of the policy controller as sentences. Pure."""
+"""Format the status of the policy controller as sentences. No I/O."""
 
 from collections.abc import Iterator, Mapping, Sequence
 

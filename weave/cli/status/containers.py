@@ -1,4 +1,4 @@
-"""The table that `weave ps` prints on a terminal. Pure."""
+"""The table that `weave ps` prints on a terminal. No I/O."""
 
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any

@@ -1,4 +1,4 @@
-"""Format the pages of `weave status` for a terminal: a verdict, tables with nicknames, then problems. Pure.
+"""Format the pages of `weave status` for a terminal: a verdict, tables with nicknames, then problems. No I/O.
 
 If the output is not a terminal, the pages have the format for scripts (`weave.api.text.status`).
 """

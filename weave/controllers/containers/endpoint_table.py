@@ -2,7 +2,7 @@
 
 Several peers may announce the same MAC or address. Reachable peers take precedence, then the peer with the lowest name.
 If a reachable and an unreachable peer announce the same IP, the unreachable peer's announcement is ignored, because
-IPAM may have reassigned that IP. Pure.
+IPAM may have reassigned that IP. No I/O.
 """
 
 from collections.abc import Collection, Iterable, Sequence

@@ -1,4 +1,4 @@
-"""Keep the forwarding entries of the previous router process until gossip replaces them. Pure.
+"""Keep the forwarding entries of the previous router process until gossip replaces them. No I/O.
 
 After a restart, the kernel and the sleeve process still have forwarding entries for remote containers, and traffic
 still uses them. An inherited entry is kept until the remote host has had time to announce its endpoints, or until any

@@ -1,4 +1,4 @@
-"""Choose the hosts to which container packets are sent without VXLAN encapsulation (`--direct-subnets`). Pure.
+"""Choose the hosts to which container packets are sent without VXLAN encapsulation (`--direct-subnets`). No I/O.
 
 Both hosts must have the option, and their link must be unencrypted VXLAN. `weave.net.direct` then probes the direct
 path, and uses it if the probes succeed.

@@ -51,7 +51,7 @@ _VALUE = pack({})
 
 
 class GroupDirectory:
-    """Decides which hosts receive the frames of each multicast group. Pure."""
+    """Decides which hosts receive the frames of each multicast group. No I/O."""
 
     def __init__(self) -> None:
         self.local = Membership(frozenset(), everything=False)

@@ -1,4 +1,4 @@
-"""Choose the relay hosts for sleeve traffic to peers that cannot be reached directly. Pure.
+"""Choose the relay hosts for sleeve traffic to peers that cannot be reached directly. No I/O.
 
 A relay is a third host that has a sleeve session with both peers. Hosts that are linked by plain VXLAN or by kernel
 tunnels normally have no sleeve session. So a host that needs a relay asks candidate relays for *standby* sessions,

@@ -1,4 +1,4 @@
-"""Choose the link mode and the underlay address for each peer. Pure.
+"""Choose the link mode and the underlay address for each peer. No I/O.
 
 If either host has a password, unencrypted VXLAN is used only if each host trusts the other's address. If the link needs
 encryption, or if VXLAN is unavailable, the link uses the sleeve, an encrypted user-space tunnel. `improve` upgrades the

@@ -1,4 +1,4 @@
-"""Decide which connections to reset or rebalance because their backend has changed. Pure.
+"""Decide which connections to reset or rebalance because their backend has changed. No I/O.
 
     backend                    unanswered flow   UDP flow   established TCP connection
     ready                      stays             stays      stays

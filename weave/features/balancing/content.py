@@ -1,4 +1,4 @@
-"""Encode load balancer changes as netlink updates of nftables map elements, and decode a loaded table. Pure.
+"""Encode load balancer changes as netlink updates of nftables map elements, and decode a loaded table. No I/O.
 
 A netlink transaction takes 0.1 ms, where `nft` takes 20 ms. The cost of a change does not depend on the table's size.
 """

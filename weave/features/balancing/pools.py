@@ -1,4 +1,4 @@
-"""Frontends and their backend pools: the input of the load balancer. Pure."""
+"""Frontends and their backend pools: the input of the load balancer. No I/O."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The nftables rules that DNAT connections from a frontend to a backend. Pure.
+"""The nftables rules that DNAT connections from a frontend to a backend. No I/O.
 
     weave_services   in each container and on the host: connections that the namespace itself opens
     weave_inbound    on the host: routed clients of service IPs

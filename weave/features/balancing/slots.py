@@ -1,4 +1,4 @@
-"""Assign a pool's backends to hash table slots. The kernel picks one slot for each new connection. Pure.
+"""Assign a pool's backends to hash table slots. The kernel picks one slot for each new connection. No I/O.
 
     slot    0       1       2       3       4       5    ...
     before  web1    web2    web3    web1    web2    web3      three backends

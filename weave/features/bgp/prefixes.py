@@ -1,4 +1,4 @@
-"""Select the prefixes that this host advertises. Pure.
+"""Select the prefixes that this host advertises. No I/O.
 
 Most containers have addresses in the IPAM blocks that their host owns. But blocks fragment when hosts exchange free
 space, and a container may keep an address whose block has moved to another host. So a host advertises its largest

@@ -1,4 +1,4 @@
-"""The wire formats that only the inter-cluster mesh uses. Pure.
+"""The wire formats that only the inter-cluster mesh uses. No I/O.
 
 channel `clusters`   key: the cluster as text     value: map {"v": version, "j": joined (true) or left (false)}
 """

@@ -1,4 +1,4 @@
-"""Decide which clusters are joined, and which connections to refuse. Pure.
+"""Decide which clusters are joined, and which connections to refuse. No I/O.
 
 The registry is a last-writer-wins map from a cluster to True (joined) or False (left). The entry of a cluster that has
 left is never deleted, so that a host that was offline cannot register the cluster again.

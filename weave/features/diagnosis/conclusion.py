@@ -1,4 +1,4 @@
-"""Reduce all results for a path to one verdict and its causes. Pure.
+"""Reduce all results for a path to one verdict and its causes. No I/O.
 
 An answered probe outweighs any comparison of settings. A path works only if every served port works.
 """

@@ -61,7 +61,7 @@ class LinkMeter:
 
 
 def is_changing(before: Report, now: Report) -> bool:
-    """Return whether any link is starting, or changed its mode between two reports. Pure."""
+    """Return whether any link is starting, or changed its mode between two reports. No I/O."""
     return _modes(before) != _modes(now) or _is_starting(before) or _is_starting(now)
 
 
@@ -89,7 +89,7 @@ async def measure_links(report: Report, *, is_initiator: bool) -> Mapping[str, Q
 
 
 def host_addresses(report: Report, *, is_initiator: bool) -> dict[IPAddress, str]:
-    """Map overlay address to nickname for each reachable host that shares a subnet with this host. Pure."""
+    """Map overlay address to nickname for each reachable host that shares a subnet with this host. No I/O."""
     me = report["Router"]["Name"]
     near = [ip_interface(text).network for text in report["Bridge"]["Addresses"]]
     others = {peer["Name"]: peer["NickName"] or peer["Name"] for peer in report["Router"]["Peers"]

@@ -1,4 +1,4 @@
-"""The nftables rules that queue a container's DNS queries to the router, ahead of Docker's resolver. Pure.
+"""The nftables rules that queue a container's DNS queries to the router, ahead of Docker's resolver. No I/O.
 
 Docker's resolver listens at 127.0.0.11 inside each container, and Docker DNATs port 53 of that address to another
 port. Weave's rules run before that DNAT:

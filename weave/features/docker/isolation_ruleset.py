@@ -1,4 +1,4 @@
-"""The two nftables tables that isolate each network with a dedicated subnet from all other networks. Pure.
+"""The two nftables tables that isolate each network with a dedicated subnet from all other networks. No I/O.
 
 `bridge weave_walls` filters bridged frames, including those from and to other hosts. It drops unicast that enters or
 leaves an isolated subnet. Multicast reaches only the containers of the sender's subnet.

@@ -1,4 +1,4 @@
-"""Build the report of the egress IPs and their containers. Pure."""
+"""Build the report of the egress IPs and their containers. No I/O."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 

@@ -1,4 +1,4 @@
-"""The nftables tables that SNAT container traffic to egress IPs, and prevent leaks from other source IPs. Pure.
+"""The nftables tables that SNAT container traffic to egress IPs, and prevent leaks from other source IPs. No I/O.
 
     the container's host                                  the owner of the egress IP
     table bridge weave_egress                             table bridge weave_egress

@@ -1,4 +1,4 @@
-"""Derive the egress IP of each container, and the destinations that are exempt from egress rules. Pure."""
+"""Derive the egress IP of each container, and the destinations that are exempt from egress rules. No I/O."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace

@@ -1,4 +1,4 @@
-"""Decide which container ports run the eBPF programs of the flow cache, and when to poll their counters. Pure."""
+"""Decide which container ports run the eBPF programs of the flow cache, and when to poll their counters. No I/O."""
 
 from collections.abc import Collection, Mapping
 

@@ -1,4 +1,4 @@
-"""Decide which flows are added to and removed from the flow cache. Pure.
+"""Decide which flows are added to and removed from the flow cache. No I/O.
 
 Caching a flow never allows additional traffic: the eBPF programs forward only what the bridge and nftables have just
 forwarded. A flow is cached only if skipping the bridge and nftables has no side effect. The structures match those in

@@ -1,4 +1,4 @@
-"""Aggregate the kernel's counters into the flows of the last hour, with endpoint names. Pure.
+"""Aggregate the kernel's counters into the flows of the last hour, with endpoint names. No I/O.
 
 The kernel's counters are cumulative. The increase since the last poll is added to a one-minute bucket, so that any
 recent period can be summed. A flow keeps the names of its endpoints after the containers are removed. Another container

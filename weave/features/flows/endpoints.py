@@ -1,4 +1,4 @@
-"""Map addresses to container and host names. A removed container's name is retained for a limited time. Pure.
+"""Map addresses to container and host names. A removed container's name is retained for a limited time. No I/O.
 
 Names are cached as soon as an endpoint or a DNS name changes, because a container may be gone by the time that its
 flows are read from the kernel.

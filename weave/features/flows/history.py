@@ -1,4 +1,4 @@
-"""The flow history: the time of each client's last connection to each server, retained for several days. Pure.
+"""The flow history: the time of each client's last connection to each server, retained for several days. No I/O.
 
 The flow store counts the connections of one hour. The history keeps only the time of each flow's last connection, so
 that nightly and weekly traffic is also listed. It uses wall-clock times, because it survives reboots.

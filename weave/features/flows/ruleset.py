@@ -1,4 +1,4 @@
-"""The nftables table that counts the connections of containers, and the decoding of its elements. Pure.
+"""The nftables table that counts the connections of containers, and the decoding of its elements. No I/O.
 
     table bridge weave_flows          key of each set: client . server . protocol . server port
         opened4, opened6              connections that a container of this host opened

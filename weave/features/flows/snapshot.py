@@ -1,4 +1,4 @@
-"""Serialize a host's flow records, so that the flow counters survive a router restart. Pure.
+"""Serialize a host's flow records, so that the flow counters survive a router restart. No I/O.
 
 The kernel keeps counting during the restart. The snapshot includes the kernel's counters, so the restarted router
 can compute their increase. Times are monotonic; a reboot resets both that clock and the kernel's counters.

@@ -1,4 +1,4 @@
-"""The addresses of all hosts, including hosts that are down, and their encoding. Pure.
+"""The addresses of all hosts, including hosts that are down, and their encoding. No I/O.
 
 A host lists its addresses in its peer record, under `addrs`. An older router relays that list but publishes none,
 so only its advertised underlay addresses are known.

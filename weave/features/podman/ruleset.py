@@ -1,4 +1,4 @@
-"""The nftables table that publishes the ports of Podman containers on the host. Pure.
+"""The nftables table that publishes the ports of Podman containers on the host. No I/O.
 
     table inet weave_published
       map bound_tcp4, any_tcp4   [host IP .] host port : container IP . port (likewise for UDP, SCTP and IPv6)

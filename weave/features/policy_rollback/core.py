@@ -1,4 +1,4 @@
-"""Decide when a policy change is rolled back, and what must be restored. Pure.
+"""Decide when a policy change is rolled back, and what must be restored. No I/O.
 
 A change ends when the client confirms it, when the client exits without confirming it, or when its deadline passes. The
 journal on disk outlives the router, so a crash cannot make a change permanent.

@@ -1,4 +1,4 @@
-"""The revocation record: the network's new password, and the peers that may receive it. Pure.
+"""The revocation record: the network's new password, and the peers that may receive it. No I/O.
 
 A router sends its record only to direct neighbours, inside the encrypted control connection. The record is never
 gossiped or relayed, so it needs no encryption of its own. The state file stores the same encoding.

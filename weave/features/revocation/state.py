@@ -1,4 +1,4 @@
-"""Decide which passwords this router uses, which peers it admits, and which peers receive a new password. Pure.
+"""Decide which passwords this router uses, which peers it admits, and which peers receive a new password. No I/O.
 
 The revocation record lists retired passwords and one new password, which replaces them. So a revocation survives a
 restart with the old password file. A configured password that is not retired is used unchanged. If the record's

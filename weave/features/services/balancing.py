@@ -1,4 +1,4 @@
-"""Derive the backend pools of a service from the health of its backends and the reachability of their hosts. Pure."""
+"""Derive the backend pools of a service from the health of its backends and the reachability of their hosts. No I/O."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Describe what `weave service add` changed in an existing service. Pure.
+"""Describe what `weave service add` changed in an existing service. No I/O.
 
 The command replaces the whole definition, so an omitted option returns to its default. The description of such a change
 includes the option that restores the old value.

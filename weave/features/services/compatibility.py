@@ -1,4 +1,4 @@
-"""Find the hosts whose routers are too old for the defined services. Pure."""
+"""Find the hosts whose routers are too old for the defined services. No I/O."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 

@@ -1,4 +1,4 @@
-"""What `weave check` needs to know about services: their addresses, and why connections to them fail. Pure."""
+"""What `weave check` needs to know about services: their addresses, and why connections to them fail. No I/O."""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator

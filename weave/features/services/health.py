@@ -1,4 +1,4 @@
-"""Derive a backend's state from the results of its health checks. Pure.
+"""Derive a backend's state from the results of its health checks. No I/O.
 
     starting  --- one success --->  up  --- two failures in a row --->  down
                                     ^                                    |

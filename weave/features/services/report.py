@@ -1,4 +1,4 @@
-"""Build the reports of all services. Pure."""
+"""Build the reports of all services. No I/O."""
 
 from collections.abc import Collection, Mapping
 

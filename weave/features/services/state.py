@@ -1,4 +1,4 @@
-"""The definitions and backends of all services, as this host has received them. Pure.
+"""The definitions and backends of all services, as this host has received them. No I/O.
 
 Both sides of a network partition may create the same service, with the same version and different service IPs. All
 hosts then use the definition from the peer with the lowest name (`weave.controllers.lww`). The other definition is

@@ -1,4 +1,4 @@
-"""Encode and decode the Ethernet frames of ARP (RFC 826) and NDP (RFC 4861). Pure.
+"""Encode and decode the Ethernet frames of ARP (RFC 826) and NDP (RFC 4861). No I/O.
 
 A *query* is an ARP request or a neighbour solicitation. A query without a sender IP is duplicate address detection
 (DAD; RFC 5227, RFC 4862): its sender is about to use the address.

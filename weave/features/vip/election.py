@@ -1,4 +1,4 @@
-"""The VIP election: determine the eligible hosts, the owner, and this host's next action. Pure.
+"""The VIP election: determine the eligible hosts, the owner, and this host's next action. No I/O.
 
 Each host publishes a *claim* for each requested VIP: whether it owns the VIP, or else why it is ineligible.
 

@@ -1,4 +1,4 @@
-"""Decide whether this host is eligible to own a VIP, and through which NIC. Pure.
+"""Decide whether this host is eligible to own a VIP, and through which NIC. No I/O.
 
 Each check returns the reason why the host is ineligible; an empty reason means that the host is eligible. The reasons
 are gossiped in the host's claims, and `weave status services` shows them next to the host's name.

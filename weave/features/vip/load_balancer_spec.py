@@ -1,4 +1,4 @@
-"""Parse the agent's LoadBalancer services, and derive their VIP requests and backend pools. Pure.
+"""Parse the agent's LoadBalancer services, and derive their VIP requests and backend pools. No I/O.
 
 `weave.kube.loadbalancers.destinations` describes the documents.
 """

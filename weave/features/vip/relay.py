@@ -1,4 +1,4 @@
-"""Relay external packets that have no local conntrack entry to the other ingress hosts. Pure.
+"""Relay external packets that have no local conntrack entry to the other ingress hosts. No I/O.
 
 An ingress host is a host that DNATs connections to an external IP. If a backend's host does not know the ingress host
 of a reply, it copies the reply to each possible ingress host. The ingress host that has the conntrack entry forwards

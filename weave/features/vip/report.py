@@ -1,4 +1,4 @@
-"""Build the report of a VIP. Pure."""
+"""Build the report of a VIP. No I/O."""
 
 from collections.abc import Iterable, Iterator, Mapping
 

@@ -1,4 +1,4 @@
-"""Track the hosts that can no longer reverse the NAT of replies to external clients. Pure."""
+"""Track the hosts that can no longer reverse the NAT of replies to external clients. No I/O."""
 
 from collections.abc import Collection
 

@@ -1,4 +1,4 @@
-"""The return path of connections to external IPs: replies go back through the host that did the DNAT. Pure.
+"""The return path of connections to external IPs: replies go back through the host that did the DNAT. No I/O.
 
     client ---> ingress host (the VIP's owner) ---> backend on any host
                 inet weave_outside: DNAT            bridge weave_outside: replies go to the ingress host, not to the

@@ -1,4 +1,4 @@
-"""Compute the policy routing that sends replies to external clients out through the ingress NIC. Pure.
+"""Compute the policy routing that sends replies to external clients out through the ingress NIC. No I/O.
 
 A *secondary uplink* is a NIC that receives requests for external IPs, but does not have the host's default route. A
 request from a client behind that NIC's router gets the uplink's number as packet mark and conntrack mark:

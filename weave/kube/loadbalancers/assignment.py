@@ -1,4 +1,4 @@
-"""Allocate the external IPs of all services. Pure.
+"""Allocate the external IPs of all services. No I/O.
 
 A service keeps its IPs whenever possible. Existing allocations (from the record and the service status) come first,
 then requests for specific IPs, then the remaining services, oldest first. If a request cannot be satisfied, the service

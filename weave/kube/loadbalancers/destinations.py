@@ -1,4 +1,4 @@
-"""Build the document for the router that lists a service's external IPs and backends. Pure.
+"""Build the document for the router that lists a service's external IPs and backends. No I/O.
 
     {"service": "shop/web", "addresses": ["192.168.1.50"], "local": false, "sticky": false, "nodes": ["n1"], "ports": [
         {"port": 80, "protocol": "tcp", "backends": [{"node": "n1", "port": 8080, "addresses": ["10.32.0.5"]}]}]}

@@ -1,4 +1,4 @@
-"""Parse EndpointSlices: which pods are ready, on which nodes and ports. Pure."""
+"""Parse EndpointSlices: which pods are ready, on which nodes and ports. No I/O."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

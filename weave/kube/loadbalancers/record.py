@@ -1,4 +1,4 @@
-"""Encode and decode the allocation record, which maps services to their external IPs. Pure.
+"""Encode and decode the allocation record, which maps services to their external IPs. No I/O.
 
 The record is written by compare-and-swap, so no IP is allocated twice. A lost or corrupt record is rebuilt from the
 status of the services.

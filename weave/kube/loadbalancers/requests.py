@@ -1,4 +1,4 @@
-"""Parse the external IPs that a service of type LoadBalancer requests. Pure.
+"""Parse the external IPs that a service of type LoadBalancer requests. No I/O.
 
     spec.loadBalancerIP, or the annotation weave.network/addresses       these addresses, one of each family at most
     the annotation weave.network/share-address: KEY                      may share addresses with services of this key

@@ -1,4 +1,4 @@
-"""Compute the status updates of services, and the events that report them. Pure.
+"""Compute the status updates of services, and the events that report them. No I/O.
 
 The events use MetalLB's reasons and messages, because operators and scripts search for those.
 """

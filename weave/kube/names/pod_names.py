@@ -1,4 +1,4 @@
-"""Compute the shared DNS names (names that several pods can have) of the pods on this node. Pure.
+"""Compute the shared DNS names (names that several pods can have) of the pods on this node. No I/O.
 
     hostname web-0, subdomain shop, namespace prod    shop.prod.weave.local    all ready pods of the subdomain
                                                       web-0.shop.prod.weave.local

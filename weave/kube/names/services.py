@@ -1,4 +1,4 @@
-"""Combine services and their EndpointSlices into the data for the router's cluster DNS. Pure.
+"""Combine services and their EndpointSlices into the data for the router's cluster DNS. No I/O.
 
 Each service is one document, or several if it has many endpoints or ports; see `weave/dns/cluster/services.py`.
 """

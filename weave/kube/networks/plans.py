@@ -1,4 +1,4 @@
-"""Compute a pod's secondary interfaces from its annotations and the NetworkAttachmentDefinitions. Pure.
+"""Compute a pod's secondary interfaces from its annotations and the NetworkAttachmentDefinitions. No I/O.
 
 The result is the document that the router receives for each pod on its node. If the annotations are invalid, the
 document contains an error instead. The router returns the error to the kubelet, which reports it as a pod event.

@@ -1,4 +1,4 @@
-"""Parse the annotations that configure a pod's interface on the weave network. Pure.
+"""Parse the annotations that configure a pod's interface on the weave network. No I/O.
 
     weave.network/subnet: 10.40.0.0/24           on a pod, or on a namespace for all its pods
     weave.network/bandwidth: 100M                likewise; 100M,10M sets ingress and egress separately

@@ -1,4 +1,4 @@
-"""Compute the desired forwarding and neighbour entries, and their difference from the kernel's entries. Pure.
+"""Compute the desired forwarding and neighbour entries, and their difference from the kernel's entries. No I/O.
 
 Each change marks the MACs and addresses that it affects as dirty. Only marked entries are compared with the kernel's
 entries, in batches. So the cost of a change does not depend on the number of endpoints.

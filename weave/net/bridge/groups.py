@@ -1,4 +1,4 @@
-"""Decide which multicast groups are forwarded only to hosts with group members, instead of flooded. Pure.
+"""Decide which multicast groups are forwarded only to hosts with group members, instead of flooded. No I/O.
 
 The bridge snoops IGMP and MLD to learn which ports have members of a group. A VXLAN device sends a frame to the hosts
 that have a forwarding entry for its MAC, or to all hosts if there is no entry. So hosts publish the MACs of their

@@ -1,4 +1,4 @@
-"""Build IGMP and MLD general queries, to which containers reply with their multicast groups. Pure.
+"""Build IGMP and MLD general queries, to which containers reply with their multicast groups. No I/O.
 
 The versions are IGMPv2 (RFC 2236) and MLDv1 (RFC 2710), as in the kernel's bridge. If several hosts send queries, a
 bridge elects the querier with the lowest source address. All weave routers use the same source address, so bridges

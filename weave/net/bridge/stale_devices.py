@@ -1,4 +1,4 @@
-"""Find the stale devices that a previous router process created with other options. Pure.
+"""Find the stale devices that a previous router process created with other options. No I/O.
 
 The names of devices depend on the options `--bridge` and `--vxlan-port`. A VXLAN device for a former port would still
 send unencrypted broadcasts to its peers, and the firewall rules cover only the new port. A former bridge would keep the

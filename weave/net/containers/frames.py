@@ -1,4 +1,4 @@
-"""Build the frames that announce the addresses of a new interface. Pure.
+"""Build the frames that announce the addresses of a new interface. No I/O.
 
 These are gratuitous ARP (RFC 5227 section 3, an announcement) and unsolicited neighbour advertisements (RFC 4861
 section 7.2.6). A host that knows the address with another MAC updates its neighbour entry at once.

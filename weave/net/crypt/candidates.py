@@ -1,4 +1,4 @@
-"""List the encrypted tunnel types that two hosts both support, and explain why other types are unavailable. Pure.
+"""List the encrypted tunnel types that two hosts both support, and explain why other types are unavailable. No I/O.
 
 Each host announces its capabilities in gossiped, signed features: `wg` is its WireGuard key, `wgp` its WireGuard port,
 `esp` the address families with ESP, and `pp` its port for probes. Both ends compute the same list, in the order of

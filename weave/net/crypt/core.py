@@ -1,4 +1,4 @@
-"""The state machine of the encrypted links to all peers: takes events and the time, returns effects. Pure.
+"""The state machine of the encrypted links to all peers: takes events and the time, returns effects. No I/O.
 
 The I/O layer must apply all effects in order before it passes in the next event. For example, a security association
 (SA) must be in the kernel before a message allows the peer to use that SA. On `ReconcileKernel`, the I/O

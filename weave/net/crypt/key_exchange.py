@@ -1,4 +1,4 @@
-"""Negotiate tunnel keys between two peers, and rekey before the keys expire. Pure.
+"""Negotiate tunnel keys between two peers, and rekey before the keys expire. No I/O.
 
     1 offer     from the initiator (the lower peer name); the responder installs its inbound keys
     2 accept    from the responder; the initiator installs the keys of both directions, and sends with them

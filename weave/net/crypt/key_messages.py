@@ -1,4 +1,4 @@
-"""The messages of the key exchange, which travel over the mesh. Pure.
+"""The messages of the key exchange, which travel over the mesh. No I/O.
 
     1 offer    Noise message 1      {"i": incarnation, "n": number, "cur", "spi", "from", "to"}
     2 accept   id of the offer (8)  Noise message 2  {"spi", "from", "to", "why"}

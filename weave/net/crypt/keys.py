@@ -1,4 +1,4 @@
-"""Derive the keys of encrypted links, and the addresses of peers inside WireGuard. Pure.
+"""Derive the keys of encrypted links, and the addresses of peers inside WireGuard. No I/O.
 
     static key of the identity -- HKDF "wireguard" --> the peer's WireGuard key (published, signed by the identity)
     key of the password -- HKDF "pact" --> pre-shared key of the key exchange

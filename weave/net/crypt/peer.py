@@ -1,4 +1,4 @@
-"""The encrypted link state of one peer: keys, tunnels and tunnel selection. Pure.
+"""The encrypted link state of one peer: keys, tunnels and tunnel selection. No I/O.
 
 WireGuard is preferred if both peers support it. IPsec needs extra security associations and key exchange messages, so
 it is set up only if WireGuard is unavailable or has failed. IPsec is torn down some time after WireGuard recovers.

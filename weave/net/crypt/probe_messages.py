@@ -1,4 +1,4 @@
-"""Probes: small datagrams that two routers exchange through a tunnel. Pure.
+"""Probes: small datagrams that two routers exchange through a tunnel. No I/O.
 
     kind u8 (1 request, 2 answer) | tunnel u8 | flags u8 | 0 | epoch (8) | token (8) | tag (16) | padding
 

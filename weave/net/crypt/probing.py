@@ -1,4 +1,4 @@
-"""Health-check one tunnel with probes: verify the tunnel, detect failure, and retry with backoff. Pure.
+"""Health-check one tunnel with probes: verify the tunnel, detect failure, and retry with backoff. No I/O.
 
     proving -> proven    a small and a large probe were answered
     proving -> failed    timeout

@@ -1,4 +1,4 @@
-"""The nftables table `weave_links`, which drops VXLAN packets that bypass the encrypted tunnels. Pure.
+"""The nftables table `weave_links`, which drops VXLAN packets that bypass the encrypted tunnels. No I/O.
 
     output   drop VXLAN and probes outside WireGuard and ESP, except VXLAN to a trusted peer
     input    drop WireGuard's inner addresses on other devices

@@ -1,4 +1,4 @@
-"""Track the containers that use direct links (no VXLAN), and compute the nftables map updates. Pure.
+"""Track the containers that use direct links (no VXLAN), and compute the nftables map updates. No I/O.
 
 There can be thousands of remote containers, so the elements of each endpoint are computed only once.
 """

@@ -1,4 +1,4 @@
-"""Encode and decode the probes of direct links: IP packets that imitate container traffic. Pure.
+"""Encode and decode the probes of direct links: IP packets that imitate container traffic. No I/O.
 
     sent by the VXLAN device    MAC of the other bridge | MAC of this bridge | IP, UDP | body
     received by the bridge      MAC of the bridge | MAC of the other NIC | EtherType 0x88B6 | IP, UDP | body

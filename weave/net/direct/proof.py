@@ -1,4 +1,4 @@
-"""Probe the direct path to each peer, and select the peers for which traffic bypasses VXLAN. Pure.
+"""Probe the direct path to each peer, and select the peers for which traffic bypasses VXLAN. No I/O.
 
 A direct link is used only while both hosts have verified it. Traffic falls back to VXLAN after the first lost probe.
 Container packets are lost until a probe detects a failure, so the probe interval does not grow with the number of

@@ -1,4 +1,4 @@
-"""The nftables table for direct links, which carry container traffic over a LAN without VXLAN. Pure.
+"""The nftables table for direct links, which carry container traffic over a LAN without VXLAN. No I/O.
 
     sender     container -> bridge -> VXLAN device, chain `to_lan` -> NIC
     receiver   NIC, chain `from_lan` -> veth pair weave-lan/weave-direct -> bridge -> container

@@ -1,4 +1,4 @@
-"""The nftables table that drops container traffic with a spoofed source MAC or IP. Pure.
+"""The nftables table that drops container traffic with a spoofed source MAC or IP. No I/O.
 
     table bridge weave_ports
         senders4  port . MAC . IPv4 address   accepts most packets after a single lookup

@@ -1,4 +1,4 @@
-"""The nftables tables that filter VXLAN from unknown hosts and masquerade the subnets of `weave expose`. Pure.
+"""The nftables tables that filter VXLAN from unknown hosts and masquerade the subnets of `weave expose`. No I/O.
 
     table inet weave        set vteps4, vteps6: underlay addresses of the peers that send plain VXLAN
       chain guard           (input) VXLAN from the bridge: drop · from a VTEP: accept · from any other address: drop

@@ -1,4 +1,4 @@
-"""Select the uplinks among the host's devices, and derive the underlay addresses and the MTU. Pure."""
+"""Select the uplinks among the host's devices, and derive the underlay addresses and the MTU. No I/O."""
 
 from collections.abc import Collection, Iterable, Sequence
 

@@ -1,4 +1,4 @@
-"""Describe weave's bridge and ports for firewalld, as one zone and up to three policies. Pure.
+"""Describe weave's bridge and ports for firewalld, as one zone and up to three policies. No I/O.
 
     zone weave              the bridge; allows traffic between containers, and DNS to the host
     policy weave-hosts      the ports that peers connect to

@@ -1,4 +1,4 @@
-"""Parse the filter table of iptables-legacy, and write rules for iptables-legacy and iptables-nft. Pure.
+"""Parse the filter table of iptables-legacy, and write rules for iptables-legacy and iptables-nft. No I/O.
 
 The input comes from `iptables-legacy-save`. The output is for `iptables-legacy-restore --noflush` or
 `iptables-nft-restore --noflush`, which apply it atomically.

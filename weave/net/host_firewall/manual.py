@@ -1,4 +1,4 @@
-"""Generate the commands with which an operator can add weave's rules to iptables, ufw or firewalld. Pure."""
+"""Generate the commands with which an operator can add weave's rules to iptables, ufw or firewalld. No I/O."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain

@@ -1,4 +1,4 @@
-"""Find the default-drop nftables tables, and convert weave's rules to nftables commands. Pure.
+"""Find the default-drop nftables tables, and convert weave's rules to nftables commands. No I/O.
 
 A table counts as default-drop if it has a forward or input chain whose policy or last rule drops packets. The iptables
 tables (`ip filter`, `ip6 filter`) always count, because their FORWARD policy may change at any time.

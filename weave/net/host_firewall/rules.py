@@ -1,4 +1,4 @@
-"""Plan the rules that weave's traffic needs in the host's firewall, and where to insert them. Pure.
+"""Plan the rules that weave's traffic needs in the host's firewall, and where to insert them. No I/O.
 
 Docker, ufw and many operators configure a default drop. With br_netfilter (`net.bridge.bridge-nf-call-iptables=1`),
 that also drops packets between containers on weave's bridge. An accept in one table cannot override a drop in another

@@ -1,4 +1,4 @@
-"""Compute the changes to XFRM from its desired and its actual state. Pure.
+"""Compute the changes to XFRM from its desired and its actual state. No I/O.
 
 Each peer has four policies: for VXLAN and for probes, outbound and inbound. An outbound policy selects the association
 to send with; an inbound policy accepts any of weave's associations. Packets that match a policy travel in ESP or are

@@ -1,4 +1,4 @@
-"""The sleeve's state machine: handshakes, liveness, roaming, path MTU, retransmission. Pure.
+"""The sleeve's state machine: handshakes, liveness, roaming, path MTU, retransmission. No I/O.
 
 The I/O layer passes in the time, the control and handshake datagrams, and a notice of each authenticated frame batch.
 The state machine appends its actions to `effects`. For speed, the I/O layer encrypts and decrypts frame batches itself,

@@ -1,4 +1,4 @@
-"""Choose between the direct path to a peer and the path through a relay. Pure.
+"""Choose between the direct path to a peer and the path through a relay. No I/O.
 
     direct -> relayed   the direct path stays clearly worse, or is down (handshakes then find the relay)
     relayed -> direct   the direct path is nearly as good for a hold-down time, which grows if the path flaps

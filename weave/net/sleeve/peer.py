@@ -1,4 +1,4 @@
-"""One peer: its sessions, its address, and its timers. Pure.
+"""One peer: its sessions, its address, and its timers. No I/O.
 
     none --initiate--> waiting --response--> current                (local initiator)
     none --initiation--> pending --first datagram--> current        (remote initiator)

@@ -1,4 +1,4 @@
-"""RTT, packet loss and path MTU, measured with probes and handshakes. Pure."""
+"""RTT, packet loss and path MTU, measured with probes and handshakes. No I/O."""
 
 from weave.net.sleeve import limits
 

@@ -1,4 +1,4 @@
-"""Send local datagrams through relays, and act as a relay for other peers. Pure.
+"""Send local datagrams through relays, and act as a relay for other peers. No I/O.
 
 Invariant: a datagram is relayed at most once. A relay sends it straight to its destination or drops it, and accepts it
 only from the peer named as its origin. So relayed datagrams cannot loop, and relaying amplifies nothing.

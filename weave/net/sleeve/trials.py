@@ -1,4 +1,4 @@
-"""Compare the direct and the relayed path to a peer, and start a handshake to switch to the better path. Pure.
+"""Compare the direct and the relayed path to a peer, and start a handshake to switch to the better path. No I/O.
 
 The peer with the lower static key decides. It sends a handshake over the better path, and both peers then use that
 path. The other peer probes only the unused direct path, for its status report. Those probes also open NAT mappings for

@@ -1,4 +1,4 @@
-"""Encode and decode reachability probes for unencrypted VXLAN. Probes take the same path as container traffic. Pure.
+"""Encode and decode reachability probes for unencrypted VXLAN. Probes take the same path as container traffic. No I/O.
 
     VXLAN  flags u8 (8) | 0 (3) | VNI (3) | 0
     frame  MAC of the remote bridge | MAC of the local bridge | EtherType 0x88B5 | body

@@ -1,4 +1,4 @@
-"""Use probes to determine which peers are reachable over unencrypted VXLAN. Pure.
+"""Use probes to determine which peers are reachable over unencrypted VXLAN. No I/O.
 
 Unlike an encrypted tunnel, plain VXLAN is used before it is proven, because it nearly always works. The router stops
 using it when probes are lost, or when the peer reports lost probes, and resumes once both ends have proven the path. A

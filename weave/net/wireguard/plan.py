@@ -1,4 +1,4 @@
-"""Compute the changes to a WireGuard device from its desired and its actual state. Pure.
+"""Compute the changes to a WireGuard device from its desired and its actual state. No I/O.
 
 After a handshake the kernel manages the peer's endpoint, because WireGuard's roaming is faster than gossip. The
 endpoint is set only initially, and again after the session has expired.

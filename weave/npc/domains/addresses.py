@@ -1,4 +1,4 @@
-"""Cache the addresses of the domain names in policies, as learned from DNS replies. Pure.
+"""Cache the addresses of the domain names in policies, as learned from DNS replies. No I/O.
 
 An address stays valid for its record's TTL plus `GRACE_S`, because applications cache addresses. It also stays valid
 while a connection to it is open.

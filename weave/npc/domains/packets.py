@@ -1,4 +1,4 @@
-"""Parse IP packets with DNS replies, and prepare them for reinjection. Pure.
+"""Parse IP packets with DNS replies, and prepare them for reinjection. No I/O.
 
 NFLOG delivers packets without valid checksums, and may coalesce TCP segments into a packet above the MTU. This module
 computes the checksums and splits such packets.

@@ -1,4 +1,4 @@
-"""Extract length-prefixed DNS messages from TCP streams (RFC 7766). Pure."""
+"""Extract length-prefixed DNS messages from TCP streams (RFC 7766). No I/O."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -1,1 +1,1 @@
-"""Explain policy verdicts as text and JSON, for `weave policy`. Pure."""
+"""Explain policy verdicts as text and JSON, for `weave policy`. No I/O."""

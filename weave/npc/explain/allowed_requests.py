@@ -1,4 +1,4 @@
-"""List the HTTP requests that are allowed between endpoints, and how a policy change affects them. Pure.
+"""List the HTTP requests that are allowed between endpoints, and how a policy change affects them. No I/O.
 
 This module complements `reachability`, which treats a port with HTTP rules as open.
 """

@@ -1,4 +1,4 @@
-"""Find the traffic that a policy change newly allows, and verify the expectations given with `--deny`. Pure."""
+"""Find the traffic that a policy change newly allows, and verify the expectations given with `--deny`. No I/O."""
 
 from collections.abc import Collection, Iterator, Sequence
 

@@ -1,4 +1,4 @@
-"""Explain why one connection is allowed or denied, as text and as JSON. Pure.
+"""Explain why one connection is allowed or denied, as text and as JSON. No I/O.
 
 JSON: `{"source", "destination", "protocol", "port", "allowed", "egress": D, "ingress": D}`, plus `request` for an HTTP
 request. Source and destination are `{"pod", "address"}`, plus `domain` for a domain name. D is `{"allowed", "findings":

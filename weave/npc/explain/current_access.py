@@ -1,4 +1,4 @@
-"""Decide whether an allow rule for two workloads would open traffic that the current policies deny. Pure.
+"""Decide whether an allow rule for two workloads would open traffic that the current policies deny. No I/O.
 
 A rule that allows a recorded flow is not always safe: HTTP rules may have filtered the flow, the policies may have
 changed since, and other pods of the workload may be denied.

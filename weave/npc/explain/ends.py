@@ -1,4 +1,4 @@
-"""Resolve a source and a destination (pods, services, domain names or addresses) to connections. Pure.
+"""Resolve a source and a destination (pods, services, domain names or addresses) to connections. No I/O.
 
 One query can resolve to several connections: a service stands for its backend pods, and two dual-stack pods can connect
 over IPv4 and IPv6. Each connection is evaluated separately.

@@ -1,4 +1,4 @@
-"""Find the labels that distinguish a workload's pods from all other pods in their namespace. Pure.
+"""Find the labels that distinguish a workload's pods from all other pods in their namespace. No I/O.
 
 Pods belong to one workload if their labels are equal, ignoring labels that change with each version or replica. A
 selector uses as few labels as possible, and prefers well-known ones such as `app`.

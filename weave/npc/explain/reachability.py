@@ -1,4 +1,4 @@
-"""Compute the reachability table of a cluster, and how a policy change alters it, as text and JSON. Pure.
+"""Compute the reachability table of a cluster, and how a policy change alters it, as text and JSON. No I/O.
 
 JSON of a table: `{"family", "ends": [{"name", "kind", "members"}], "reach": [{"from", "to", "ports"}]}`. `ends` are
 endpoint groups. `from` names one group, and `to` lists groups. `ports` lists the open ports, or is `["all"]`.

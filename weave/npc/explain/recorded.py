@@ -1,4 +1,4 @@
-"""Map recorded flows to the current pods, so that policies can be evaluated for them. Pure.
+"""Map recorded flows to the current pods, so that policies can be evaluated for them. No I/O.
 
 The router records addresses and the containers that had them, but containers are replaced often, for example by every
 rollout. A deleted container is represented by a pod with the same name, or else by a pod of the same workload. If there

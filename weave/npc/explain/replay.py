@@ -1,4 +1,4 @@
-"""Replay recorded flows against changed policies. Pure.
+"""Replay recorded flows against changed policies. No I/O.
 
 JSON: `{"cuts": [F], "opens": [F], "limits": [F], "gone": [F], "judged"}`; F is `{"from", "to", "protocol", "port",
 "connections", "seconds_ago", "direction", "policies"}`. `limits` are flows that would become subject to HTTP rules; the

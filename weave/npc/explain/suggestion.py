@@ -1,4 +1,4 @@
-"""Suggest NetworkPolicies that allow exactly the recorded flows. Pure.
+"""Suggest NetworkPolicies that allow exactly the recorded flows. No I/O.
 
 Each workload with recorded flows gets one policy for both directions. A pod is selected by its workload's labels, and
 any other peer by its address. DNS is allowed to all destinations, because a pod may not have sent a query yet.

@@ -1,4 +1,4 @@
-"""Format suggested policies as manifests: YAML with a comment on each rule, or JSON. Pure."""
+"""Format suggested policies as manifests: YAML with a comment on each rule, or JSON. No I/O."""
 
 import json
 import re

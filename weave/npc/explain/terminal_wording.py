@@ -1,4 +1,4 @@
-"""Reword the text of `weave policy trace` for terminals. Pure.
+"""Reword the text of `weave policy trace` for terminals. No I/O.
 
 Scripts may match the wording of released versions, so output that is not a terminal keeps that wording.
 """

@@ -1,4 +1,4 @@
-"""Find policy selectors that match no pod or node, which often indicates a typo. Pure."""
+"""Find policy selectors that match no pod or node, which often indicates a typo. No I/O."""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence

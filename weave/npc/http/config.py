@@ -1,4 +1,4 @@
-"""Generate haproxy's static configuration. The policy rules are loaded separately, as haproxy maps. Pure.
+"""Generate haproxy's static configuration. The policy rules are loaded separately, as haproxy maps. No I/O.
 
 A request must pass the ingress rules of its server and the egress rules of its client, where this host has such rules.
 The rules match a normalised copy of the path; the server gets the original.

@@ -1,4 +1,4 @@
-"""Compile HTTP rules into the maps with which haproxy filters requests. Pure.
+"""Compile HTTP rules into the maps with which haproxy filters requests. No I/O.
 
 For each request, haproxy looks up the server and the client in maps, joins the results with the request's fields into
 one string, and searches `rules` for a matching line:

@@ -1,1 +1,1 @@
-"""The semantics of policies: parsed manifests, selectors, verdicts and reachability. Pure."""
+"""The semantics of policies: parsed manifests, selectors, verdicts and reachability. No I/O."""

@@ -1,4 +1,4 @@
-"""Parse CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy (cilium.io/v2). Pure.
+"""Parse CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy (cilium.io/v2). No I/O.
 
 A Cilium policy can allow connections, deny connections, and isolate the pods that it selects. Each effect is translated
 to a policy type that the evaluator supports, so one object can become several policies:

@@ -1,4 +1,4 @@
-"""Parse the `icmps` of a CiliumNetworkPolicy rule. Pure.
+"""Parse the `icmps` of a CiliumNetworkPolicy rule. No I/O.
 
 Policies are stateful. Only an ICMP request starts a connection; replies and errors get the verdict of the connection
 that they belong to.

@@ -1,4 +1,4 @@
-"""Parse the peers of a CiliumNetworkPolicy rule: endpoints, entities, CIDRs, domain names, nodes and services. Pure.
+"""Parse the peers of a CiliumNetworkPolicy rule: endpoints, entities, CIDRs, domain names, nodes and services. No I/O.
 
 In Cilium, peers by address or domain name (`toCIDR`, `toFQDNs`, the entity `world`) never match pods or nodes, so they
 become an `OutsidePeer`. An invalid peer becomes `Invalid`, and does not affect the other peers of its rule.

@@ -1,4 +1,4 @@
-"""Parse the ports and L7 rules of a CiliumNetworkPolicy rule. Pure."""
+"""Parse the ports and L7 rules of a CiliumNetworkPolicy rule. No I/O."""
 
 import re
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,4 @@
-"""Parse the allow rules and deny rules of a CiliumNetworkPolicy (cilium.io/v2). Pure.
+"""Parse the allow rules and deny rules of a CiliumNetworkPolicy (cilium.io/v2). No I/O.
 
 An unsupported part of a rule fails closed, as narrowly as possible. In an allow rule, the part matches nothing. In a
 deny rule, unsupported peers stand for all peers, and unsupported ports stand for all ports.

@@ -1,4 +1,4 @@
-"""Domain names in policies: `api.example.org`, or `*.example.org` for every name below `example.org`. Pure.
+"""Domain names in policies: `api.example.org`, or `*.example.org` for every name below `example.org`. No I/O.
 
 Names are compared in lower case, without the trailing dot. As in ClusterNetworkPolicy, a wildcard matches one or more
 labels: `*.example.org` matches `a.example.org` and `b.a.example.org`, but not `example.org`.

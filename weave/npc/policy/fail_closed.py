@@ -1,4 +1,4 @@
-"""Make policy rules fail closed while host IPs or services are still unknown. Pure.
+"""Make policy rules fail closed while host IPs or services are still unknown. No I/O.
 
 Other rules, and other peers of the same rule, keep their meaning.
 """

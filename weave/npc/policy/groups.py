@@ -1,4 +1,4 @@
-"""Group endpoints and ports into equivalence classes that all policies treat alike. Pure.
+"""Group endpoints and ports into equivalence classes that all policies treat alike. No I/O.
 
 Policies distinguish pods only by the labels, namespaces, port names and CIDR blocks that they mention. So a thousand
 pods under a few policies form a few groups, and a matrix of the groups describes all the pods. Other addresses are

@@ -1,4 +1,4 @@
-"""Resolve selectors with the label `io.cilium.k8s.policy.cluster` to local pods and to IPs of other clusters. Pure.
+"""Resolve selectors with the label `io.cilium.k8s.policy.cluster` to local pods and to IPs of other clusters. No I/O.
 
 Routers announce the labels of containers, but not namespace labels, service accounts or the labels of Kubernetes pods.
 A condition on such a label fails closed: it is false in an allow rule, and true in a deny rule. A deny rule also

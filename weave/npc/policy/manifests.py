@@ -1,4 +1,4 @@
-"""Parse the manifests of all kinds that policies depend on into model values. Pure.
+"""Parse the manifests of all kinds that policies depend on into model values. No I/O.
 
 `parse` raises `ManifestError` for an invalid object. It never raises for a policy that has a name: the invalid parts
 fail closed and are listed in `problems`, because omitting a policy would allow traffic that it denies. For the same

@@ -1,4 +1,4 @@
-"""Match pods, addresses and ports against the parts of a policy, and find the policies that select a pod. Pure."""
+"""Match pods, addresses and ports against the parts of a policy, and find the policies that select a pod. No I/O."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

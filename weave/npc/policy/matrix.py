@@ -1,4 +1,4 @@
-"""Compute the reachability between all endpoint groups on all port groups at once. Pure.
+"""Compute the reachability between all endpoint groups on all port groups at once. No I/O.
 
 The evaluator handles one connection. This module applies the same rules to all connections, using integers as bit sets
 of groups: for each group and direction, the set of peers that it allows. Tests compare matrix and evaluator. The matrix

@@ -1,4 +1,4 @@
-"""Parse pods, namespaces and nodes from manifests. Pure."""
+"""Parse pods, namespaces and nodes from manifests. No I/O."""
 
 from collections.abc import Iterable, Mapping, Sequence
 

@@ -1,4 +1,4 @@
-"""Parse and match the HTTP request patterns of policies. Pure.
+"""Parse and match the HTTP request patterns of policies. No I/O.
 
 A pattern is a regular expression that must match the whole field. The CLI evaluates patterns with Python, and the proxy
 with PCRE. So only the syntax on which Python, PCRE and Envoy agree is accepted: letters, escaped punctuation, `.`,

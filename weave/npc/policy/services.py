@@ -1,4 +1,4 @@
-"""Find the backends of the services that a `toServices` rule names. Pure.
+"""Find the backends of the services that a `toServices` rule names. No I/O.
 
 Policies are evaluated after DNAT, so the rule matches the backends and not the service's own address. The backends are
 the pods that the service selects. For a service without a selector, they are the addresses in its EndpointSlices.

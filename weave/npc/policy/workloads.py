@@ -1,4 +1,4 @@
-"""Parse workloads and services from manifest files. A workload's pod template represents its pods. Pure.
+"""Parse workloads and services from manifest files. A workload's pod template represents its pods. No I/O.
 
 A workload is read as one pod with the workload's name, the labels and ports of its template, and no address yet.
 """

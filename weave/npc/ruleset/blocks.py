@@ -1,4 +1,4 @@
-"""Convert address blocks with exceptions to ranges. Pure."""
+"""Convert address blocks with exceptions to ranges. No I/O."""
 
 from ipaddress import IPv6Address
 

@@ -1,4 +1,4 @@
-"""Compile one policy, or one tier of cluster policies, to a chain. Pure.
+"""Compile one policy, or one tier of cluster policies, to a chain. No I/O.
 
 A NetworkPolicy's chain accepts a packet or returns without a verdict. In a tier, the first matching rule decides:
 it accepts, denies, or skips the rest of the tier. Invalid parts fail closed. A NetworkPolicy ignores an invalid peer or

@@ -1,4 +1,4 @@
-"""Find the smallest change from one ruleset to another. Pure.
+"""Find the smallest change from one ruleset to another. No I/O.
 
 The kernel applies a change as one transaction, so each packet is checked by the old or by the new rules. Within the
 transaction, objects are added before their first use, and removed after their last one.

@@ -1,4 +1,4 @@
-"""Compile the policies of a cluster to a ruleset for the pods of this host. Pure, and fast after small changes.
+"""Compile the policies of a cluster to a ruleset for the pods of this host. No I/O, and fast after small changes.
 
 Only policies that apply to a pod of this host become rules. The profile of a pod consists of the tier Admin, then each
 NetworkPolicy that selects it, then a final denial. If no NetworkPolicy selects it, the tier Baseline follows instead.

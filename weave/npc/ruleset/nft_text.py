@@ -1,4 +1,4 @@
-"""Write a ruleset in the syntax of nft. Pure.
+"""Write a ruleset in the syntax of nft. No I/O.
 
 In the table `inet weave-npc`, the forward hook applies the source's egress policies, then the destination's ingress
 policies. Both must accept the packet. The input hook applies egress policies to a pod that connects to its host. The

@@ -1,4 +1,4 @@
-"""Find the local pods' ports that have HTTP rules, and the requests that each peer may send. Pure.
+"""Find the local pods' ports that have HTTP rules, and the requests that each peer may send. No I/O.
 
 Ingress rules apply to the clients of a pod, and egress rules to its servers. Peers that all policies treat alike form
 one group. A group is allowed either all traffic or only certain requests. The kernel drops the traffic of a group with

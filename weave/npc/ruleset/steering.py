@@ -1,4 +1,4 @@
-"""Generate the nftables rules that redirect connections with HTTP rules to the proxy. Pure.
+"""Generate the nftables rules that redirect connections with HTTP rules to the proxy. No I/O.
 
 Connections between pods, and from external clients, are redirected where they leave the bridge. DNAT and the policy
 rules have then been applied:

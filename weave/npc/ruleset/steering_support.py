@@ -1,4 +1,4 @@
-"""Generate the `inet` and `bridge` tables that the redirection to the HTTP proxy relies on. Pure.
+"""Generate the `inet` and `bridge` tables that the redirection to the HTTP proxy relies on. No I/O.
 
 The redirect rules (module `steering`) have no access to conntrack, so the `inet` table passes them the connection state
 as packet marks.

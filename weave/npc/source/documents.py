@@ -1,4 +1,4 @@
-"""Decode YAML and JSON files into plain values. Pure.
+"""Decode YAML and JSON files into plain values. No I/O.
 
 The decoder handles byte order marks, UTF-16 and multiple documents. A duplicate key is an error that names the line,
 because one of the values would be ignored. Merge keys (`<<`) and aliases are bounded, because a few lines of YAML can

@@ -1,4 +1,4 @@
-"""Parse YAML and JSON manifest files into objects. Pure.
+"""Parse YAML and JSON manifest files into objects. No I/O.
 
 A file may contain several documents and lists. Objects that policies do not depend on are ignored. There are three
 kinds of error:

@@ -1,4 +1,4 @@
-"""Find misconfigurations inside containers that cause packet loss. Pure."""
+"""Find misconfigurations inside containers that cause packet loss. No I/O."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from shlex import quote

@@ -1,4 +1,4 @@
-"""Find the problems of one host: sysctls, firewall, routes, bridge ports, processes and disk. Pure."""
+"""Find the problems of one host: sysctls, firewall, routes, bridge ports, processes and disk. No I/O."""
 
 from collections.abc import Iterator
 

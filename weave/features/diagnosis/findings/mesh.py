@@ -1,4 +1,4 @@
-"""Find the problems in a router's report: peers, links, addresses, names. Pure."""
+"""Find the problems in a router's report: peers, links, addresses, names. No I/O."""
 
 import re
 from collections import Counter

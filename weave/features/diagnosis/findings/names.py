@@ -1,6 +1,6 @@
 """Evaluate DNS resolution in a container: its resolver files, its search list and the responses of its servers.
 
-Pure.
+No I/O.
 """
 
 from collections.abc import Collection, Iterator, Sequence

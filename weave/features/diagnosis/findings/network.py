@@ -1,4 +1,4 @@
-"""Build the findings about the whole mesh: unresponsive routers, and connections that policy denies. Pure."""
+"""Build the findings about the whole mesh: unresponsive routers, and connections that policy denies. No I/O."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

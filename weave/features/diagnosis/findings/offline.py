@@ -1,4 +1,4 @@
-"""Build the findings for a host whose router does not respond, from the state of the kernel. Pure."""
+"""Build the findings for a host whose router does not respond, from the state of the kernel. No I/O."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

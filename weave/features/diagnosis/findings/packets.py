@@ -1,4 +1,4 @@
-"""Locate packet loss from the probe counters of each interface on the path. Pure.
+"""Locate packet loss from the probe counters of each interface on the path. No I/O.
 
     this host:   source's port -> tunnel
     other host:  tunnel -> destination's port -> destination

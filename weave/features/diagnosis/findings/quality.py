@@ -1,4 +1,4 @@
-"""Evaluate the result of a probe burst: packet loss, latency, path MTU and rate limits. Pure."""
+"""Evaluate the result of a probe burst: packet loss, latency, path MTU and rate limits. No I/O."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Compare the settings that must be the same on all hosts. Pure."""
+"""Compare the settings that must be the same on all hosts. No I/O."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Find the problems of the underlay network and of the hosts' NICs. Pure."""
+"""Find the problems of the underlay network and of the hosts' NICs. No I/O."""
 
 from collections.abc import Collection, Iterator, Mapping
 from itertools import combinations

@@ -1,6 +1,6 @@
 """Merge the findings of all hosts: sort by severity, remove duplicates, and drop symptoms whose cause is known.
 
-Pure.
+No I/O.
 """
 
 from collections.abc import Iterable, Sequence

@@ -1,4 +1,4 @@
-"""Simulate a packet's path through the firewall chains, and find the rule or chain policy that drops it. Pure.
+"""Simulate a packet's path through the firewall chains, and find the rule or chain policy that drops it. No I/O.
 
 Some matches cannot be evaluated. An `accept` rule with such a match makes a later drop uncertain. A `drop` rule with
 such a match is not reported: a false alarm would be worse, and `weave check` also sends real probes.

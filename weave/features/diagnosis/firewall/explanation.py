@@ -1,4 +1,4 @@
-"""Describe the firewall rule that drops a packet, and build the command that accepts the packet. Pure."""
+"""Describe the firewall rule that drops a packet, and build the command that accepts the packet. No I/O."""
 
 import re
 from collections.abc import Sequence

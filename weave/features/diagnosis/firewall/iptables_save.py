@@ -1,4 +1,4 @@
-"""Convert the output of `iptables-save` to the JSON format of nft. Pure.
+"""Convert the output of `iptables-save` to the JSON format of nft. No I/O.
 
 nft does not list iptables-legacy rules, and it omits the arguments of iptables-nft extensions such as `multiport`. A
 match that cannot be converted becomes an unknown match for `evaluator`.

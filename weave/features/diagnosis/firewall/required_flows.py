@@ -1,4 +1,4 @@
-"""Find the host firewall rules that block weave's traffic, and build the fix for each rule. Pure."""
+"""Find the host firewall rules that block weave's traffic, and build the fix for each rule. No I/O."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace

@@ -1,4 +1,4 @@
-"""Parse the output of `nft -j list ruleset` into chains of rules. Pure.
+"""Parse the output of `nft -j list ruleset` into chains of rules. No I/O.
 
 Rules stay in the JSON format of nft. `iptables_save` converts iptables rules to the same format.
 """

@@ -32,7 +32,7 @@ def why_it_ended(files: Iterable[Path]) -> tuple[str, str]:
 
 
 def last_reason(text: str) -> str:
-    """Return the fatal error at the end of a log; empty after a clean shutdown. Pure."""
+    """Return the fatal error at the end of a log; empty after a clean shutdown. No I/O."""
     lines = [line for line in text.splitlines() if line.strip()]
     for number, line in reversed(list(enumerate(lines))[-12:]):
         if line.startswith(FATAL_PREFIX):

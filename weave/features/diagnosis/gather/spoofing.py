@@ -57,7 +57,7 @@ def capture(ports: Mapping[str, tuple[str, frozenset[IPAddress]]]) -> list[Spoof
 
 
 def spoofed_source(port: str, frame: bytes, mac: str, addresses: frozenset[IPAddress]) -> SpoofedSource | None:
-    """Return the spoofed source MAC or address of a frame; None if both are assigned to the port. Pure."""
+    """Return the spoofed source MAC or address of a frame; None if both are assigned to the port. No I/O."""
     sender, kind = frame[6:12].hex(":"), int.from_bytes(frame[12:14])
     if sender != mac:
         return SpoofedSource(port, mac=sender)

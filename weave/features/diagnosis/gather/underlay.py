@@ -110,7 +110,7 @@ def _json(text: str) -> list[dict[str, object]]:
 
 
 def read_policies(text: str, hosts: Collection[IPAddress]) -> Iterable[tuple[str, str, str]]:
-    """Yield selector, direction and action of each third-party XFRM policy that matches a host. Pure."""
+    """Yield selector, direction and action of each third-party XFRM policy that matches a host. No I/O."""
     for policy in re.split(r"^(?=src )", text, flags=re.MULTILINE):
         selector, _, rest = policy.partition("\n")
         direction = _DIRECTION.match(rest)

@@ -1,4 +1,6 @@
-"""Resolve the source and destination arguments of a trace: addresses, hosts, pods, containers, services or names. Pure.
+"""Resolve the source and destination arguments of a trace: addresses, hosts, pods, containers, services or names.
+
+No I/O.
 
 An argument may match several addresses. Pairs in a common subnet are preferred, and IPv4 comes before IPv6.
 """

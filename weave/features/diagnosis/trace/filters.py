@@ -1,4 +1,4 @@
-"""Find the container firewall rules, host firewall rules and bridge port settings that drop a packet. Pure.
+"""Find the container firewall rules, host firewall rules and bridge port settings that drop a packet. No I/O.
 
     container:  the output and input hooks of its weave interface
     host:       the bridge hooks between the two ports; also the IP hooks if bridge-nf-call-iptables is set

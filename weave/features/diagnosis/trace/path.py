@@ -1,4 +1,4 @@
-"""The data types for one direction of a trace: the flow, both endpoints, and the sender's kernel state. Pure."""
+"""The data types for one direction of a trace: the flow, both endpoints, and the sender's kernel state. No I/O."""
 
 from dataclasses import dataclass, replace
 from shlex import quote

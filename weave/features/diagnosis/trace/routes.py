@@ -1,4 +1,4 @@
-"""Compare the actual routes of the sender and its host with the desired routes. Pure."""
+"""Compare the actual routes of the sender and its host with the desired routes. No I/O."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Check each setting on the path of a packet from a local endpoint, one step at a time. Pure.
+"""Check each setting on the path of a packet from a local endpoint, one step at a time. No I/O.
 
 Each step compares the desired state, which gossip describes, with the actual state of the kernel. A failed step is
 `BROKEN` and has a fix. A step that is degraded, or that this host cannot verify, is a `WARNING`.

@@ -1,4 +1,4 @@
-"""Choose a subnet for a Docker network. Pure.
+"""Choose a subnet for a Docker network. No I/O.
 
 The subnet is derived from the network's name, so hosts that create the same network concurrently nearly always
 choose the same subnet. The range is divided into equal blocks, and the hash of the name determines the order in which

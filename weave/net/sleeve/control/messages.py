@@ -1,4 +1,4 @@
-"""The messages between the router and the sleeve process: length-prefixed msgpack maps. Pure.
+"""The messages between the router and the sleeve process: length-prefixed msgpack maps. No I/O.
 
     router -> sleeve   keys     static key, pre-shared keys
                        peers    all peers

@@ -1,4 +1,4 @@
-"""Coalesce consecutive UDP frames of the same flow and size into one large frame, as the kernel's GRO does. Pure.
+"""Coalesce consecutive UDP frames of the same flow and size into one large frame, as the kernel's GRO does. No I/O.
 
 The kernel's cost for a small frame is far higher than the sleeve's: each frame passes the bridge, the filters and a
 veth pair. So datagrams of the same flow and size with an offloaded checksum are merged into one frame. Its virtio

@@ -1,4 +1,4 @@
-"""The sleeve's handshake: Noise IKpsk2 in two datagrams, with MACs that reject unknown hosts cheaply. Pure.
+"""The sleeve's handshake: Noise IKpsk2 in two datagrams, with MACs that reject unknown hosts cheaply. No I/O.
 
 Peers learn each other's static keys from gossip, so a session takes one round trip and needs no control connection
 between the two. The authentication tag of the first message shows which password the initiator uses, and the responder

@@ -1,4 +1,4 @@
-"""Protects the handshake against floods, using authentication tags, replay detection, rate limits and cookies. Pure.
+"""Protects the handshake against floods, using authentication tags, replay detection, rate limits and cookies. No I/O.
 
 Each handshake initiation carries an authentication tag that requires the password. Above a certain rate, an initiator
 must also present a cookie, which proves that it can receive packets at its source address. A cookie is sent only in

@@ -1,4 +1,4 @@
-"""Derive the sleeve's secrets from the mesh's password, and compute the tags of handshake datagrams. Pure.
+"""Derive the sleeve's secrets from the mesh's password, and compute the tags of handshake datagrams. No I/O.
 
     password key -- HKDF "sleeve" --> pre-shared key of the handshake
                                           +-- BLAKE2s with the receiver's static key --> tag key

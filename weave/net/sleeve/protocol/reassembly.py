@@ -1,4 +1,4 @@
-"""Reassemble encrypted frame batches from their fragments. Pure.
+"""Reassemble encrypted frame batches from their fragments. No I/O.
 
 A fragment cannot be authenticated until its whole batch is complete. So this module limits how far ahead a sequence
 number may be, the number of incomplete batches, and their memory. A forged fragment corrupts only the batch with its

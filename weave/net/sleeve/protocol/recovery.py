@@ -1,4 +1,4 @@
-"""Schedule retransmission requests (NACKs) for missing frame batches. Pure.
+"""Schedule retransmission requests (NACKs) for missing frame batches. No I/O.
 
 A batch counts as missing if a newer batch was authenticated first, or if the newest batch stays incomplete. The first
 NACK is sent after a short delay, in case the batch was only reordered. At most two more NACKs follow, one round trip

@@ -1,4 +1,4 @@
-"""The anti-replay window: like RFC 6479, but with a single large integer as the bitmap. Pure.
+"""The anti-replay window: like RFC 6479, but with a single large integer as the bitmap. No I/O.
 
 Bit i of `_bits` stands for the counter `_marked - i`. Check a counter before decrypting its datagram. Mark the
 counter only after authentication, so that an attacker cannot move the window.

@@ -1,4 +1,4 @@
-"""One session: a key for each direction, and counters that never repeat. Pure.
+"""One session: a key for each direction, and counters that never repeat. No I/O.
 
 A nonce consists of a 32-bit purpose and a 64-bit counter. Frame batches and control messages use the same key but
 separate counters, so a gap in the batch counter means that a batch was lost. Keys come from a new handshake and exist
