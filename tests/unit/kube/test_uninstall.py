@@ -59,12 +59,16 @@ def modules(monkeypatch):
     return run
 
 
-async def run(scene, command, *flags):
+async def run(scene, command, *flags, conflicts=0):
     path = scene.path
     options = parse_options([command, *flags, "--state-dir", str(path), "--cni-bin", str(path / "bin"),
                              "--cni-conf", str(path / "net.d")], {"NODE_NAME": "n1"})
 
     def answer(request):
+        nonlocal conflicts
+        if request.method == "PUT" and conflicts:
+            conflicts -= 1
+            return Reply(409, {})
         if request.method != "DELETE":
             return scene.cluster(request)
         scene.cluster.asked.append(request)
@@ -84,6 +88,11 @@ async def test_only_the_ips_that_weave_assigned_are_removed(scene):
         (f"{SERVICES}/web/status", {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}})]
     assert scene.cluster.others[COREDNS]["data"]["Corefile"] == KUBEADM
     assert requests(scene, "DELETE") == []
+
+
+async def test_the_stub_zone_removal_is_retried_until_it_succeeds(scene):
+    await run(scene, "uninstall", conflicts=limits.REMOVAL_ATTEMPTS)
+    assert scene.cluster.others[COREDNS]["data"]["Corefile"] == KUBEADM
 
 
 async def test_a_purge_deletes_the_records(scene):

@@ -113,8 +113,7 @@ class StubZoneController:
 
     async def _remove(self, editor: StubZoneEditor) -> None:
         if await editor.is_being_removed(self._namespace):
-            for _ in range(limits.REMOVAL_ATTEMPTS):
-                await editor.reconcile(is_enabled=False)
+            await editor.remove()
             await self._account.delete()
 
 

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from weave.errors import EnvironmentFailure
+from weave.kube import limits
 from weave.kube.client import KubeClient
 from weave.kube.failure import CONFLICT, NOT_FOUND, ApiFailure
 from weave.kube.names.caddyfile import BadCorefile
@@ -60,22 +61,19 @@ class StubZoneEditor:
 
     async def reconcile(self, *, is_enabled: bool) -> bool:
         """Add or remove the stub zone; return whether a CoreDNS configuration exists."""
-        for name in CONFIGURATIONS:
-            found = await self._read(name)
-            if found is None:
-                continue
-            try:
-                file = await self._file(found, is_enabled=is_enabled)
-            except BadCorefile as exc:
-                raise EnvironmentFailure(
-                    f"cannot add {self.stub.domain} to the ConfigMap {NAMESPACE}/{name}: {exc}; add the lines from "
-                    "docs/kubernetes.md manually, and set DNS_STUB_ZONE=0") from exc
-            if not file.is_current and await self._write(file):
-                log.info("updated the CoreDNS configuration", extra=fields(
-                    config_map=text(metadata(file.config_map).get("name")), domain=self.stub.domain,
-                    forwarded=is_enabled))
-            return True
-        return False
+        file = await self._find(is_enabled=is_enabled)
+        if file is not None:
+            await self._update(file, is_enabled=is_enabled)
+        return file is not None
+
+    async def remove(self) -> None:
+        """Remove the stub zone; raise `EnvironmentFailure` if every attempt conflicts with another writer."""
+        for _ in range(limits.REMOVAL_ATTEMPTS):
+            file = await self._find(is_enabled=False)
+            if file is None or await self._update(file, is_enabled=False):
+                return
+        raise EnvironmentFailure(f"cannot remove {self.stub.domain} from the CoreDNS configuration in {NAMESPACE}: "
+                                 "another program keeps changing the ConfigMap; remove the stub zone manually")
 
     def acting_as(self, client: KubeClient) -> "StubZoneEditor":
         """Return an editor for the same stub zone that uses another client's credentials."""
@@ -85,6 +83,29 @@ class StubZoneEditor:
         """Return whether weave is being uninstalled rather than restarted."""
         found = await self._client.find(DAEMON_SETS.path(namespace, DAEMON_SET_NAME))
         return found is None or bool(metadata(found).get("deletionTimestamp"))
+
+    async def _find(self, *, is_enabled: bool) -> _File | None:
+        """Return the file for the stub zone; None if the cluster has no CoreDNS configuration."""
+        for name in CONFIGURATIONS:
+            if (found := await self._read(name)) is None:
+                continue
+            try:
+                return await self._file(found, is_enabled=is_enabled)
+            except BadCorefile as exc:
+                raise EnvironmentFailure(
+                    f"cannot add {self.stub.domain} to the ConfigMap {NAMESPACE}/{name}: {exc}; add the lines from "
+                    "docs/kubernetes.md manually, and set DNS_STUB_ZONE=0") from exc
+        return None
+
+    async def _update(self, file: _File, *, is_enabled: bool) -> bool:
+        """Give a file its desired content; return False on a conflict."""
+        if file.is_current:
+            return True
+        if not await self._write(file):
+            return False
+        log.info("updated the CoreDNS configuration", extra=fields(
+            config_map=text(metadata(file.config_map).get("name")), domain=self.stub.domain, forwarded=is_enabled))
+        return True
 
     async def _file(self, main: Object, *, is_enabled: bool) -> _File:
         data = mapping(main.get("data"))

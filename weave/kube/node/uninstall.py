@@ -104,9 +104,7 @@ async def _clean_cluster(options: NodeOptions, client: KubeClient) -> None:
         await _clear_external_ips(options.namespace, client)
     names = options.names
     if names.is_enabled and names.has_stub_zone and names.addresses:
-        editor = StubZoneEditor(client, StubZone(names.domain, options.ranges, names.addresses))
-        for _ in range(limits.REMOVAL_ATTEMPTS):
-            await editor.reconcile(is_enabled=False)
+        await StubZoneEditor(client, StubZone(names.domain, options.ranges, names.addresses)).remove()
     for name in (registry.NAME, record.NAME) if options.purge else ():
         await client.delete_if_present(CONFIG_MAPS.path(options.namespace, name))
 
