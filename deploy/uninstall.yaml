@@ -168,13 +168,12 @@ spec:
       priorityClassName: system-node-critical
       nodeSelector:
         kubernetes.io/os: linux
-      tolerations: # not `unreachable`: the Job must run on a live node
+      tolerations:
+        - {effect: NoSchedule, operator: Exists}
         - {key: node.kubernetes.io/not-ready, operator: Exists}
-        - {key: node.kubernetes.io/network-unavailable, operator: Exists}
-        - {key: node.kubernetes.io/unschedulable, operator: Exists}
-        - {key: node-role.kubernetes.io/control-plane, operator: Exists}
-        - {key: node-role.kubernetes.io/master, operator: Exists}
         - {key: CriticalAddonsOnly, operator: Exists}
+        # The Job must run on a live node. This entry matches no taint, and replaces the default toleration of `unreachable`.
+        - {key: node.kubernetes.io/unreachable, effect: NoExecute, value: never}
       containers:
         - name: uninstall
           image: weave.local/weave:3.0.0.dev0

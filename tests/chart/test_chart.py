@@ -144,6 +144,23 @@ def test_values_become_the_options_of_the_programs():
                                   "/it's a file")
 
 
+def test_a_large_number_is_not_written_with_an_exponent():
+    assert find(render({"options": {"CONN_LIMIT": 1000000}}), "ConfigMap", "weave-net-options")["data"][
+        "CONN_LIMIT"] == "1000000"
+
+
+@pytest.mark.parametrize("values", [{"enabled": True, "global": {"clusterCIDR": "10.42.0.0/16"}},
+                                    {"options": None, "extraArgs": None, "podCIDRs": None}])
+def test_values_of_a_parent_chart_and_null_values_change_nothing(values):
+    assert render(values) == render({})
+
+
+def test_the_uninstall_job_has_the_tolerations_of_the_values():
+    toleration = {"key": "dedicated", "operator": "Exists", "effect": "NoExecute"}
+    job = find(render({"tolerations": [toleration]}), "Job", "weave-uninstall")
+    assert toleration in job["spec"]["template"]["spec"]["tolerations"]
+
+
 def test_a_changed_option_restarts_the_pods():
     first, second = (find(render({"options": {"WEAVE_MTU": mtu}}), "DaemonSet", "weave-net") for mtu in (1400, 1410))
     assert first["spec"]["template"] != second["spec"]["template"]
@@ -187,6 +204,9 @@ def test_the_dashboard_is_that_of_the_repository():
 @pytest.mark.parametrize(("values", "message"), [
     ({"loadbalancer": ON}, "loadbalancer"),
     ({"podCIDRs": ["10.32.0.0"]}, "podCIDRs"),
+    ({"loadBalancer": {**ON, "ranges": ["192.0.2.50.192.0.2.60"]}}, "/loadBalancer/ranges/0"),
+    ({"loadBalancer": {**ON, "pools": {"inner": ["192.0.2.50-60"]}}}, "/loadBalancer/pools/inner/0"),
+    ({"bgp": None}, "missing property 'bgp'"),
     ({"distribution": "k0s"}, "distribution"),
     ({"loadBalancer": {"ranges": ["192.0.2.50/32"]}}, "set loadBalancer.enabled=true"),
     ({"httpRules": ON, "networkPolicy": OFF}, "set networkPolicy.enabled=true"),

@@ -130,7 +130,7 @@ it has all capabilities of the proxy's container. */}}
   "EXTRA_ARGS" (join " " $arguments) }}
 {{- $options := dict }}
 {{- range $name, $value := $values.options }}
-  {{- $_ := set $options $name (toString $value) }}
+  {{- $_ := set $options $name (kindIs "string" $value | ternary $value (int64 $value) | toString) }}
 {{- end }}
 {{- range $name, $value := $derived }}
   {{- if $value }}{{ $_ := set $options $name $value }}{{ end }}

@@ -9,7 +9,7 @@
   "EXTERNAL_RANGE" "loadBalancer.ranges" "OUTSIDE_RANGE" "loadBalancer.ranges" "EXTERNAL_POOLS" "loadBalancer.pools"
   "LOAD_BALANCER_DEFAULT" "loadBalancer.default" "NETWORKS" "secondaryNetworks.enabled"
   "NETWORK_NAMESPACES" "secondaryNetworks.namespaces" "EXTRA_ARGS" "extraArgs" }}
-  {{- if hasKey $.Values.options $name }}
+  {{- if hasKey ($.Values.options | default dict) $name }}
     {{- fail (printf "options.%s cannot be set directly; set the value %s instead" $name $value) }}
   {{- end }}
 {{- end }}

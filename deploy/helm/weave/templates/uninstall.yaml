@@ -156,13 +156,17 @@ spec:
       serviceAccountName: weave-uninstall
       restartPolicy: Never
       {{- include "weave.pod" . | nindent 6 }}
-      tolerations: # not `unreachable`: the Job must run on a live node
+      tolerations:
+        - {effect: NoSchedule, operator: Exists}
         - {key: node.kubernetes.io/not-ready, operator: Exists}
-        - {key: node.kubernetes.io/network-unavailable, operator: Exists}
-        - {key: node.kubernetes.io/unschedulable, operator: Exists}
-        - {key: node-role.kubernetes.io/control-plane, operator: Exists}
-        - {key: node-role.kubernetes.io/master, operator: Exists}
         - {key: CriticalAddonsOnly, operator: Exists}
+        # The Job must run on a live node. This entry matches no taint, and replaces the default toleration of `unreachable`.
+        - {key: node.kubernetes.io/unreachable, effect: NoExecute, value: never}
+        {{- range .Values.tolerations }}
+        {{- if .key }}
+        - {{ toJson . }}
+        {{- end }}
+        {{- end }}
       containers:
         - name: uninstall
           {{- include "weave.image" . | nindent 10 }}
