@@ -46,11 +46,8 @@ def deploy(cluster: Cluster, command: str, values: Mapping[str, object], *option
 
 
 @contextmanager
-def lossless_traffic(workload: Workload, external: Sequence[str] = (), masqueraded: str = "") -> Iterator[None]:
-    """Assert that no request fails during the block: from each pod to the next node's pod, and to `external` IPs.
-
-    A VIP failover resets masqueraded connections, so only new connections count for the external IP `masqueraded`.
-    """
+def lossless_traffic(workload: Workload, external: Sequence[str] = ()) -> Iterator[None]:
+    """Assert that no request fails during the block: from each pod to the next node's pod, and to `external` IPs."""
     cluster, nodes = workload.cluster, workload.cluster.nodes
     callers = {f"{workload.addresses[destination]}:{HTTP}": [
         str(cluster.scripts / "node.sh"), source, "ip", "netns", "exec",
@@ -67,5 +64,4 @@ def lossless_traffic(workload: Workload, external: Sequence[str] = (), masquerad
         yield
         results = {server: json.loads(process.communicate(timeout=30)[0]) for server, process in processes.items()}
     print(*(f"{server}: {result}" for server, result in results.items()), sep="\n")
-    assert [(server, error) for server, result in results.items() for error in result["errors"]
-            if server != f"{masqueraded}:80" or "long-lived connection: ConnectionResetError" not in error] == []
+    assert [(server, error) for server, result in results.items() for error in result["errors"]] == []

@@ -17,7 +17,7 @@ from tests.kubernetes.workload import SERVE, Workload, pod
 __all__ = ["machine"]
 pytestmark = flavoured(HELM)
 SERVICES = {"plain": balancer("plain"), "ranged": balancer("ranged", loadBalancerSourceRanges=[f"{CLIENT}/32"]),
-            "on-host": balancer("on-host", app="on-host")}
+            "on-host": balancer("on-host", app="on-host"), "local": balancer("local", externalTrafficPolicy="Local")}
 NETWORK_CRD = "network-attachment-definitions.k8s.cni.cncf.io"
 MAX_PODS = 110
 MIB = 1 << 20
@@ -28,7 +28,7 @@ MEMORY = ("cd /sys/fs/cgroup; cat memory/memory.max_usage_in_bytes memory/memory
 
 @pytest.fixture(scope="module")
 def external(workload: Workload, machine: None) -> list[str]:
-    """Return the external IPs of three services: a plain one, one with source ranges, one with a hostNetwork pod."""
+    """Return the external IPs of four services: plain, with source ranges, with a hostNetwork pod, and `Local`."""
     cluster = workload.cluster
     cluster.apply(pod("on-host", "n3", SERVE, labels="{app: on-host}", extra="hostNetwork: true"))
     addresses = [assigned_ip(cluster, name, manifest) for name, manifest in SERVICES.items()]
@@ -49,13 +49,13 @@ def firewall(cluster: Cluster, node: str) -> str:
 
 
 def test_an_upgrade_loses_no_connection(workload: Workload, external: list[str]) -> None:
-    with lossless_traffic(workload, external, masqueraded=external[-1]):
+    with lossless_traffic(workload, external):
         deploy(workload.cluster, "upgrade", {**FEATURES, "options": {"CONN_LIMIT": 40}})
     assert option(workload.cluster, "CONN_LIMIT") == "40"
 
 
 def test_a_rollback_loses_no_connection(workload: Workload, external: list[str]) -> None:
-    with lossless_traffic(workload, external, masqueraded=external[-1]):
+    with lossless_traffic(workload, external):
         helm(workload.cluster, "rollback", RELEASE)
         ready(workload.cluster)
     assert option(workload.cluster, "CONN_LIMIT") == ""

@@ -1,6 +1,7 @@
 """External IPs of services, as a client on the hosts' LAN sees them."""
 
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -11,6 +12,7 @@ import pytest
 
 from tests.lab.outside import ASK, CLIENT, HOSTS, MAC, SEND, SERVE, Outside, machine_outside
 from tests.lab.world import LAB, TRUSTED, world
+from weave.features.vip.lan import LEASE_ADDRESS, LEASE_S
 from weave.lab import kernel, probes
 from weave.lab.names import namespace
 
@@ -160,11 +162,13 @@ def test_replies_leave_by_the_nic_of_arrival_with_strict_rp_filter(lan: Outside)
         kernel.run("ip", "-n", h1, "-batch", "-", stdin="link delete eth1\nroute delete default\n")
 
 
-def test_a_load_balancer_admits_only_its_source_ranges_and_keeps_the_address_of_pods(lan: Outside) -> None:
-    def update(**message: object) -> None:
-        for host in HOSTS:
-            lan.net.lab.client(host).value("POST", "load-balancers", body=message)
+def update(lan: Outside, **message: object) -> None:
+    """Send an update of the LoadBalancer services to all routers, as the Kubernetes agents do."""
+    for host in HOSTS:
+        lan.net.lab.client(host).value("POST", "load-balancers", body=message)
 
+
+def test_a_load_balancer_admits_only_its_source_ranges_and_keeps_the_address_of_pods(lan: Outside) -> None:
     def document(name: str, vip: str, sources: list[str]) -> dict[str, object]:
         backends = [{"node": "h2", "port": 80, "addresses": [pods["h2"]]}]
         return {"service": name, "addresses": [vip], "nodes": ["h2"], "sources": sources,
@@ -176,8 +180,8 @@ def test_a_load_balancer_admits_only_its_source_ranges_and_keeps_the_address_of_
     pods = {host: lan.net.inside(f"web-{host}", "ip", "-4", "-o", "address", "show", "ethwe").split()[3].split("/")[0]
             for host in HOSTS}
     allowed, denied = "198.51.100.220", "198.51.100.221"
-    update(changed=[document("a/allowed", allowed, [f"{CLIENT[4]}/32", INSIDE[4]]),
-                    document("a/denied", denied, ["192.0.2.0/24"])])
+    update(lan, changed=[document("a/allowed", allowed, [f"{CLIENT[4]}/32", INSIDE[4]]),
+                         document("a/denied", denied, ["192.0.2.0/24"])])
     filtered = {host: lan.net.inside(host, "sysctl", "-n", BRIDGE_FILTER).strip() for host in HOSTS}
     try:
         lan.net.until(lambda: attempt(lan, ASK, allowed, "1"), lambda seen: seen == f"web-h2 {CLIENT[4]}\n", "no reply")
@@ -188,9 +192,42 @@ def test_a_load_balancer_admits_only_its_source_ranges_and_keeps_the_address_of_
             assert (ask_as_pod("h1") == f"web-h2 {pods['h1']}") == is_filtered
             assert ask_as_pod("h2").startswith("web-h2")
     finally:
-        update(gone=["a/allowed", "a/denied"])
+        update(lan, gone=["a/allowed", "a/denied"])
         for host, value in filtered.items():
             lan.net.inside(host, "sysctl", "-qw", f"{BRIDGE_FILTER}={value}")
+
+
+def test_a_restart_keeps_the_vips_of_load_balancers_and_their_masqueraded_connections(lan: Outside) -> None:
+    """The backend is a server in the network namespace of h2, like a pod with `hostNetwork`. h1 owns the VIPs."""
+    def answers() -> list[str]:
+        kernel.run("ip", "-n", lan.netns, "neighbour", "flush", "dev", "eth0")
+        return [attempt(lan, ASK, vip, "1").strip() for vip in vips]
+
+    vips, masqueraded = ["198.51.100.222", "fd00:51::222"], ["node 198.51.100.1", "node fd00:51::1"]
+    backends = [{"node": "h2", "port": 80, "addresses": ["198.51.100.2", "fd00:51::2"], "host": True}]
+    document = {"service": "a/on-host", "addresses": vips, "nodes": ["h2"],
+                "extended_ports": [{"port": 80, "protocol": "tcp", "backends": backends}]}
+    with probes.background(lan.net.lab, "h2", sys.executable, "-ISuc", SERVE, "node"):
+        try:
+            update(lan, changed=[{**document, "excluded": ["h2", "h3"]}])
+            lan.net.until(answers, lambda seen: seen == masqueraded, "h1 does not forward to the backend")
+            update(lan, changed=[document])
+            lan.net.lab.kill("h1", signal.SIGTERM)
+            try:
+                assert answers() == masqueraded
+                for vip in vips:
+                    assert " dev weave " in lan.net.inside("h1", "ip", "route", "get", vip), "the VIP is local"
+                lease = lan.net.inside("h1", "ip", "address", "show", "to", str(LEASE_ADDRESS))
+                assert int(lease.partition("valid_lft ")[2].partition("sec")[0]) > LEASE_S
+            finally:
+                lan.net.lab.start("h1")
+            lan.net.connected(*HOSTS)
+            lan.net.until(lambda: {item["Holder"] for host in HOSTS for item in lan.net.report(host)["Outside"]
+                                   if item["Address"] in vips}, lambda seen: seen == {"h1"}, "h1 has lost the VIPs")
+            assert answers() == masqueraded
+            assert vips[1] not in lan.net.inside("h1", "ip", "address")
+        finally:
+            update(lan, gone=["a/on-host"])
 
 
 def test_service_keeps_its_address_when_it_is_added_again(lan: Outside) -> None:

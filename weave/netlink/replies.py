@@ -112,7 +112,7 @@ class Address:
     interface: IPInterface
     scope: int
     is_vip: bool = False
-    """The address is the VIP lease, or a VIP of an older release: a deprecated host address with a limited lifetime."""
+    """The address is the VIP lease, or a VIP on a NIC: a deprecated host address with a limited lifetime."""
     flags: int = field(default=0, compare=False)
     """The kernel's IFA_F_* bits."""
 

@@ -26,6 +26,20 @@ def set_lease(address: IPv4Address, lifetime_s: int) -> Message:
                    + codec.attribute(nl.IFA_CACHEINFO, _LIFETIMES.pack(0, lifetime_s)))
 
 
+def set_expiring_address(device: int, address: IPAddress, lifetime_s: int) -> Message:
+    """Add an IPv6 VIP to a device as a deprecated address with a lifetime, so that the kernel answers NDP for it."""
+    return Message(nl.RTM_NEWADDR, _REPLACE, ADDRESS.pack(nl.AF_INET6, 128, 0, nl.RT_SCOPE_UNIVERSE, device)
+                   + codec.attribute(nl.IFA_LOCAL, address.packed)
+                   + codec.u32(nl.IFA_FLAGS, nl.IFA_F_NODAD | nl.IFA_F_NOPREFIXROUTE)
+                   + codec.attribute(nl.IFA_CACHEINFO, _LIFETIMES.pack(0, lifetime_s)))
+
+
+def delete_local_route(device: int, address: IPAddress) -> Message:
+    """Delete the route that delivers the packets for an IPv6 address of a device to the host's own sockets."""
+    return Message(nl.RTM_DELROUTE, 0, ROUTE.pack(nl.AF_INET6, 128, 0, 0, nl.RT_TABLE_LOCAL, 0, 0, nl.RTN_LOCAL, 0)
+                   + codec.attribute(nl.RTA_DST, address.packed) + codec.u32(nl.RTA_OIF, device))
+
+
 def _proxy(device: int, address: IPAddress) -> bytes:
     return (NEIGHBOUR.pack(_FAMILY[address.version], device, nl.NUD_PERMANENT, nl.NTF_PROXY, 0)
             + codec.attribute(nl.NDA_DST, address.packed) + codec.u8(nl.NDA_PROTOCOL, PROTOCOL))

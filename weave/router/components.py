@@ -13,7 +13,7 @@ from store import Store
 from weave import __version__
 from weave.api.control import ContainerAttachment
 from weave.api.flows import FlowQuery, FlowReport
-from weave.api.report import Report
+from weave.api.report import MODE_SLEEVE, Report
 from weave.api.server.operations import Operation
 from weave.config.settings import Settings
 from weave.controllers.cni.server import CniServer
@@ -122,6 +122,11 @@ class RouterComponents(Controllers):
     async def _prepare_container(self, attachment: ContainerAttachment) -> None:
         await self.clusters.prepare(attachment)
         await self.balancer.prepare(attachment)
+
+    def prepare_restart(self) -> None:
+        """Keep VIPs during a restart, unless links to backends depend on a sleeve that stops with the router's pod."""
+        if self.settings.sleeve_apart or all(link.mode != MODE_SLEEVE for link in self.link_manager.links):
+            self.vips.prepare_restart()
 
     def _bgp_speaker(self) -> "BgpSpeaker":
         from weave.features.bgp.anycast import Anycast  # imported late: few hosts use BGP

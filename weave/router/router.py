@@ -198,6 +198,8 @@ class Router:
                 await self._stopping.wait()
                 notify(STOPPING)
                 components.ready = False
+                if not self._wipe:
+                    components.prepare_restart()
                 with trio.move_on_after(LEAVE_S):
                     await components.all_parts.leave()
                 if self._wipe and components.bgp is not None:

@@ -1,4 +1,4 @@
-"""Remove weave's rules from the host's firewall, and the DNAT rules of external IPs, after the router has stopped.
+"""Remove weave's rules from the host's firewall, and the external IPs, after the router has stopped.
 
 The bridge, the tunnels and the policy rules stay, so running containers keep their connections. `weave-kube
 uninstall-node` runs this module, which fails while a router runs.
@@ -10,6 +10,7 @@ import trio
 
 from weave.config.settings import PLACEHOLDER_PEER
 from weave.errors import WeaveError
+from weave.features.vip.lan import end_lease
 from weave.net import DatapathConfig
 from weave.net.host_firewall.service import HostFirewall
 from weave.net.repairs import Repairs
@@ -22,8 +23,9 @@ from weave.router.host_lock import host_lock
 async def uninstall() -> None:
     """Remove the rules; raise `WeaveError` if a router runs, or if some rules remain."""
     async with host_lock():
-        await remove([VIP_DNAT])  # another load balancer may take over the external IPs
         with Netlink() as netlink:
+            end_lease(netlink)  # another load balancer may take over the external IPs
+            await remove([VIP_DNAT])
             await HostFirewall(DatapathConfig(PLACEHOLDER_PEER), netlink, None, Repairs()).wipe()
 
 

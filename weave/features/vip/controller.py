@@ -82,6 +82,8 @@ class VipController:
         self._failed_peers: dict[PeerName, float] = {}
         """The failed owners whose VIPs this host took over, each with an expiry time."""
         self._subscribers: list[Callable[[], None]] = []
+        self._kept: frozenset[IPAddress] = frozenset()
+        """The VIPs that stay on this host after the shutdown."""
         self._is_stopping = self._is_drained = False
         self._election = Reconciler("vip-election", self._elect, impact="this host cannot acquire or release VIPs",
                                     max_backoff_s=RENEWAL_S)
@@ -118,6 +120,10 @@ class VipController:
         """Make this host ineligible for all VIPs, or eligible again."""
         self._is_drained = is_drained
         self._publish_host()
+
+    def keep_at_shutdown(self, vips: Collection[IPAddress]) -> None:
+        """Keep those of these VIPs that this host owns while the router restarts. In IPVS mode, the kernel cannot."""
+        self._kept = self.owned().intersection(vips) - self._interfaces.lan.on_ipvs
 
     def subscribe(self, on_changed: Callable[[], None]) -> None:
         """Register a callback for changes of any claim. The callback must not block."""
@@ -317,19 +323,24 @@ class VipController:
                 await trio.sleep_forever()
 
     async def shut_down(self) -> None:
-        """Release all VIPs and withdraw all claims, so that the standbys take over without a timeout."""
+        """Withdraw all claims, so that the standbys take over without a timeout, except for `keep_at_shutdown`."""
         self._is_stopping = True
+        self._kept &= self.owned()
         try:
-            if self._withdraw({*self._claims.published(), *self.owned()}):
+            has_withdrawn = self._withdraw({*self._claims.published(), *self.owned()} - self._kept)
+            if self._kept:
+                log.info("keeping VIPs during the restart", extra=fields(count=len(self._kept)))
+                await self._interfaces.keep_for_restart()
+            if has_withdrawn:
                 await trio.sleep(GOSSIP_FLUSH_S)
         except WeaveError as exc:
-            log.warning("cannot release the VIPs; they expire in a few seconds", extra=fields(reason=exc))
+            log.warning("cannot release or keep the VIPs; they fail over when they expire", extra=fields(reason=exc))
 
     async def _elect(self) -> None:
         requested, now = {} if self._is_stopping else self._merged, trio.current_time()
         self._adopted = {vip: until for vip, until in self._adopted.items() if now < until and vip in self.owned()}
         self._election.trigger_at(min(self._adopted.values(), default=inf))
-        self._withdraw({*self._claims.published(), *self.owned()} - requested.keys() - self._adopted.keys())
+        self._withdraw({*self._claims.published(), *self.owned()} - {*requested, *self._adopted, *self._kept})
         if requested or self._adopted:
             self._renewal.trigger_at(ceil(now) + 1)
             self._interfaces.refresh()

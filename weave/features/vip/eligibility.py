@@ -55,7 +55,7 @@ class Lan:
         self._devices = {device.index: device for device in devices}
         self.bridge_index = next((device.index for device in devices if device.name == bridge), 0)
         self.expiring = [item for item in addresses if item.is_vip]
-        """The lease address, and the VIPs that an older release added to a NIC."""
+        """The lease address, and the VIPs that a graceful restart or an older release added to a NIC."""
         present = [item for item in addresses if not item.is_vip and item.index in self._devices]
         self.on_ipvs = frozenset(item.interface.ip for item in present if self._name(item) == IPVS_DEVICE)
         self.local = {item.interface.ip: self._name(item) for item in present if self._name(item) != IPVS_DEVICE}

@@ -34,6 +34,13 @@ class Vips:
         self.parts = (self.drain.part, self.controller.part, self.dnat.part, reply_routes.part,
                       self.load_balancers.part)
 
+    def prepare_restart(self) -> None:
+        """Keep the VIPs of LoadBalancer services after the shutdown, because Kubernetes restarts the router.
+
+        A failover would reset the connections that this host masquerades, and those to its own pods.
+        """
+        self.controller.keep_at_shutdown(self.load_balancers.vips)
+
     def advertised(self, local_containers: Collection[IPAddress]) -> frozenset[IPAddress]:
         """Return the VIPs to advertise by BGP: VIPs that have a local backend and no eligible owner."""
         return self.controller.routed() & (

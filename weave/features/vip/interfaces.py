@@ -34,6 +34,7 @@ ANNOUNCE_DELAYS_S = (0.2, 1.0)
 RESYNC_S = 30.0
 """How often the owned VIPs are announced again, and their routes and proxy entries are restored."""
 PROBE_TIMEOUT_S = 0.1
+LOCAL_ROUTE_POLL_S = 0.005
 ADMISSION_PROBES = 3
 """The number of address conflict probes before a command accepts an address as a VIP."""
 PROBES_PER_RENEWAL = 8
@@ -136,8 +137,8 @@ class Interfaces:
     async def adopt(self) -> None:
         """Adopt the previous router process's VIPs whose lease has not expired, and remove its other VIPs.
 
-        Older releases configured a VIP as an address of the NIC. Such an address is removed once the VIP's route and
-        proxy neighbour entry are in place.
+        `keep_for_restart` and older releases configure a VIP as an address of the NIC. Such an address is removed once
+        the VIP's route and proxy neighbour entry are in place.
         """
         routed = lan.routed_vips(self._netlink)
         self._read_lan()
@@ -173,6 +174,20 @@ class Interfaces:
             del self._owned[vip]
             self._conflict_probes.pop(vip, None)
         self._listen()
+
+    async def keep_for_restart(self) -> None:
+        """Leave all owned VIPs to the kernel, which answers for them until the next router process adopts them."""
+        kept, self._owned = self._owned, {}
+        pending = {vip: nic for vip, nic in kept.items() if vip.version == 6}
+        try:
+            lan.extend_lease(self._netlink, kept)
+            while pending:
+                await trio.sleep(LOCAL_ROUTE_POLL_S)
+                pending = {vip: nic for vip, nic in pending.items()
+                           if not lan.delete_local_route(self._netlink, vip, nic)}
+        finally:
+            if pending:  # after an error or the shutdown deadline: a VIP must not stay a local address
+                lan.end_lease(self._netlink)
 
     def announce(self, vip: IPAddress) -> None:
         """Send a gratuitous ARP or an unsolicited neighbour advertisement now, and repeat it in the background."""

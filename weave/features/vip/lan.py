@@ -9,6 +9,9 @@ A VIP is not a local address, so no socket of the host is reachable at a VIP, wh
 Proxy ARP needs the route, and the IPv4 route needs the lease address. So if the router crashes or hangs, the kernel
 stops answering after `LEASE_S`, and another host can take over. Proxy NDP cannot be made to expire, so it stays
 disabled and the router answers neighbour solicitations itself.
+
+For a graceful restart, the router extends the lease to `RESTART_LEASE_S`. It also adds each IPv6 VIP to the NIC with
+that lifetime, and deletes the address's local route: the kernel then answers NDP, but delivers no packet to a socket.
 """
 
 import errno
@@ -29,6 +32,8 @@ from weave.netlink.replies import Address, read_address, read_neighbour, read_ro
 
 LEASE_ADDRESS = IPv4Address("169.254.67.83")
 LEASE_S = 6
+RESTART_LEASE_S = 60
+"""The time for replacing the router's pod. The DNAT rules are not updated in the meantime, so the time is limited."""
 _ALREADY_GONE = (errno.ENOENT, errno.ESRCH, errno.ENODEV, errno.EADDRNOTAVAIL)
 
 
@@ -61,6 +66,27 @@ def is_change(notification: KernelReply) -> bool:
 def renew_lease(netlink: Netlink) -> None:
     """Add or renew the expiring address on the loopback interface that serves as the VIP lease."""
     netlink.run([vips.set_lease(LEASE_ADDRESS, LEASE_S)], f"renew the VIP lease address {LEASE_ADDRESS}")
+
+
+def extend_lease(netlink: Netlink, nics: Mapping[IPAddress, Nic]) -> None:
+    """Make the kernel answer ARP and NDP for VIPs for `RESTART_LEASE_S`. IPv6 also needs `delete_local_route`."""
+    netlink.run([vips.set_lease(LEASE_ADDRESS, RESTART_LEASE_S),
+                 *(vips.set_expiring_address(nic.index, vip, RESTART_LEASE_S) for vip, nic in nics.items()
+                   if vip.version == 6)], "extend the VIP lease for a restart")
+
+
+def delete_local_route(netlink: Netlink, vip: IPAddress, nic: Nic) -> bool:
+    """Delete the local route of an IPv6 VIP. Return False if the kernel, which adds it asynchronously, has none yet."""
+    for error in netlink.attempt([vips.delete_local_route(nic.index, vip)]):
+        if error.code != errno.ESRCH:
+            raise NetlinkFailure(f"delete the local route of the VIP {vip}", error.code, error.reason)
+        return False
+    return True
+
+
+def end_lease(netlink: Netlink) -> None:
+    """Stop the kernel from answering ARP and NDP for the VIPs that a stopped router has kept."""
+    _delete(netlink, [messages.delete_address(item.index, item.interface) for item in read_lan(netlink, "").expiring])
 
 
 def add_vips(netlink: Netlink, nics: Mapping[IPAddress, Nic], bridge: int) -> None:

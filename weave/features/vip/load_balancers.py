@@ -57,6 +57,11 @@ class LoadBalancers:
                     virtual_servers=lambda: virtual_servers(self._services.values()))
 
     @property
+    def vips(self) -> frozenset[IPAddress]:
+        """Return the VIPs of all services."""
+        return frozenset(address for service in self._services.values() for address in service.addresses)
+
+    @property
     def vips_with_local_pod(self) -> frozenset[IPAddress]:
         """Return the VIPs of the services that have a ready pod on this node."""
         return frozenset(address for service in self._services.values() if self._node in service.nodes
