@@ -59,7 +59,7 @@ spec:
   subject: {namespaces: {}}
   egress: [{action: Accept, to: [{domainNames: [api.example.org]}]}]
 """)
-    assert "! the addresses of api.example.org are not known" in run(
+    assert "! the addresses of api.example.org are unknown" in run(
         "policy", "try", str(change), "--policy-dir", str(directory)).stderr
 
 
