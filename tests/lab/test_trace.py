@@ -100,7 +100,7 @@ def test_subnet_isolation_is_reported(net: World) -> None:
     there, back = trace(net, "h2", "client", "other", code=1)
     for hop in (there, back):
         assert hop["route"][0] == "broken"
-        assert "it has no address in that subnet and no route" in hop["route"][1]
+        assert "subnets are isolated by default" in hop["route"][1]
 
 
 def test_an_unallocated_address_is_reported_with_the_owner_of_its_range(net: World) -> None:
