@@ -214,9 +214,9 @@ class Space:
         self.free.remove(address, address + 1)
 
     def end_reservation(self, address: int, until: float) -> None:
-        """End the reservation of an IP for a peer that has rejoined.
+        """Release an IP that was reserved for a removed peer, because that peer has rejoined.
 
-        The IP stays unavailable until the time `until`, so that the peer can reclaim it.
+        This host does not allocate the IP before the time `until`, so that the rejoined peer can request it.
         """
         del self.reserved[address]
         self._hold(address, until)

@@ -36,7 +36,7 @@ class Counted(NamedTuple):
 
 
 def read_map(body: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Decode one reply to `dump_elements` into the keys and values of a map. Set elements have no value."""
+    """Decode one reply to `dump_elements` into keys and values. In an nftables set, the values are empty."""
     for item in read_list(read_attributes(body, GENERIC.size).get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
         element = read_attributes(item)
         key, value = (read_attributes(element.get(kind, b"")).get(NFTA_DATA_VALUE, b"")

@@ -36,8 +36,8 @@ def in_directory(directory: Path, data: Mapping[Path, bytes],
                           contents.objects.keys())
         where = (directory / place).resolve()
         if parsed(where, data[path], DEFAULT_NAMESPACE).objects != contents.objects:
-            raise LocalError(f"{path} would be parsed differently if saved as {where}; add explicit namespaces, "
-                             "and use the same format (YAML or JSON) as the destination file")
+            raise LocalError(f"cannot copy {path} to {where}: the copy would define other objects; give each object a "
+                             "namespace, and use the destination file's format (YAML or JSON)")
         if where.exists() and where.read_bytes() == data[path]:
             raise LocalError(f"{where} has these policies already; apply changes from outside the policy directory")
         if str(where) in found:

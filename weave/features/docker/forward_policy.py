@@ -56,4 +56,4 @@ class ForwardPolicy:
 
     async def _set(self, policy: str) -> None:
         await self._iptables(f"-P FORWARD {policy}")
-        log.info("set the iptables FORWARD policy on behalf of Docker", extra=fields(policy=policy))
+        log.info("changed the iptables FORWARD policy, as Docker would have", extra=fields(policy=policy))

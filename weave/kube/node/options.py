@@ -269,8 +269,9 @@ def _router_options(rest: Sequence[str], environ: Mapping[str, str]) -> tuple[st
         raise LocalError(f"cannot split EXTRA_ARGS into arguments: {exc}") from exc
     for argument in arguments:
         if argument.partition("=")[0] in _RESERVED:
-            raise LocalError(f"{argument} cannot be used here; set IPALLOC_RANGE, WEAVE_PASSWORD, DNS_ADDRESS or "
-                             "DNS_CLUSTER_DOMAIN instead; weave-kube sets the other reserved options itself")
+            raise LocalError(f"{argument} cannot be used here, because weave-kube controls that option; remove it "
+                             "(the range, password and DNS options have the variables IPALLOC_RANGE, WEAVE_PASSWORD, "
+                             "DNS_ADDRESS and DNS_CLUSTER_DOMAIN)")
     return tuple(arguments)
 
 
