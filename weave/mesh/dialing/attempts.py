@@ -172,8 +172,11 @@ class Candidate(DialAttempt):
         self.next_index = 0
 
     def usable(self) -> tuple[str, ...]:
-        """Return the neighbour's addresses, except those at which the wrong peer answered."""
-        return tuple(key for key in self.addresses if key not in self.wrong_addresses)
+        """Return the neighbour's addresses, `last_host` first. Omit those at which the wrong peer answered."""
+        keys = [key for key in self.addresses if key not in self.wrong_addresses]
+        if self.last_host and len(keys) > 1:
+            keys.sort(key=lambda key: key_host(key) != self.last_host)
+        return tuple(keys)
 
     def dial_failed(self, key: str, reason: str, retry: bool, now: float, rng: Random) -> None:
         """Record a failed dial; try the next address immediately, and back off after the last address."""
@@ -194,7 +197,7 @@ class Candidate(DialAttempt):
         """Schedule a redial after a disconnect, and restart the timeout for replacing this neighbour."""
         # super() without arguments fails here: slots=True creates the class a second time.
         DialAttempt.disconnected(self, reason, uptime, now, rng)
-        self.failures = 0
+        self.failures = self.next_index = 0
         self.since = now
 
     def next_key(self, taken: Collection[str]) -> str | None:

@@ -177,9 +177,7 @@ class Planner:
         attempt = self._answered(key)
         if isinstance(attempt, Candidate) and attempt.name != peer and key is not None:
             attempt.dial_failed(key, f"another peer ({peer}) has this address", False, now, self._rng)
-        if (candidate := self._discovery.find(peer)) is not None:
-            candidate.last_host = key_host(gossiped_key(address) or "")
-        for known in (self._targets.get(key or ""), candidate):
+        for known in (self._targets.get(key or ""), self._discovery.find(peer)):
             if known is not None:
                 known.connected(peer)
         self._replan(now)
@@ -198,6 +196,7 @@ class Planner:
                 target.disconnected(reason, uptime, now, self._rng)
         candidate = self._discovery.find(link.peer)
         if candidate is not None:
+            candidate.last_host = key_host(link.address or "")
             candidate.disconnected(reason, uptime, now, self._rng)
             candidate.due += self._discovery.dial_delay(candidate.name)
 

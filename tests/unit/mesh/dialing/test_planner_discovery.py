@@ -335,3 +335,15 @@ def test_a_restarting_peer_is_dialled_only_at_its_last_address(is_configured: bo
             dialled.append(target)
             one.failed(target, reason, True, now)
     assert dialled.index(other) in dials
+
+
+def test_a_restarting_neighbour_that_had_dialled_in_is_dialled_only_at_that_address() -> None:
+    one, other = planner(), "[2001:db8::2]:6783"
+    one.connected(7, name(2), address(2), False, None, 0.0)  # before gossip has announced the peer
+    one.peers_known({name(2): (other, address(2))}, 0.0)
+    one.plan(0.0)
+    one.disconnected(7, "closed", 100.0)
+    for now in (110.0, 120.0):
+        assert one.plan(now).dial == (address(2),)
+        one.failed(address(2), REFUSED, True, now)
+        assert one.plan(now).dial == ()
