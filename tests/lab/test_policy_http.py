@@ -255,7 +255,8 @@ def test_connections_expire_soon_and_idle_ones_send_keepalives_before_that(runni
         print("/open/1", file=wanted, flush=True)
         assert [reported.readline(), reported.readline()] == ["connected\n", "200\n"]
         running.world.until(partial(kernel.run, "nsenter", "-n", "-t", str(proxy), "ss", "-nto"),
-                            lambda said: len(re.findall(r"keepalive,\d+sec", said)) == 2, "no keepalive in a minute")
+                            lambda said: len(re.findall(rf"{re.escape(address(running, 'far'))}:.*keepalive,\d+sec",
+                                                        said)) == 2, "no keepalive in a minute")
     for name in ("towards4", "back4"):
         assert max(running.world.expiries("h1", f"set netdev weave-npc {name}")) <= 180
 

@@ -58,6 +58,7 @@ def test_separate_commands_share_a_rootless_lab(name: str) -> None:
     assert "1 received" in lab("exec", "client", "--", "ping", "-c1", "-w10", "web")
     assert weave("lab", "--lab", name, "exec", "h1", "--", "sh", "-c", "exit 7").returncode == 7
     lab("exec", "h1", "--", "weave", "check", "web", "client")
+    lab("exec", "web", "--", "sh", "-c", '"$0" -IS -m http.server 80 </dev/null >/dev/null 2>&1 &', sys.executable)
     lab("exec", "h1", "--", "weave", "service", "add", "shop", "80", "--of=web", "--check=none")
     wait_for(lambda: weave("lab", "--lab", name, "exec", "h1", "--", "weave", "check").returncode,
              lambda status: status == 0, "weave check reports a fault", 60)

@@ -158,6 +158,7 @@ class Agent:
         sock = _socket(probe["family"], socket.SOCK_DGRAM if "UDP" in probe["traffic"] else socket.SOCK_STREAM)
         received, is_held = bytearray(), False
         try:
+            sock.bind(("", 0))  # an exclusive port: a backend cannot distinguish equal ports that arrive at two VIPs
             await self._loop.sock_connect(sock, (address, probe["port"]))
             if sock.type == socket.SOCK_STREAM:
                 connected.set()

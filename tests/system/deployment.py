@@ -137,9 +137,13 @@ class Deployment:
 
     def wait_for_routes(self, host: str, addresses: list[str]) -> None:
         """Wait until a host advertises these addresses by BGP."""
-        self.wait(host, lambda report: {*addresses} <= {
-            route.partition("/")[0] for session in report["BGP"] for route in session["Routes"]},
-            f"does not advertise {', '.join(addresses)}")
+        self.wait(host, lambda report: {*addresses} <= _advertised(report),
+                  f"does not advertise {', '.join(addresses)}")
+
+    def wait_for_withdrawal(self, host: str, addresses: list[str]) -> None:
+        """Wait until a host no longer advertises these addresses by BGP."""
+        self.wait(host, lambda report: _advertised(report).isdisjoint(addresses),
+                  f"still advertises {', '.join(addresses)}")
 
     def start_agent(self, name: str, netns: Path) -> None:
         self.agents[name] = AgentProcess(name, netns)
@@ -250,6 +254,10 @@ def _oldest_nft(directory: Path) -> Path:
     program.write_text(f'#!/bin/sh\nexec {shlex.join(release("bullseye").command("nft"))} "$@"\n')
     program.chmod(0o755)
     return program.parent
+
+
+def _advertised(report: dict[str, Any]) -> set[str]:
+    return {route.partition("/")[0] for session in report["BGP"] for route in session["Routes"]}
 
 
 def _by_family(output: str) -> list[str]:
