@@ -31,7 +31,7 @@ def test_an_exposed_host_restores_forwarding_after_a_sysctl_reload(shared: World
         shared.inside("h1", "sysctl", "-qw", "net.ipv4.ip_forward=0")
         shared.until(lambda: shared.inside("h1", "sysctl", "-n", "net.ipv4.ip_forward"), lambda seen: seen == "1\n",
                      "the host does not forward", REPAIR_S)
-        assert "another program set net.ipv4.ip_forward to 0" in shared.lab.execute("h1", "weave", "check").stdout
+        assert "ip_forward" not in shared.weave("h1", "check"), "a repaired fault is reported as a finding"
     finally:
         shared.weave("h1", "hide")
 

@@ -105,10 +105,10 @@ def test_the_overview_does_not_hide_a_new_service_without_backends_or_the_source
                                                  "Encrypted · vxlan+wireguard · RTT 0.6\xa0ms"]
 
 
-def test_the_fix_for_an_unreachable_host_names_the_local_host_only_for_the_command(page):
+def test_the_fix_for_an_unreachable_host_does_not_name_the_local_host(page):
     with showing(page, NETWORKS["host-down"]()):
         page.shows("Fix: check that the host is up")
-        page.shows("run on h1:")
+        assert "on h1" not in "".join(page.texts(".finding"))
 
 
 def test_a_large_network_is_limited_on_the_map_and_complete_in_the_tables(page):

@@ -109,15 +109,18 @@ class Checker:
     async def between(self, source: str, destination: str, flow: Flow) -> CheckReport:
         """Check the path from the source to each address of the destination."""
         report = self._report()
+        not_found, pairs = None, []
         try:
             pairs = find_pairs(report, source, destination, self._parts.virtual_servers())
-        except NotFound:
+        except NotFound as exc:
+            not_found = exc
+        if not_found is not None:
             unknown = [arg for arg in (source, destination) if not is_known(report, arg)]
             lost = await self._lost_containers(unknown)
             if lost is not None:
                 return lost
             if "." not in destination or source in unknown or is_registered_here(report, destination):
-                raise
+                raise not_found
             resolved = await self._resolve_external(report, source, destination)
             if isinstance(resolved, dict):
                 return resolved

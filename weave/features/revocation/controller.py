@@ -206,16 +206,18 @@ class Revocations:
         keyring = self._gate.keyring
         if keyring.record is None:
             return
+        failure = None
         try:
             if keyring.record != self._stored:
                 await self._store.commit([Put(TABLE, RECORD_KEY, keyring.record.encode()),
                                           Put(TABLE, PENDING_KEY, b"")])
                 self._stored = keyring.record
-        except CannotStore:
+        except CannotStore as exc:
+            failure = exc
+        if self._has_stale_tunnels or failure is not None:
             await self._tunnels.remove_unknown()
-            raise
-        if self._has_stale_tunnels:
-            await self._tunnels.remove_unknown()
+            if failure is not None:
+                raise failure
             await self._store.commit([Delete(TABLE, PENDING_KEY)])
         if keyring is self._gate.keyring:  # otherwise another pass follows
             self._has_stale_tunnels = False

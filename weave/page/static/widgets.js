@@ -76,9 +76,9 @@ export function finding(found) {
   const [remedy, fix] = quoted ? [before ?? "", quoted] : [found.Remedy, found.Command];
   const place = found.Host ? ` on ${found.Host}` : "";
   // The advice about an unreachable peer concerns that peer. Only the command runs on the host of the finding.
-  const isAboutPeer = found.Subject === "mesh" && remedy.endsWith("run");
+  const isAboutPeer = found.Subject === "mesh" && (!fix || remedy.endsWith("run"));
   const fixLabel = `${found.State === "note" ? "Hint" : "Fix"}${isAboutPeer ? "" : place}: `;
-  const advice = isAboutPeer ? `${remedy}${place}:` : (remedy || "run").replace(/run$/, "run:");
+  const advice = isAboutPeer && fix ? `${remedy}${place}:` : (remedy || "run").replace(/run$/, "run:");
   return h(
     "li",
     { class: `finding ${tone}` },
