@@ -72,11 +72,13 @@ find dist/deploy -name '*.yaml' -exec sed -i -e "s|image: weave.local/weave:.*|i
     -e "s|repository: weave.local/weave$|repository: $repository|" -e "s|^appVersion: .*|appVersion: $tag|" {} +
 
 if [ -n "$archive" ]; then
-    rm -f "$archive"
-    buildah push -q "$IMAGE" "docker-archive:$archive:$IMAGE"
-    # buildah writes only one tag to an archive, so add the unique tag to the archive's manifest.
-    tar -xOf "$archive" manifest.json | sed "s|\"RepoTags\":\[|&\"$repository:$tag\",|" > build/manifest.json
-    tar --delete -f "$archive" manifest.json
-    tar --append -f "$archive" -C build manifest.json
+    rm -rf build/archive && mkdir -p build/archive/files
+    buildah push -q "$IMAGE" "docker-archive:build/archive/image.tar:$IMAGE"
+    # buildah writes only one tag to an archive, so add the unique tag to the archive's manifest. The archive is
+    # packed again, because `tar --delete` of GNU tar 1.34 corrupts some archives.
+    tar -xf build/archive/image.tar -C build/archive/files
+    sed -i "s|\"RepoTags\":\[|&\"$repository:$tag\",|" build/archive/files/manifest.json
+    (cd build/archive/files && tar -cf - -- *) > "$archive"
+    rm -rf build/archive
 fi
 echo "image: $repository:$tag and $IMAGE in ${archive:-$store}; manifests and chart in dist/deploy"
