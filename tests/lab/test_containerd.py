@@ -85,8 +85,9 @@ def stranger(containerd: Containerd, tmp_path: Path) -> Iterator[str]:
 
 def test_a_container_is_attached_by_its_id(shared: World, containerd: Containerd, stranger: str) -> None:
     address = containerd.weave(shared, "attach", stranger)
-    look = ("ctr", "tasks", "exec", "--exec-id", "look", stranger)
-    assert f"inet {address}/12" in containerd.run(*look, "/bin/ip", "address", "show", "ethwe")
+    # not `ctr tasks exec`, which can lose the output of a short command
+    [pid] = [line.split()[1] for line in containerd.tasks().splitlines() if line.startswith(stranger)]
+    assert f"inet {address}/12" in containerd.run("nsenter", "-n", "-t", pid, "ip", "address", "show", "ethwe")
     with shared.containers("h2", "asks"):
         shared.until(lambda: shared.reaches("asks", address), bool, "nobody reaches it")
     assert containerd.weave(shared, "attach", stranger[:12]) == address, "by the beginning of its id"
