@@ -19,7 +19,7 @@ from tests.lab.dockerd import IMAGE, Dockerd
 from tests.lab.releases import release
 from tests.lab.world import World
 from tests.system import agent
-from tests.system.matrix import HOSTS, OWNER, Link, Setup
+from tests.system.matrix import HOSTS, OWNER, Link, Nic, Setup
 from tests.system.policies import policies
 from tests.system.underlay import ANNOUNCED, GATEWAY, LAN, Underlay
 from weave.lab import kernel, probes
@@ -85,6 +85,7 @@ class Deployment:
         """Of containers and services: IPv4, then IPv6."""
         self.bridge_addresses: dict[str, list[str]] = {}
         self.resolvers: dict[str, str] = {}
+        self._has_arp_flux = False
         stack.callback(lambda: [self.stop_agent(name) for name in list(self.agents)])
 
     def build(self) -> None:
@@ -111,6 +112,7 @@ class Deployment:
         self.wait_for_backends("web1", "web2")
         for host in HOSTS:
             self.underlay.add_nic_on_same_lan(host)
+        self._has_arp_flux = self.setup.nic is Nic.SAME_LAN
 
     def weave(self, host: str, *words: str, may_fail: bool = False) -> str:
         """Run a `weave` command, and return its output."""
@@ -123,8 +125,10 @@ class Deployment:
         probes.wait_for(lambda: self.lab.report(host), condition, f"{host}: {failure}", DEADLINE_S)
 
     def wait_for_links(self) -> None:
+        """Wait until every link has the mode of the setup. ARP flux can make a direct link fall back to VXLAN."""
+        modes = {self.setup.link, *[Link.VXLAN] * (self.setup.link is Link.DIRECT and self._has_arp_flux)}
         for host in HOSTS:
-            self.wait(host, lambda report: [link["Mode"] for link in report["Links"]] == [self.setup.link] * 2,
+            self.wait(host, lambda report: [link["Mode"] in modes for link in report["Links"]] == [True, True],
                       f"the links are not in the mode {self.setup.link}")
 
     def wait_for_backends(self, *names: str) -> None:
