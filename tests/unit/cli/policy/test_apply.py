@@ -57,7 +57,7 @@ def test_no_other_policy_is_lost(directory: Path, files: dict[str, str], change:
 
 
 def test_a_namespace_visible_only_to_the_command_is_refused(directory: Path) -> None:
-    with pytest.raises(LocalError, match="add explicit namespaces"):
+    with pytest.raises(LocalError, match="give each object a namespace"):
         places(directory, SHUT.replace(", namespace: shop", ""), namespace="shop")
 
 
