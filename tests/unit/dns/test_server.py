@@ -131,8 +131,9 @@ async def test_silent_streams_are_closed(tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.setattr("weave.dns.tcp.TCP_IDLE_S", 0.05)
 
     async with running_server(tmp_path) as served, await served.connect() as stream:
-        await stream.send_all(b"\0\x20half")
-        assert await stream.receive_some(1) == b""
+        with pytest.raises((EOFError, trio.BrokenResourceError)):  # noqa: PT012 - a reset can hit either call
+            await stream.send_all(b"\0\x20half")
+            await receive_framed(stream)
 
 
 async def test_streams_over_the_bound_are_closed_and_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
