@@ -47,7 +47,7 @@ Write = tuple[PeerName, Versioned[V]]
 
 
 def merge(first: Write[V], second: Write[V]) -> Write[V]:
-    """Return the write that wins. This is a join: commutative, associative and idempotent."""
+    """Return the write that wins under last-writer-wins. The merge is commutative, associative and idempotent."""
     return min(first, second, key=lambda write: (-write[1].version, write[1].value is None, write[0]))
 
 

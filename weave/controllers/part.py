@@ -120,7 +120,7 @@ class Parts:
         return [item for part in self.parts for item in part.virtual_servers()]
 
     def explain(self, client: EndpointReport | None, destination: IPAddress) -> list[StepReport]:
-        """Return the reasons why components keep a client from reaching an address."""
+        """Ask each component why a client cannot reach `destination`, and return all their explanations."""
         return [item for part in self.parts for item in part.explain(client, destination)]
 
     def refused(self) -> Counter[str]:

@@ -94,14 +94,15 @@ class ReplicatedMap(GossipTable[K, Versioned[V]]):
     async def put(self, key: K, value: V | None, *, above: int = 0) -> None:
         """Set a key on all hosts, or delete it with None. Return once the change is stored locally.
 
-        The write also supersedes entries up to the version `above` that this peer has not received yet. Raise
-        `LocalError` if the value is invalid, or `CannotStore` if the write fails. Nothing has changed then.
+        The new entry gets a version higher than `above`, so that it can supersede entries that this peer has not
+        received yet. Raise `LocalError` if the value is invalid, or `CannotStore` if the write fails. In both cases,
+        nothing is changed.
         """
         async with self._lock:
             await self._write(key, value, above)
 
     async def compact(self) -> None:
-        """Withdraw this peer's obsolete entries. Republish local values that another peer deleted concurrently."""
+        """Withdraw this peer's obsolete entries. Republish its values that won a version tie against a deletion."""
         async with self._lock:
             for key in self._values.published_by(self._me):
                 if self._values.is_obsolete(key, self._me):

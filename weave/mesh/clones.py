@@ -40,7 +40,7 @@ class Clones:
         self._cloned_peers[peer] = (address, now)
 
     def forget_old(self, now: float) -> None:
-        """Drop the expired records of cloned peers."""
+        """Forget the clones of other peers that were last detected at least `CLONE_WARNING_S` ago."""
         self._cloned_peers = {name: seen for name, seen in self._cloned_peers.items()
                               if now - seen[1] < limits.CLONE_WARNING_S}
 
@@ -59,7 +59,7 @@ class Clones:
             self._dial_due = max(now, self._dialled_at + limits.CLONE_DIAL_MIN_INTERVAL_S)
 
     def add_own(self, now: float, *, has_handshake: bool = False, has_witness: bool = False) -> None:
-        """Record that a clone of this peer was detected, either directly (in a handshake) or indirectly."""
+        """Record evidence of a clone of this peer: a handshake, another peer's report, or by default gossip entries."""
         self._has_handshake |= has_handshake
         self._seen_at = now
         indirect_s = limits.CLONE_WITNESSED_S if has_witness else limits.CLONE_HIDDEN_S

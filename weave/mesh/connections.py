@@ -103,7 +103,7 @@ class Connections:
         return [other for other in others if other.remote.uid != connection.remote.uid]
 
     def retire(self, connection: Connection) -> None:
-        """Mark a peer's router process as superseded, because a newer process of that peer has connected."""
+        """Record that the router process at the remote end of a connection was replaced by a newer process."""
         uids = self._previous_uids.pop(connection.peer, ())
         self._previous_uids[connection.peer] = (*uids, connection.remote.uid)[-MAX_PREVIOUS_PROCESSES:]
         if len(self._previous_uids) > limits.MAX_OWNERS:

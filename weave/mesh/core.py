@@ -99,7 +99,7 @@ class MeshCore(MeshStatus):
         return self._finish()
 
     def add_features(self, features: Mapping[str, Plain]) -> None:
-        """Add feature attributes to this peer's gossip record. Call this before `start`, which publishes the record."""
+        """Add capabilities for this peer to advertise. Call this before `start`, which gossips them."""
         self._me = replace(self._me, features={**self._me.features, **features})
 
     def advertise(self, addresses: tuple[str, ...], now: float) -> list[Effect]:
@@ -110,7 +110,7 @@ class MeshCore(MeshStatus):
         return self._finish()
 
     def set_feature(self, name: str, value: Plain, now: float) -> list[Effect]:
-        """Change one feature attribute in this peer's gossip record after `start`, and publish the change."""
+        """Set one of the capabilities that this peer advertises, and gossip the change. Call this after `start`."""
         self.add_features({name: value})
         return self.advertise(self._me.addresses, now)
 
@@ -160,7 +160,7 @@ class MeshCore(MeshStatus):
         return self._finish()
 
     def clone_detected(self, now: float) -> list[Effect]:
-        """Record that the remote peer presented this peer's own key in a handshake."""
+        """Record that a clone of this peer exists, because a remote router presented the local key in a handshake."""
         self._now = now
         self._clones.add_own(now, has_handshake=True)
         return self._finish()
@@ -272,7 +272,7 @@ class MeshCore(MeshStatus):
         return TOO_MANY if self._connections.exceeds_limit(connection) else ""
 
     def _clone_report(self, kind: str, connection: Connection) -> Unicast:
-        """Return the message that notifies a peer of a suspected clone at this connection's remote address."""
+        """Build the unicast that warns a connection's peer of a suspected clone at the connection's remote address."""
         seen_at = join_host_port(key_host(connection.address), connection.remote.control_port)
         return Unicast(self._me.name, connection.peer, 0, kind, seen_at.encode())
 
@@ -307,7 +307,7 @@ class MeshCore(MeshStatus):
         return self._finish()
 
     def write_ahead_rows(self, channel: str, key: bytes, value: bytes | None) -> list[Change]:
-        """Return the write-ahead rows for an entry of a durable channel. Store the rows before calling `publish`."""
+        """Return the state file rows that persist a gossip entry. The caller stores them before it calls `publish`."""
         entry = self._gossip.authors[channel].draft(key, value)
         return [rows.identity_row(self._me.name, self._me.identity), rows.entry_row(channel, entry)]
 
@@ -324,7 +324,7 @@ class MeshCore(MeshStatus):
         return self._finish()
 
     def refuse(self, reason: str) -> None:
-        """Increment the counter of rejected input for this reason. The I/O layer also calls this method."""
+        """Count rejected input from a peer, by reason. `MeshService` also calls this method."""
         self._gossip.refused[reason] += 1
 
     # --- messages --------------------------------------------------------------------------------------------
@@ -415,7 +415,7 @@ class MeshCore(MeshStatus):
     # --- the end of every event ------------------------------------------------------------------------------
 
     def _finish(self) -> list[Effect]:
-        """Recompute the topology graph and the peers to dial, if due; return all I/O actions that the event caused."""
+        """Finish an event: update the topology graph and the dial plan if they are due, and return the I/O actions."""
         if self._membership.graph_due <= self._now:
             self._refresh_graph()
         if self._is_planning_due:

@@ -20,19 +20,19 @@ class Gate:
         self._psks = psks
 
     def psks(self) -> tuple[bytes, ...]:
-        """Return the pre-shared keys with which an inbound handshake is decrypted."""
+        """Return the pre-shared keys that this peer accepts in an inbound handshake."""
         return self._psks
 
     def hello_features(self) -> Mapping[str, Plain]:
-        """Return additional keys for this peer's hello."""
+        """Return additional fields for the hello message that this peer sends in handshakes."""
         return {}
 
     def select_psk(self, _responder: Hello, /) -> bytes:
-        """Return the pre-shared key for an outbound handshake with this responder."""
+        """Return the pre-shared key to use in an outbound handshake, given the remote peer's hello."""
         return self._psks[0]
 
     def refusal(self, _remote: Hello, _psk: bytes, /) -> Reason | None:
-        """Return the reason to refuse a peer whose handshake uses this pre-shared key; None admits the peer."""
+        """Return the reason to refuse a peer because of the pre-shared key that it used; None admits the peer."""
         return None
 
     def opened(self, _link: Link, _established: Established, /) -> None:
@@ -42,5 +42,5 @@ class Gate:
         """Unregister a connection that has ended."""
 
     def accepts(self, _link: Link, _message: Message, /) -> bool:
-        """Return whether the mesh processes a received message."""
+        """Return whether the mesh should process a received message; False drops the message."""
         return True

@@ -102,7 +102,7 @@ class Invitations:
         self._ends.clear()
 
     def refused(self, now: float) -> bool:
-        """Count a handshake with a wrong key; return True if too many failures have revoked all invitations."""
+        """Count a handshake with a wrong key. At `MAX_FAILED_ATTEMPTS`, revoke all invitations and return True."""
         if not self.keys(now):
             return False
         self._failed_attempts += 1
@@ -126,7 +126,7 @@ class JoinSettings:
     """The peer name of the inviting router. The new host takes it from the handshake; it is not encoded."""
 
     def encode(self) -> bytes:
-        """Encode the settings; raise `LocalError` if they cannot be stored in the new host's configuration files."""
+        """Encode the join settings; raise `LocalError` if a password file could not store the password."""
         if self.password and not _fits_password_file(self.password):
             raise LocalError("the password of this network has leading or trailing spaces or control characters, so a "
                              "password file cannot store it; change the password first")
@@ -134,7 +134,7 @@ class JoinSettings:
 
     @classmethod
     def decode(cls, data: bytes) -> "JoinSettings":
-        """Decode received settings; raise `WireError` if they are invalid. Ignore unknown fields."""
+        """Decode the join settings from the inviting router; raise `WireError` if invalid. Ignore unknown fields."""
         received = expect_map(unpack(data, max_bytes=MAX_SETTINGS_BYTES, max_items=MAX_ITEMS), "join settings")
         password = expect_str(received.get("password"), "password", most=MAX_PASSWORD_BYTES)
         if password and not _fits_password_file(password):

@@ -61,7 +61,7 @@ class MeshMembership:
         self._topology_changed(now)
 
     def links_changed(self, now: float) -> None:
-        """Apply a change of the local links to the graph immediately, and schedule its publication."""
+        """Update this peer's links in the topology graph immediately, and schedule gossiping them to other peers."""
         self._network.set_own_links(self._connections.links())
         if self.links_due == inf:
             self.links_due = max(now + limits.LINKS_DELAY_S, self._links_done_at + limits.LINKS_INTERVAL_S)

@@ -140,7 +140,7 @@ class MeshService:
         self._nursery: trio.Nursery | None = None
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run until cancelled; report as started when other peers can connect."""
+        """Run the mesh until cancelled; call `task_status.started` once other peers can connect."""
         async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
             listeners = [await stack.enter_async_context(listener) for listener in self._open_listeners()]
             self._nursery = nursery
@@ -394,7 +394,11 @@ class MeshService:
     def _handshake(self, stream: trio.SocketStream, *, initiator: bool, tokens: Sequence[bytes] = (),
                    features: Mapping[str, Plain] | None = None,
                    check: Callable[[Hello], Refusal | None] | None = None) -> Handshake:
-        """Prepare a handshake. `features` are added to the hello, and `check` replaces `check_peer`."""
+        """Create a connection's handshake state machine.
+
+        `features` are extra fields for the hello message. `check`, if given, is called instead of `check_peer` to
+        accept or refuse the remote peer.
+        """
         remote = remote_host(stream)
         hello = Hello(
             identity=self._identity.public, nickname=self._config.nickname, uid=self._config.uid,

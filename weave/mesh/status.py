@@ -18,7 +18,7 @@ from weave.names import PeerName
 
 
 class MeshStatus:
-    """The state of the mesh state machine, with read-only accessors."""
+    """The base class of `MeshCore`: holds the mesh's state, and provides read-only access to that state."""
 
     def __init__(
         self,

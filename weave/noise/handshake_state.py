@@ -32,9 +32,9 @@ class HandshakeState:
         psks: Sequence[bytes],
         remote_static: bytes | None = None,
     ) -> None:
-        """Start a handshake with these keys; `ephemeral` must be 32 fresh random bytes.
+        """Start a Noise handshake; `ephemeral` must be 32 fresh random bytes.
 
-        A writer of the `psk` token uses `psks[0]`, a reader tries all of `psks`.
+        The end that sends the message with the `psk` token uses `psks[0]`. The end that receives it tries all `psks`.
         """
         assert psks, "the pattern needs a pre-shared key"
         assert all(len(psk) == PSK_BYTES for psk in psks), "pre-shared keys have 32 bytes"

@@ -54,7 +54,7 @@ class SymmetricState:
 
     @property
     def has_key(self) -> bool:
-        """Return whether messages are encrypted from now on."""
+        """Return whether an encryption key has been derived, so that further handshake payloads are encrypted."""
         return self._cipher_state is not None
 
     def split(self) -> tuple[CipherState, CipherState]:

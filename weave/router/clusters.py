@@ -1,4 +1,7 @@
-"""Connect the feature `clusters` to the router's controllers. A router that was never named loads none of it."""
+"""Connect the feature `clusters` to the router's controllers.
+
+The feature is not imported on a router that has never run with `--cluster-name`.
+"""
 
 import secrets
 from typing import TYPE_CHECKING
@@ -18,7 +21,11 @@ if TYPE_CHECKING:
 
 
 class JoinedClusters:
-    """The components for joined clusters: none, the cleanup after `--cluster-name` was removed, or the controller."""
+    """Holds the router's components for joined clusters.
+
+    With `--cluster-name`, these are the parts of the clusters controller. Without the option, there is only a cleanup
+    task, and only if the state file still has rows of the inter-cluster mesh.
+    """
 
     def __init__(self, router: Controllers, state: SelfState, networks: Networks) -> None:
         self.controller: Clusters | None = None
@@ -37,12 +44,12 @@ class JoinedClusters:
             self.parts = [cleanup_part(_cluster_routes(router), router.disk, state.inter_cluster_rows)]
 
     async def prepare(self, attachment: ContainerAttachment) -> None:
-        """Add the routes to other clusters to a new container."""
+        """Give a new container its routes to the joined clusters."""
         if self._routes is not None:
             await self._routes.prepare(attachment)
 
     def reports(self) -> list[ClusterReport]:
-        """Return the rows of the report."""
+        """Return the status report's rows for clusters; empty without `--cluster-name`."""
         return [] if self.controller is None else self.controller.reports()
 
 

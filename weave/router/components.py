@@ -124,7 +124,11 @@ class RouterComponents(Controllers):
         await self.balancer.prepare(attachment)
 
     def prepare_restart(self) -> None:
-        """Keep VIPs during a restart, unless links to backends depend on a sleeve that stops with the router's pod."""
+        """Prepare to keep this host's VIPs while the router restarts.
+
+        Do nothing if a link uses the sleeve and the sleeve process stops with the router's pod, because backends
+        behind that link would be unreachable.
+        """
         if self.settings.sleeve_apart or all(link.mode != MODE_SLEEVE for link in self.link_manager.links):
             self.vips.prepare_restart()
 
@@ -151,7 +155,7 @@ class RouterComponents(Controllers):
             gateways=lambda: self.exposure.gateways, define_service=partial(self.balancer.add, from_label=True))
 
     async def remove_networks(self, force: bool) -> list[str]:
-        """Remove this host's weave networks from Docker, and return one line for each network."""
+        """Remove this host's weave networks from Docker; return a message for the user about each network."""
         return [] if self.docker is None else await self.docker.remove_networks(force=force)
 
     def _diagnosis_service(self) -> "DiagnosisService":
@@ -179,7 +183,7 @@ class RouterComponents(Controllers):
                         policy_socket=settings.socket.with_name(NPC_SOCKET_NAME), cached=self.flow_cache.take_bytes)
 
     def _other_parts(self) -> Sequence[Part]:
-        """Return the non-base components, in recovery and start order."""
+        """Return the components that start after those of `_base_parts`, in the order of their recovery and start."""
         return [
             self.synced.part,
             self.hosts.part,

@@ -143,7 +143,7 @@ class RouterControl:
         return generation, self.parts.all_endpoints()
 
     def hosts(self) -> tuple[Sequence[HostAddresses], bool]:
-        """Return the addresses of all hosts, and whether the list is complete."""
+        """Return the addresses of all hosts, and whether that list is complete (restored from disk, or synced)."""
         return self.parts.hosts.report()
 
     def cluster(self) -> LocalCluster | None:
@@ -154,11 +154,11 @@ class RouterControl:
             "network_ranges": list(map(str, settings.network_range))}
 
     async def joined_generation(self, after: int | None) -> int:
-        """Long poll: return the generation of the endpoints of other clusters as soon as it differs from `after`."""
+        """Long poll for other clusters' endpoints: return their change counter once it differs from `after`."""
         return await self.parts.clusters.endpoint_watch.beyond(after)
 
     def joined_endpoints(self) -> Sequence[JoinedEndpointReport]:
-        """Return the interfaces of other clusters."""
+        """Return the endpoints (container interfaces) of the joined clusters."""
         controller = self.parts.clusters.controller
         return [] if controller is None else controller.endpoints()
 

@@ -104,7 +104,7 @@ def ability(settings: Settings) -> Ability:
 
 def mesh_core(settings: Settings, state: SelfState, uid: int, datapath: Datapath,
               secure: "SecureLinks | None", *, is_inter_cluster: bool = False) -> MeshCore:
-    """Return the state machine of the cluster's own mesh or of the inter-cluster mesh, with the local peer's record."""
+    """Create the mesh state machine for the local cluster or, with `is_inter_cluster`, for the inter-cluster mesh."""
     public = state.identity.public
     config = MeshConfig(discovery=not settings.no_discovery, conn_limit=settings.conn_limit, default_port=settings.port)
     if is_inter_cluster:
@@ -219,7 +219,7 @@ class Controllers:
         return frozenset(held.union(*(endpoint.addresses for endpoint in self.link_manager.living_endpoints())))
 
     def _base_parts(self) -> Sequence[Part]:
-        """Return the base components, which must be running before the other components recover their state."""
+        """Return the components that start first, such as the mesh and IPAM. The others need them to recover state."""
         keys = {} if self.secure is None else {KEYS_KIND: self.secure.message}
         ring = {} if self.ipam is None else {IPAM_KIND: self.ipam.message}
         return [

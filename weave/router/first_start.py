@@ -32,9 +32,11 @@ Found = Mapping[str, frozenset[IPAddress]]
 
 async def prepare(settings: Settings, store: Store, own: Mapping[IPAddress, str],
                   routes_into: Callable[[IPNetwork], Sequence[ForeignRoute]]) -> Settings:
-    """Set the initial peer count; raise `LocalError` if the IPAM range contains the IP address of a host.
+    """Validate the IPAM range at a host's first start; return the settings with the initial IPAM host count.
 
-    `own` lists this host's addresses, each with its device. Do nothing if this host has already joined a network.
+    Raise `LocalError` if the range contains an IP of this host or of a configured peer, or if the range is the default
+    and a host route overlaps it. `own` maps this host's IPs to their devices. If this host has already joined a
+    network, return the settings unchanged.
     """
     for range_ in settings.ipalloc_range:
         _, _, division, _ = table_names(range_.version)
@@ -84,7 +86,7 @@ def refuse_network_range(networks: Sequence[IPNetwork], own: Mapping[IPAddress, 
 
 
 def count_hosts(settings: Settings, own: Mapping[IPAddress, str], found: Found) -> Settings:
-    """Default the IPAM consensus size to the number of configured peers plus this host."""
+    """Default the number of hosts in the initial IPAM consensus to the configured peers plus this host."""
     if not settings.counts_peers:
         return settings
     other_targets = [target for target in settings.peers if not _is_self(target, settings.port, own, found)]

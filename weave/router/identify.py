@@ -1,7 +1,7 @@
-"""Print the peer name of a state directory; create the state file if it is missing.
+"""Print the peer name that is stored in a state directory; create the state file if it is missing.
 
-The Kubernetes agent registers this name in the cluster before it starts the router. The module fails while a router
-uses the state file.
+The Kubernetes agent registers this name in the cluster before it starts the router. Running this module fails while a
+router has the state file open.
 """
 
 import sys

@@ -102,7 +102,7 @@ async def serve_clients(nursery: trio.Nursery, control: Control, features: Seque
 
 async def _serve_metrics(control: Control, host: str, port: int, statistics: Statistics,
                          task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
-    """Serve only the metrics. If the port is in use, the router runs without them."""
+    """Serve `/metrics` on its own port. If that port cannot be opened, log an error and run without the listener."""
     try:
         await serve_public(control, host, port, only="/metrics", statistics=statistics, task_status=task_status)
     except EnvironmentFailure as exc:
@@ -213,7 +213,7 @@ class Router:
 
 def _open_links(config: DatapathConfig, state: SelfState, psks: tuple[bytes, ...], datapath: Datapath,
                 ability: "KernelAbility") -> AbstractAsyncContextManager["SecureLinks"]:
-    """Return the context manager for the encrypted kernel tunnels."""
+    """Return the context manager that sets up the encrypted kernel tunnels and yields their `SecureLinks`."""
     from weave.net import CryptConfig, SecureLinks
 
     return SecureLinks.open(CryptConfig(

@@ -48,7 +48,7 @@ class StartNote:
 
 
 def read_note(database: Path) -> StartNote | None:
-    """Return the marker beside a state file, or None if it is missing or invalid."""
+    """Read the marker file that records the router's latest start; None if the file is missing or invalid."""
     try:
         text = _path(database).read_bytes()[:MAX_BYTES].decode()
         peer, incarnation = text.split()
@@ -58,7 +58,7 @@ def read_note(database: Path) -> StartNote | None:
 
 
 def write_note(database: Path, peer: PeerName, incarnation: int) -> bool:
-    """Replace the marker durably. Return whether that succeeded; the router also runs without a marker."""
+    """Record this router start in the marker file, with fsync. Return False on failure, which is not fatal."""
     try:
         replace_file(_path(database), [f"{peer} {incarnation}\n"], 0o644, sync=True)
         sync_directory(database.parent)
@@ -69,7 +69,7 @@ def write_note(database: Path, peer: PeerName, incarnation: int) -> bool:
 
 
 def is_copied(note: StartNote | None, peer: PeerName, incarnation: int) -> bool:
-    """Return whether the state file is a restored backup or a copy, by comparing it with the start marker file."""
+    """Return whether the state file is a backup or a copy: the start marker is missing, newer or another peer's."""
     return note is None or note.peer != peer or note.incarnation > incarnation
 
 

@@ -21,7 +21,7 @@ from weave.router.host_lock import host_lock
 
 
 async def uninstall() -> None:
-    """Remove the rules; raise `WeaveError` if a router runs, or if some rules remain."""
+    """Remove weave's host firewall rules and external IPs; raise `WeaveError` if a router runs or rules remain."""
     async with host_lock():
         with Netlink() as netlink:
             end_lease(netlink)  # another load balancer may take over the external IPs

@@ -32,7 +32,7 @@ EXEC_FAILED = b"nsenter: failed to execute "
 
 
 async def delegate(call: CniCall, verb: Verb, plugin: str, mount_namespace: Path | None = None) -> Result:
-    """Run a plugin and return its result, empty for verbs other than ADD; raise `CniError` with the plugin's error."""
+    """Run a delegated CNI plugin; return its result, which is empty except for ADD. Raise `CniError` if it fails."""
     environment = {**call.request.environment, "CNI_COMMAND": verb.value}
     return read_result(await run_plugin(plugin, call.path, environment, call.request.stdin, mount_namespace))
 

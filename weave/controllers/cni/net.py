@@ -205,7 +205,7 @@ def valid_attachments(call: CniCall) -> frozenset[tuple[str, str]]:
 
 
 def raise_together(failures: Sequence[str]) -> None:
-    """Combine all failures into one error and raise it."""
+    """Raise one `CniError` that lists all attachments that could not be removed; do nothing if there are none."""
     if failures:
         raise CniError(Code.IO_FAILURE, f"{len(failures)} attachments could not be removed: {'; '.join(failures)}")
 

@@ -86,7 +86,7 @@ class Addressing:
                 return replace(found, settled=partial(_or_conflict, found))
 
     async def release_unused(self, ident: str, reservation: Reservation, known: Collection[IPInterface]) -> None:
-        """Release an unused IP reservation. Keep an address that `ident` already owned before the request."""
+        """Release a reserved IP that was not used, unless it is in `known`: the IPs that `ident` must keep."""
         reservation.abandon()
         try:
             address = await reservation.settled()
@@ -219,7 +219,7 @@ def refuse_other_lengths(requests: Iterable[AddressRequest], held: Iterable[IPIn
 
 def is_requested(address: IPInterface, requests: Sequence[AddressRequest],
                  default_subnets: Sequence[IPNetwork]) -> bool:
-    """Return whether one of the requests matches an allocated address."""
+    """Return whether a request asks for this IP, or for any IP in its subnet."""
     for request in requests:
         match request:
             case SpecificAddress(interface):

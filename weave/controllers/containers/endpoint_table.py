@@ -73,7 +73,7 @@ class EndpointTable:
         return self._chosen.get(mac)
 
     def overlaps(self, endpoint: Endpoint) -> bool:
-        """Return whether a selected endpoint has the MAC or an address of the given endpoint."""
+        """Return whether a remote endpoint in the table has the same MAC as `endpoint`, or one of its IPs."""
         return endpoint.mac in self._chosen or any(self.at(address.ip) for address in endpoint.addresses)
 
     def _index(self, peer: PeerName, mac: str, previous: Endpoint | None, endpoint: Endpoint | None) -> None:
@@ -121,7 +121,7 @@ class EndpointTable:
         return claim.peer not in self._reachable, str(claim.peer)
 
     def _without_taken_addresses(self, endpoint: Endpoint) -> Endpoint:
-        """Return the endpoint without the IPs that were reassigned elsewhere while its host was unreachable."""
+        """If the endpoint's host is unreachable, strip the IPs that a reachable host announces for another MAC."""
         if endpoint.peer in self._reachable:
             return endpoint
         left = tuple(item for item in endpoint.addresses if not self._is_taken(item.packed, endpoint.mac))

@@ -134,7 +134,7 @@ class HostExposure:
             self.announce()
 
     def _bridge_address(self) -> IPInterface | None:
-        """Select the bridge's primary IP from the host's overlay IPs, preferring an IP that is not exposed."""
+        """Choose the bridge's primary IP among the host's overlay IPs, preferring one not added by `weave expose`."""
         held = self._addressing.lookup(EXPOSE_IDENT, self._addressing.default_subnet)
         return min(held, key=lambda address: (address in self._exposed, int(address)), default=None)
 
@@ -178,7 +178,7 @@ class HostExposure:
         await self._addressing.release_unused(EXPOSE_IDENT, reservation, held if bridge is None else {*held, bridge})
 
     async def _restore(self, address: IPInterface, before: _Exposed | None, held: frozenset[IPInterface]) -> None:
-        """Roll back `expose` for one address."""
+        """Roll back `weave expose` for one address; `before` is its earlier state, or None if it was not exposed."""
         if before is not None:
             await self._remember(before)
         else:

@@ -154,7 +154,11 @@ class Containers:
         return replace(attachment, addresses=tuple(addresses))
 
     async def _existing(self, spec: AttachSpec) -> ContainerAttachment | None:
-        """Return the current attachment. With `must_be_new`, reject a live attachment and delete a stale one."""
+        """Return the requested interface's attachment, or None if it is not attached.
+
+        With `spec.must_be_new`, raise `Conflict` if the interface still exists in the kernel. Otherwise delete the
+        stale attachment and return None.
+        """
         before = self._attached.get((spec.container, spec.interface))
         if before is None or not spec.must_be_new:
             return before
@@ -234,7 +238,7 @@ class Containers:
 
     def _withdraw(self, attachment: ContainerAttachment, before: ContainerAttachment | None,
                   names: Sequence[Change]) -> None:
-        """Undo the announcement of an attachment."""
+        """Withdraw a failed attachment's endpoint and DNS names from gossip; restore the earlier attachment, if any."""
         self._naming.publish(self._naming.withdrawal(names))
         if before is None:
             self._attached.pop(attachment_key(attachment), None)
@@ -345,11 +349,11 @@ class Containers:
 
 
 async def _no_hook(_attachment: ContainerAttachment) -> None:
-    """Do nothing: the default of the attach hooks."""
+    """Do nothing. This is the default for the callbacks that run when a container is attached."""
 
 
 def _refuse_changes(spec: AttachSpec, before: ContainerAttachment) -> None:
-    """Raise `Conflict` if the request contradicts the existing interface."""
+    """Raise `Conflict` if the request asks for a different MAC or MTU than the attached interface has."""
     if spec.mac is not None and spec.mac.lower() != before.mac:
         raise Conflict(f"{spec.interface} of container {short_id(spec.container)} is attached with the MAC "
                        f"{before.mac}; detach it first to change the MAC")

@@ -32,9 +32,10 @@ class LostInterfaces:
 
     def findings(self, attached: Sequence[ContainerAttachment],
                  vanished: Sequence[ContainerAttachment]) -> Iterator[FindingReport]:
-        """Yield a finding for each running container that lacks an interface.
+        """Yield a `weave check` finding for each weave interface that a running container has lost.
 
-        `attached` have their interface. `vanished` have lost it, but garbage collection has not removed them yet.
+        `attached` lists the attachments whose interface exists. `vanished` lists the attachments whose interface is
+        gone, but which garbage collection has not removed yet.
         """
         present = {(item.container, place) for item in attached for place in _places(item)}
         for item, identity in {**self._lost, **{row: namespace_at(str(row.netns)) for row in vanished}}.items():
@@ -43,7 +44,7 @@ class LostInterfaces:
 
 
 def _places(item: ContainerAttachment) -> list[object]:
-    """Return what an interface has in common with its replacement: the name or a subnet."""
+    """Return an interface's name and subnets. A new interface with any of these replaces a lost interface."""
     return [item.interface, *(address.network for address in item.addresses)]
 
 

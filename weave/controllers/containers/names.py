@@ -98,11 +98,11 @@ class Naming:
         return [Delete(TABLE, key) for keys in found for key in keys]
 
     def withdrawal(self, registered: Sequence[Change]) -> list[Change]:
-        """Return the state file rows that undo `registration`. Store the rows, then call `publish`."""
+        """Return the state file changes that undo `registration`. The caller stores them, then calls `publish`."""
         return [Delete(row.table, row.key) for row in registered]
 
     def publish(self, changes: Sequence[Change]) -> None:
-        """Apply stored rows to the DNS record store, and publish them to the other peers."""
+        """Apply DNS name changes that are already in the state file to the DNS record store, and gossip them."""
         for change in changes:
             self._publish(change.key, change.value if isinstance(change, Put) else None)
 

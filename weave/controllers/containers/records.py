@@ -92,7 +92,7 @@ def row_of(attachment: ContainerAttachment) -> Put:
 
 
 def removal_of(attachment: ContainerAttachment) -> Delete:
-    """Return the change that deletes the row of an attachment."""
+    """Return the state file change that deletes an attachment's record."""
     return Delete(TABLE, _row_key(attachment))
 
 

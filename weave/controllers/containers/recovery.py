@@ -66,7 +66,7 @@ class Recovery:
                 container=row.container, interface=row.interface, reason=exc))
 
     async def _adopt(self, found: ContainerAttachment) -> None:
-        """Record a running container that has no record, because the state file was lost or replaced."""
+        """Create the record of a running container that is missing from a lost or replaced state file."""
         stolen = [address for address in found.addresses if self._is_held_by_another(found, address)]
         if stolen:
             await self._remove_addresses(found, stolen, "the address is in use by this host or a local container")

@@ -21,11 +21,11 @@ Announced = list[tuple[IPAddress, frozenset[PeerName]]]
 
 
 class RemoteEndpoints:
-    """Refuses addresses and MACs that are in use on other hosts."""
+    """Checks a requested IP or MAC for conflicts with the endpoints of other hosts."""
 
     def __init__(self, endpoints: Callable[[], Iterable[Endpoint]],
                  nicknames: Callable[[], Mapping[PeerName, str]] = dict) -> None:
-        """`endpoints` returns the endpoints of all reachable peers."""
+        """Create the conflict check; the callback `endpoints` returns the endpoints of all reachable peers."""
         self._endpoints = endpoints
         self._nicknames = nicknames
 

@@ -58,7 +58,7 @@ async def rollback_on_error() -> AsyncIterator[AsyncExitStack]:
 
 @contextmanager
 def shielded(what: str) -> Iterator[None]:
-    """Complete the body even if the request is cancelled; raise `EnvironmentFailure` if it takes too long."""
+    """Shield the `with` block from cancellation; raise `EnvironmentFailure` after `FINISH_DEADLINE_S`."""
     with trio.move_on_after(FINISH_DEADLINE_S, shield=True) as scope:
         yield
     if scope.cancelled_caught:

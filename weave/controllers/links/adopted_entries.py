@@ -55,7 +55,7 @@ class AdoptedEntries:
                 self._entries.pop(destination, None)
 
     def keep_only(self, links: Iterable[LinkDecision]) -> None:
-        """Drop the inherited forwarding entries of all destinations that are not among these links."""
+        """Drop the inherited forwarding entries whose destination is not the peer, address or VTEP of any link."""
         self.drop(self._entries.keys() - {end for link in links for end in (link.address, link.vtep, link.peer)})
 
     def deadline(self) -> float:
@@ -63,7 +63,7 @@ class AdoptedEntries:
         return min((self._until[destination] for destination in self._entries), default=float("inf"))
 
     def remotes(self, named: Iterable[Remote]) -> list[Remote]:
-        """Return the given peers, plus the peers and unknown VTEPs that only inherited forwarding entries refer to."""
+        """Return `named`, plus a `Remote` for each other VTEP or sleeve peer that an inherited FDB entry points to."""
         result = list(named)
         known_vteps = {remote.vtep for remote in result}
         peers = {remote.peer for remote in result}
@@ -71,7 +71,7 @@ class AdoptedEntries:
                 + [Remote(peer, None) for peer in self.sleeve_peers() if peer not in peers])
 
     def endpoints(self, named: Iterable[Remote], is_announced: Callable[[Endpoint], bool]) -> list[Endpoint]:
-        """Return the previous router process's FDB entries as endpoints, except entries that gossip has replaced."""
+        """Return the previous router process's FDB entries as endpoints, unless a peer announces their MAC or IP."""
         owners = {remote.vtep: remote.peer for remote in named if remote.vtep is not None}
         destinations: list[tuple[Destination, PeerName]] = [
             (vtep, owners.get(vtep, _placeholder(vtep))) for vtep in self.vteps()]

@@ -29,7 +29,7 @@ def offer(subnets: Sequence[IPNetwork], ranges: Sequence[IPNetwork]) -> Plain:
 
 def candidate(peer: PeerView, link: LinkDecision, subnets: Sequence[IPNetwork],
               ranges: Sequence[IPNetwork]) -> DirectPeer | str:
-    """Return the peer as a candidate for the direct path, or the reason why it is ineligible."""
+    """Return a peer's settings for unencapsulated forwarding (`--direct-subnets`), or why the peer is ineligible."""
     offered = peer.features.get(DIRECT)
     if link.mode != MODE_VXLAN or link.vtep is None:
         return "that needs plain VXLAN" if VXLAN_FAILED in link.reason else (
@@ -42,9 +42,10 @@ def candidate(peer: PeerView, link: LinkDecision, subnets: Sequence[IPNetwork],
 
 
 def shown(link: LinkDecision, state: str | None) -> LinkDecision:
-    """Add the direct path's status to a link's report.
+    """Return a link as the status report shows it, with the state of its direct (unencapsulated) path.
 
-    `state` is the reason why the direct path is not in use, or an empty string if it is in use.
+    `state` is the reason why the direct path is not in use, or an empty string if it is in use. None leaves the link
+    unchanged.
     """
     if state is None or link.mode == MODE_NONE:
         return link
@@ -54,7 +55,7 @@ def shown(link: LinkDecision, state: str | None) -> LinkDecision:
 
 
 class DirectPaths:
-    """Chooses the peers for `DirectLinks`, and records why the other peers are ineligible."""
+    """Chooses the peers to reach without encapsulation, and records why the other peers are ineligible."""
 
     def __init__(self, subnets: Sequence[IPNetwork], ranges: Sequence[IPNetwork], links: DirectLinks) -> None:
         self.links = links
@@ -78,7 +79,7 @@ class DirectPaths:
         self.links.want({name: item for name, item in found.items() if isinstance(item, DirectPeer)}, endpoints, mtu)
 
     def shown(self, links: Sequence[LinkDecision]) -> list[LinkDecision]:
-        """Return the links to peers, for the status report."""
+        """Return the links for the status report, each with the state of its direct (unencapsulated) path."""
         states = {**self._refused, **self.links.states()}
         return [shown(link, states.get(link.peer)) for link in links]
 

@@ -140,7 +140,7 @@ class LinkManager:
         return self.links if self.direct is None else self.direct.shown(self.links)
 
     def starting(self) -> frozenset[PeerName]:
-        """Return the peers whose links came up within the last few seconds."""
+        """Return the peers whose link entered its current mode within the last `STARTING_S`."""
         now = trio.current_time()
         return frozenset(peer for peer, (_, since) in self._since.items() if now < since + STARTING_S)
 
@@ -303,7 +303,7 @@ class LinkManager:
         self._sleeve.configure(desired, macs)
 
     def _standby_peers(self) -> frozenset[PeerName]:
-        """Return the peers that need a standby relay session, and request sessions from newly chosen relays."""
+        """Ask the chosen relay hosts for standby sleeve sessions; return all peers that need such a session."""
         now = trio.current_time()
         by_sleeve = {link.peer for link in self.links
                      if link.mode == MODE_SLEEVE and self._mesh.is_reachable(link.peer)}
@@ -419,7 +419,7 @@ class LinkManager:
         return [improve(link, tunnels[link.peer]) if link.peer in tunnels else link for link in links]
 
     def _counterpart(self, peer: PeerUnderlay, link: LinkDecision) -> "Counterpart | None":
-        """Describe a peer as a remote tunnel endpoint; None if the peer's key or route is unknown."""
+        """Return what an encrypted tunnel needs to know about a peer; None if the peer's key or route is unknown."""
         from weave.net import Counterpart
 
         identity = self._mesh.identity_of(peer.name)
@@ -430,7 +430,7 @@ class LinkManager:
                            is_translated(peer, self._underlay), self._mesh.is_reachable(peer.name))
 
     def _record_claim(self, peer: PeerView) -> None:
-        """Record which encrypted tunnels a peer supports."""
+        """Record which kinds of encrypted tunnel a peer advertises support for."""
         try:
             self._claims[peer.name] = read_features(peer.features)
         except RemoteError as exc:

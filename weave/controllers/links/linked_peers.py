@@ -11,7 +11,7 @@ from weave.names import PeerName
 
 
 class LinkedPeers:
-    """Combines the cluster's own mesh with the inter-cluster mesh. Without joined clusters, it is the own mesh."""
+    """A combined view of the local cluster's mesh and, if clusters are joined, of the inter-cluster mesh."""
 
     def __init__(self, mesh: MeshService) -> None:
         self.joined: frozenset[PeerName] = frozenset()
@@ -42,7 +42,7 @@ class LinkedPeers:
         return self._mesh_of(peer).core.is_reachable(peer)
 
     def identity_of(self, peer: PeerName) -> bytes | None:
-        """Return the encoded identity that is pinned under a name, or None."""
+        """Return the encoded public keys that are pinned to a peer name, or None."""
         return self._mesh_of(peer).core.identity_of(peer)
 
     def send(self, peer: PeerName, kind: str, payload: bytes) -> None:

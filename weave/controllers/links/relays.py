@@ -22,7 +22,7 @@ REQUEST_TTL_S = 60.0
 
 
 class Standby:
-    """Tracks the standby relays of this host, and the peers for which this host is a standby relay."""
+    """Tracks the standby sleeve sessions that this host requests from relays, and that peers request from it."""
 
     def __init__(self) -> None:
         self._clients: dict[PeerName, float] = {}
@@ -36,9 +36,10 @@ class Standby:
 
     def choose(self, cut_off: Mapping[PeerName, frozenset[PeerName]], able: Collection[PeerName],
                now: float) -> list[PeerName]:
-        """Choose standby relays for the peers without a direct path; return the relays that need a request now.
+        """Choose standby relays for the peers in `cut_off`; return the relays that are due to be sent a request.
 
-        `cut_off` maps each unreachable peer to the hosts that are connected to both that peer and this host.
+        `cut_off` maps each peer that may need a relay to the hosts that are connected to both that peer and this host.
+        Those hosts are preferred among `able`, the hosts that can relay.
         """
         self._relays = frozenset(helper for between in cut_off.values() for helper in _best(able, between))
         if not self._relays:
@@ -62,7 +63,7 @@ class Standby:
 
 
 def unreached(by_sleeve: Iterable[PeerName], statuses: Mapping[str, PeerStatus]) -> frozenset[PeerName]:
-    """Return the peers that the sleeve process cannot reach directly, omitting peers whose status is unknown."""
+    """Return the peers whose sleeve session is down or relayed. Omit peers that are missing from `statuses`."""
     return frozenset(peer for peer in by_sleeve
                      if peer in statuses and (not statuses[peer].established or statuses[peer].helper))
 

@@ -63,7 +63,7 @@ class LinkDecision:
 
 def decide_link(peer: PeerUnderlay, *, encrypts: bool, trusted_subnets: Sequence[IPNetwork],
                 own_addresses: Sequence[IPAddress], ability: Ability) -> LinkDecision:
-    """Return the mode of the link to `peer`, given the local password, trust and addresses."""
+    """Choose VXLAN, the sleeve or no link to `peer`, from both hosts' passwords, trusted subnets and capabilities."""
     address = peer.connected_from or _same_family(peer.advertised, own_addresses)
     plain = "no password is set"
     if encrypts or peer.encrypts:
@@ -90,7 +90,7 @@ def wants_tunnel(peer: PeerUnderlay, decision: LinkDecision, *, encrypts: bool, 
 
 
 def is_translated(peer: PeerUnderlay, own_addresses: Sequence[IPAddress]) -> bool:
-    """Return whether there is NAT between the hosts: a host's observed address is not one of its own addresses."""
+    """Return whether there is NAT between the hosts: either host sees the other at an IP that the other lacks."""
     return _is_foreign(peer.connected_from, peer.advertised) or _is_foreign(peer.sees_us, own_addresses)
 
 
@@ -99,7 +99,7 @@ def _is_foreign(seen: IPAddress | None, own: Sequence[IPAddress]) -> bool:
 
 
 def improve(decision: LinkDecision, secure: SecureLink) -> LinkDecision:
-    """Switch a link to its encrypted tunnel, if available, and append the tunnel status to the link's reason."""
+    """Switch a link to its encrypted kernel tunnel, if available; add the tunnel status to `decision.reason`."""
     reason = "; ".join(filter(None, (decision.reason, secure.describe())))
     if secure.mode is None:
         return replace(decision, reason=reason)
@@ -119,7 +119,7 @@ def _against_vxlan(peer: PeerUnderlay, address: IPAddress | None, ability: Abili
 
 def _distrust(peer: PeerUnderlay, address: IPAddress | None, trusted_subnets: Sequence[IPNetwork],
               own_addresses: Sequence[IPAddress]) -> str | None:
-    """Return the reason why the link needs encryption; None if both hosts trust the underlay."""
+    """Return why the link to a peer needs encryption; None if each host has the other in `--trusted-subnets`."""
     if address is None or not within(address, trusted_subnets):
         return f"a password is set and {address} is not in --trusted-subnets of this host"
     they_trust = peer.trusts_us

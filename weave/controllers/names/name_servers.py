@@ -107,7 +107,7 @@ class NameServers:
         self._listen()
 
     def endpoints_changed(self) -> None:
-        """Update the DNS servers on other hosts to which queries are forwarded."""
+        """Schedule an update of the list of other hosts' DNS servers, to which the kernel forwards queries."""
         self._stale.set()
 
     def reachable(self, peers: frozenset[PeerName]) -> None:
@@ -128,7 +128,7 @@ class NameServers:
             task_status.started()
 
     async def _serve_shared(self) -> None:
-        """Serve DNS on the shared addresses once the DNS records of the other peers have been synced."""
+        """Wait for the other peers' DNS records, then serve DNS on the `--dns-address` IPs, which all hosts share."""
         await self._synced.wait()
         while True:
             self._stale = trio.Event()
@@ -165,7 +165,10 @@ class NameServers:
 
 
 def next_in_turn(servers: Mapping[PeerName, IPAddress], me: PeerName) -> list[IPAddress]:
-    """Return the DNS server IPs of the next peers in name order, so that fallback queries are spread evenly."""
+    """Return the DNS server IPs of the peers that follow this peer in name order.
+
+    Each host thus forwards its queries to different peers, which spreads the load.
+    """
     names = sorted(servers)
     following = [name for name in names if name > me] + [name for name in names if name < me]
     return [servers[name] for name in following[:MAX_SERVERS]]

@@ -102,7 +102,7 @@ class DialAttempt:
         self.retry_later(reason, now, rng)
 
     def connected(self, peer: PeerName) -> None:
-        """Record that `peer` is connected."""
+        """Record that a connection to `peer` is up, and reset the failure count."""
         self.peer = peer
         self.failures = 0
         self.reason = ""
@@ -172,7 +172,7 @@ class Candidate(DialAttempt):
         self.next_index = 0
 
     def usable(self) -> tuple[str, ...]:
-        """Return the neighbour's addresses, `last_host` first. Omit those at which the wrong peer answered."""
+        """Return the neighbour's addresses, the last connected IP first. Omit addresses where another peer answered."""
         keys = [key for key in self.addresses if key not in self.wrong_addresses]
         if self.last_host and len(keys) > 1:
             keys.sort(key=lambda key: key_host(key) != self.last_host)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class LiveConnection(NamedTuple):
-    """A live connection."""
+    """An open control connection, with its peer, its addresses and its direction."""
 
     peer: PeerName
     address: str | None

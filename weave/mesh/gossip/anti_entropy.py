@@ -91,7 +91,7 @@ class AntiEntropy:
         return started
 
     def start_first(self, connection: Connection, now: float) -> list[Message]:
-        """Start the first exchange on a new connection, or queue it if too many exchanges are running."""
+        """Start a new connection's first anti-entropy exchange if the root hashes differ; queue it if too many run."""
         if connection.roots.get(self._channel.name, 0) == self._channel.root:
             return []
         started = self._start(connection, now)

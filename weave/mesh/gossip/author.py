@@ -20,7 +20,7 @@ from weave.names import PeerName
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """The result of writing a local gossip entry."""
+    """The result of writing one of this peer's gossip entries: the entries to send, and the keys that were removed."""
 
     entries: Sequence[Entry] = ()
     """The entries to send to other peers; a floor comes last."""

@@ -18,7 +18,7 @@ EMPTY_ROOT = 0
 
 @dataclass(slots=True)
 class OwnerEntries:
-    """The gossip entries of one peer. Entries with a version up to `floor` are deleted."""
+    """The gossip entries of one peer in one channel. Versions up to and including `floor` count as deleted."""
 
     entries: dict[bytes, Entry] = field(default_factory=dict)
     floor: int = 0
@@ -92,7 +92,7 @@ class Channel:
         return self.durable or owner in self._covered
 
     def cover(self, owners: frozenset[PeerName]) -> None:
-        """Set the reachable peers. Only their entries are gossiped and included in the root hash."""
+        """Set the reachable peers. A non-durable channel gossips and hashes only the entries of those peers."""
         changed = self._covered ^ owners
         self._covered = owners
         if self.durable:

@@ -39,7 +39,7 @@ class Outbox:
         self._answering.add(channel)
 
     def drain(self, root_of: Callable[[str], int], identity_of: IdentityOf, most: int) -> list[Delta]:
-        """Remove queued entries and return them as delta messages, up to the limit `most`."""
+        """Dequeue gossip entries, and return them in at most `most` delta messages."""
         deltas: list[Delta] = []
         for channel in sorted(self._waiting.keys() | self._answering):
             waiting = self._waiting.pop(channel, {})

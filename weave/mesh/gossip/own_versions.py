@@ -42,7 +42,7 @@ class OwnVersions:
         return self.incarnation << INCARNATION_SHIFT
 
     def is_foreign(self, version: int) -> bool:
-        """Return whether a received version is too high to come from a router process that the state file records."""
+        """Return whether a received version is higher than any that this peer's previous processes could have used."""
         return version > self.first
 
     def received(self, version: int, now: float) -> bool:

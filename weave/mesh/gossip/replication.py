@@ -60,7 +60,7 @@ class Identities:
         return rejection
 
     def rejection(self, name: PeerName, identity: bytes) -> str:
-        """Return the reason why an identity cannot be pinned under a name, or an empty string."""
+        """Return why a peer name cannot be pinned to this identity (public key); an empty string if it can."""
         pinned = self._pinned.get(name)
         if pinned is not None:
             return "" if pinned == identity else DUPLICATE_NAME
@@ -138,7 +138,7 @@ class Gossip:
         return self._own(name, self.authors[name].write(key, value), next_hops, now)
 
     def sweep(self, next_hops: NextHops, now: float) -> None:
-        """Delete, throughout the mesh, the entries left by this peer's previous router processes."""
+        """Delete the gossip entries of this peer's previous processes, except in durable channels and the topology."""
         for name, replica in self.replicas.items():
             if not replica.channel.durable and name != topology.CHANNEL:
                 self._own(name, self.authors[name].sweep(), next_hops, now)
@@ -231,7 +231,7 @@ class Gossip:
         return removed
 
     def cover(self, owners: frozenset[PeerName]) -> None:
-        """Set the reachable peers in all channels. Only their entries are gossiped and included in the root hashes."""
+        """Set the reachable peers. Non-durable channels gossip and hash only the entries of those peers."""
         for replica in self.replicas.values():
             replica.channel.cover(owners)
 
@@ -280,7 +280,7 @@ class Gossip:
     ) -> list[Entry]:
         """Process entries that a previous process or a clone signed with the local key; return the entries to merge.
 
-        Durable (persisted) channels merge the entries. Elsewhere, this peer overwrites or deletes them.
+        A durable (persisted) channel merges the entries. In any other channel, this peer overwrites or deletes them.
         """
         own, top = self.own_versions, max(entry.version for entry in fresh)
         if replica.channel.durable:
@@ -309,7 +309,7 @@ class Gossip:
         return kept
 
     def _own(self, name: str, written: Written, next_hops: NextHops, now: float) -> list[Change]:
-        """Queue the gossip entries that this peer wrote for sending; return the database rows to store."""
+        """Queue this peer's newly written gossip entries for its neighbours; return the database rows to store."""
         if not written.entries:
             return []
         replica = self.replicas[name]

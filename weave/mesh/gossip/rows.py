@@ -42,7 +42,7 @@ def identity_row(owner: PeerName, identity: bytes) -> Put:
 
 
 def read(tables: Tables) -> tuple[list[tuple[PeerName, bytes]], list[tuple[str, Entry]]]:
-    """Return the stored identities, and the stored entries with their channels."""
+    """Decode the state file's mesh tables into peers' public keys and (channel, gossip entry) pairs."""
     identities = [
         (peer_name_from_bytes(key), value)
         for key, value in sorted(tables.get(IDENTITY_TABLE, {}).items())

@@ -31,7 +31,7 @@ class FramingError(RemoteError):
 
 
 class Session:
-    """Both directions of an established connection."""
+    """Encrypts the outgoing and decrypts the incoming messages of a control connection after its handshake."""
 
     __slots__ = ("_buffer", "_is_broken", "_partial", "_receive", "_send")
 

@@ -85,7 +85,7 @@ def encode_refusal(reason: Reason, detail: str) -> bytes:
 
 
 def decode_refusal(body: bytes) -> tuple[Reason, str]:
-    """Decode a peer's refusal into a reason from this peer's perspective, and a detail text."""
+    """Decode a remote peer's handshake refusal; return the reason, worded for the local host, and the detail text."""
     try:
         received = expect_list(unpack(body, max_bytes=MAX_REFUSAL_BYTES, max_items=4), "a refusal")
         code, detail, *_ = [*received, None, None]

@@ -112,7 +112,7 @@ class Network:
         return Reach(tuple(appeared), tuple(vanished), has_new_records, is_rewired, is_mass_change)
 
     def below(self, owner: PeerName, neighbours: Iterable[PeerName]) -> list[PeerName]:
-        """Return the next hops for `owner`'s gossip: the children in the broadcast tree, and newly connected peers."""
+        """Return the next hops for `owner`'s gossip: broadcast tree children, and neighbours not yet in the graph."""
         local = self.graph.neighbours.get(self._me, ())
         children = self.graph.children(owner, self._me)
         return [name for name in neighbours if name in children or name not in local]
@@ -127,7 +127,7 @@ class Network:
         return self._topology.peers.get(name)
 
     def addresses(self, root: int) -> Addresses:
-        """Return the addresses at which the reachable peers may be dialled; `root` is the topology's root hash."""
+        """Return the addresses at which the reachable peers may be dialled, cached by `root`, the topology's hash."""
         return self._memo.addresses.get((root, self.reachable), self._find_addresses)
 
     def peers(self) -> list[PeerView]:

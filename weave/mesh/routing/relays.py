@@ -40,9 +40,9 @@ class Relays:
             self._mass_change_at = now if reach.is_mass_change else self._mass_change_at
 
     def next_hops(self, owner: PeerName, source: int | None, now: float) -> list[Connection]:
-        """Return the connections on which to forward an owner's entries, and schedule their next flush.
+        """Return the connections on which to forward the gossip entries that `owner` wrote, and schedule the send.
 
-        `source` is the connection on which the entries came.
+        `source` is the connection on which the entries arrived; they are not sent back on it.
         """
         chosen = self._connections.chosen
         names: Iterable[PeerName] = chosen if owner == self._me else self._relays(owner, chosen, now)

@@ -100,9 +100,9 @@ def decode_peer(value: bytes) -> PeerRecord:
 
 
 def other_addresses(value: bytes | None, me: LocalPeer) -> tuple[str, ...]:
-    """Return the addresses that a clone of this peer has published in its peer record.
+    """Return the addresses of a clone, from a received peer record that is signed with this peer's key.
 
-    The result is empty if the record belongs to a previous process on this machine.
+    This host's own addresses are omitted, so the record of a previous process on this host normally yields none.
     """
     try:
         record = None if value is None else decode_peer(value)
