@@ -37,7 +37,7 @@ class AlteredEntries:
         self._found: set[tuple[int, bytes, bytes]] = set()
 
     def __bool__(self) -> bool:
-        """Return whether any entry has drifted. Process all pending notifications first."""
+        """Return whether any entry has drifted. The caller must first pass all pending notifications to `process`."""
         return bool(self._found)
 
     def clear(self) -> None:

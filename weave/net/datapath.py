@@ -234,9 +234,9 @@ class Datapath:
         return self._overlay.device_error
 
     def adopted(self) -> dict[IPAddress, list[Endpoint]]:
-        """Return the remote endpoints of the previous router process, by the underlay address of their host.
+        """Return the remote endpoints that the previous router process left in the FDB, grouped by VTEP address.
 
-        Call this before `set_remotes`. The addresses of the endpoints lack their prefix length.
+        Call this before `set_remotes`. The prefix lengths of the endpoints' IPs are not known.
         """
         return self._overlay.adopted()
 
@@ -354,14 +354,14 @@ class Datapath:
         await self._veth_pairs.shape(container, interface, netns, (to_container, from_container))
 
     def are_admitted(self, addresses: Sequence[IPAddress]) -> bool:
-        """Return whether the policy controller has admitted these addresses; True without a controller."""
+        """Return whether the network policy controller has loaded its rules for these IPs; True if it has no table."""
         with self._nftables.connected() as netfilter:
             return admission.are_admitted(netfilter, addresses)
 
     # The host itself
 
     def masquerade_after(self, table: ManagedTable) -> None:
-        """Make the masquerade rules depend on `table`: after an nftables flush, `table` is restored first."""
+        """After an nftables flush, restore `table` before the SNAT rules, so that no packet bypasses `table`."""
         self._overlay.firewall.table.restore_after(table)
 
     def bridge_addresses(self) -> list[IPInterface]:
@@ -382,8 +382,8 @@ class Datapath:
                               exposed: Collection[IPInterface] = ()) -> None:
         """Restore the previous router process's bridge addresses, and the routing and SNAT of `weave expose`.
 
-        The host routes the subnets of `lent` with masquerading, and the subnets of `exposed` without. Addresses that
-        other programs added to the bridge stay.
+        `interfaces` are the bridge addresses. The host routes the subnets of the addresses in `lent` with SNAT, and the
+        subnets of the addresses in `exposed` without SNAT. Addresses that other programs added to the bridge stay.
         """
         await self._exposure.restore(interfaces, lent, exposed)
         await self._host_firewall.expose(self._exposure.exposed)
@@ -489,6 +489,6 @@ class Datapath:
                                       registry.take_changes)
 
     async def _try_to_update_local(self) -> None:
-        """Update the neighbour entries of local containers. The reconciler reports a failure, and retries."""
+        """Update the neighbour entries of local containers. Ignore a failure: the reconciler logs it and retries."""
         with trio.CancelScope(shield=True), suppress(EnvironmentFailure):
             await self._local_entries.reconcile_now()

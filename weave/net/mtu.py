@@ -26,7 +26,7 @@ class SegmentMtu:
         self._raise_at = inf
 
     def update(self, claims: Mapping[PeerName, int], now: float) -> int:
-        """Replace the MTUs that the reachable peers support; return the MTU to use now."""
+        """Record the MTU that each reachable peer supports (`claims`); return the overlay MTU to use now."""
         self._claims = dict(claims)
         below = sorted((claim, peer) for peer, claim in claims.items() if claim < self.own)
         self.weakest = below[0][1] if below else None

@@ -381,5 +381,5 @@ class Overlay:
 
 
 def _version(remote: Remote) -> int:
-    """Return the IP version of a peer's underlay address, which selects the tunnel device."""
+    """Return the key of a peer's tunnel device: the IP version of its VTEP, or `SLEEVE_VERSION` without a VTEP."""
     return SLEEVE_VERSION if remote.vtep is None else remote.vtep.version

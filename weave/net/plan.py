@@ -101,7 +101,7 @@ DeviceStep = Create | Remove | Foreign | Alter
 
 
 def plan_devices(devices: Sequence[DesiredDevice], actual: Mapping[str, Device]) -> list[DeviceStep]:
-    """Return the next changes to the devices. Call this again after applying a `Create` or `Remove`."""
+    """Return the next steps toward the desired devices. Plan again after applying a `Create` or `Remove` step."""
     steps: list[DeviceStep] = []
     for desired in devices:
         device = actual.get(desired.name)
@@ -177,7 +177,7 @@ def plan_copies(floods: frozenset[Packed], groups: frozenset[tuple[Mac, Packed]]
 
 
 def joined(changes: Iterable[ForwardingChange]) -> ForwardingChange:
-    """Combine several changes into one, in which all additions come first."""
+    """Combine several FDB and neighbour changes into one change, so that all additions precede all removals."""
     parts = list(changes)
     return ForwardingChange(*([item for part in parts for item in getattr(part, name)]
                               for name in ForwardingChange.__dataclass_fields__))

@@ -84,7 +84,7 @@ class DesiredForwarding:
     # The difference
 
     def differences(self, actual: Forwarding) -> Iterator[ForwardingChange]:
-        """Compare the dirty entries with the kernel's entries, and yield the changes in batches."""
+        """Yield the FDB and neighbour changes in batches. Only entries marked as dirty are compared with the kernel."""
         if self._marks_all:
             self._macs |= self._by_mac.keys() | actual.tunnels.keys()
             self._addresses |= self._by_address.keys() | actual.neighbours.keys() | self._local.neighbours.keys()

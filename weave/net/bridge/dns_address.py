@@ -24,12 +24,12 @@ from weave.nft.table import IP, MASQUERADE, Table, base_chain, rule
 
 def forwarding_table(addresses: Sequence[IPAddress], servers: Sequence[IPAddress], *,
                      finds_sockets: bool = True) -> Table | None:
-    """Return the nftables table that DNATs DNS queries to these servers round-robin; None without servers.
+    """Return the nftables table that DNATs DNS queries round-robin to `servers` on other hosts; None without servers.
 
-    All queries for `addresses[1]` are forwarded. With `finds_sockets` (the kernel has nft_socket), container
-    queries for `addresses[0]` are also forwarded while no router listens. Queries from the host itself need no such
-    rule: they get an immediate ICMP error, because local ICMP errors are not rate-limited. Forwarded queries are
-    masqueraded, so that the replies return through this host.
+    `addresses` are the two DNS server IPs that clients use. All queries for the second IP are forwarded. With
+    `finds_sockets` (the kernel has nft_socket), container queries for the first IP are also forwarded while no router
+    listens. Queries from the host itself need no such rule: they get an immediate ICMP error, because local ICMP errors
+    are not rate-limited. Forwarded queries are masqueraded, so that the replies return through this host.
     """
     chains: dict[str, list[str]] = {"prerouting": [], "output": [], "postrouting": []}
     for index, address in enumerate(addresses):

@@ -63,13 +63,13 @@ def rewrite_table(addresses: Collection[IPAddress], *, finds_sockets: bool = Tru
 
 
 class SocketMatch:
-    """Detects whether the kernel has nft_socket, which rules need to match packets that have a local listener."""
+    """Detects whether the kernel has nft_socket. Rules need that module to test for a listening local socket."""
 
     def __init__(self) -> None:
         self.is_supported = True
 
     async def apply(self, table: ManagedTable) -> None:
-        """Load a table whose rules depend on `is_supported`. If the load fails, try again without the socket match."""
+        """Load an nftables table. On failure, clear `is_supported` and retry, so that the rules omit nft_socket."""
         try:
             await table.apply()
         except EnvironmentFailure:
@@ -95,7 +95,7 @@ class DnsPort:
         """Recent kernels forbid header rewrites in a user namespace, so the router binds port 53 there."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep the table loaded until cancelled. On a kernel without nft_socket, omit the rule that needs it."""
+        """Keep the DNS port rewrite table loaded until cancelled. Omit the socket match if nft_socket is missing."""
         if self._is_rootless:
             self.table.on_diverged()
             task_status.started()
@@ -105,7 +105,7 @@ class DnsPort:
         await self.table.run(task_status)
 
     def rewrite_at(self, addresses: Collection[IPAddress]) -> None:
-        """Set the addresses for which the DNS port is rewritten. The change takes effect before the call returns."""
+        """Set the IPs on which port 53 is rewritten to the router's DNS port. The change takes effect immediately."""
         before, self._addresses = self._addresses, frozenset(addresses)
         if before != self._addresses and not self._is_rootless:
             try:

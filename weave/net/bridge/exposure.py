@@ -57,7 +57,7 @@ class BridgeAddresses:
         return frozenset(item.network for item in self._exposed)
 
     def adopt(self) -> None:
-        """Adopt the IP addresses that are on the bridge at start-up. `restore` later applies the stored list."""
+        """Treat the IPs that are on the bridge at start-up as weave's, until `restore` sets weave's actual IPs."""
         self._addresses = set(inspection.interface_addresses(self._netlink, self._overlay.bridge))
 
     def reconcile(self) -> None:
@@ -70,7 +70,10 @@ class BridgeAddresses:
 
     async def restore(self, interfaces: Collection[IPInterface], masqueraded: Collection[IPInterface],
                       exposed: Collection[IPInterface]) -> None:
-        """Replace the bridge's addresses, and restore routing and SNAT for the exposed subnets."""
+        """Set weave's addresses on the bridge, and restore the routing and SNAT of `weave expose`.
+
+        The host routes the subnets of `masqueraded` with SNAT, and the subnets of `exposed` without SNAT.
+        """
         self._exposed = {*masqueraded, *exposed}
         missing = list(in_order(set(interfaces) - self._addresses))
         self._masqueraded = set(masqueraded)
@@ -110,7 +113,7 @@ class BridgeAddresses:
         await self._masquerade(interface, enabled=masquerade)
 
     async def unexpose(self, interface: IPInterface) -> None:
-        """Undo `expose`. A subnet stays exposed while the host has another exposed address in that subnet."""
+        """Undo `expose` for one bridge address. Its subnet stays routed while another address in it is exposed."""
         self._exposed.discard(interface)
         await self._masquerade(interface, enabled=False)
 

@@ -1,4 +1,4 @@
-"""Check in the kernel which addresses the policy controller has admitted. Blocking.
+"""Check in the kernel which IPs the network policy controller has admitted (loaded its rules for). Blocking.
 
 Admitted addresses are in the sets `admitted4` and `admitted6` of the table `bridge weave-npc`. A starting container
 waits for the result, so this module uses netlink instead of running `nft`. A query takes tens of microseconds.
@@ -6,7 +6,9 @@ waits for the result, so this module uses netlink instead of running `nft`. A qu
 If the table does not exist, either no controller is used, or the controller has not started yet after a boot. Only the
 operator knows which. So there are two checks: `is_guarded` for the table, and `are_admitted` for addresses.
 
-    nfgenmsg   family u8 | version u8 | resource u16 | attributes
+Layout of a netlink query, which starts with `struct nfgenmsg`:
+
+    family u8 | version u8 | resource u16 | attributes
 """
 
 import errno

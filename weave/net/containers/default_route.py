@@ -27,7 +27,7 @@ def replace_default_route(inside: Netlink, route: Message, version: int, subject
 
 
 def plan_reserve(bodies: Iterable[bytes], version: int) -> list[list[Message]]:
-    """Return the netlink messages that raise the metric of the conflicting default route in a route dump."""
+    """Return the netlink messages that raise the metric of each dumped default route that has weave's metric."""
     routes = [(route_metric(body), body) for body in bodies if _is_default(body)]
     reserved = min((metric for metric, _ in routes if metric > METRICS[version]), default=RESERVE_METRIC + 1)
     return [[change_route(RTM_NEWROUTE, body, {RTA_PRIORITY: reserved - 1}),
@@ -46,7 +46,10 @@ def route_metric(body: bytes) -> int:
 
 
 def change_route(kind: int, body: bytes, changes: Mapping[int, int]) -> Message:
-    """Return the netlink message that adds or deletes a route from a dump. `changes` overrides the metric or table."""
+    """Return the netlink message that adds or deletes a dumped route (`body`).
+
+    `changes` overrides attributes of the route: its metric or its routing table.
+    """
     family, prefix, source, service, table, *fields, flags = read_fixed(messages.ROUTE, body)
     header = messages.ROUTE.pack(family, prefix, source, service, 0 if RTA_TABLE in changes else table, *fields,
                                  flags & RTNH_F_ONLINK)

@@ -1,4 +1,4 @@
-"""Redirect a container's DNS queries from the host's name servers to weave DNS with DNAT.
+"""DNAT the DNS queries that a container sends to the host's name servers, so that weave DNS answers them.
 
 The router answers queries inside the container and does not use this module. `redirect_dns` stays because it is public
 API.
@@ -38,7 +38,7 @@ table {REDIRECT} {{
 
 
 async def redirect_dns(netns: Path, servers: Iterable[str], answering: IPAddress) -> None:
-    """DNAT one container's DNS queries to an IPv4 address. IPv6 targets are not supported."""
+    """DNAT a container's DNS queries for `servers` to the IP `answering`. Do nothing if `answering` is IPv6."""
     if answering.version == 4:
         with namespace(netns) as descriptor:
             await runner.load(redirect_rules(servers, answering), descriptor, "redirect a container's DNS queries",

@@ -102,7 +102,7 @@ class VethRegistry:
         self._note_change(record)
 
     def replace(self, pairs: Mapping[Key, VethRecord]) -> None:
-        """Replace all records."""
+        """Replace the records of all veth pairs."""
         for key in self.pairs.keys() - pairs.keys():
             self.drop(key)
         for key, record in pairs.items():

@@ -9,7 +9,7 @@ from weave.netlink.connection import Netlink
 
 
 class SecondaryLinks:
-    """The interfaces in the network namespaces of containers."""
+    """Finds and deletes the interfaces that other CNI plugins create in a container."""
 
     async def exists(self, netns: Path, interface: str) -> bool:
         """Return whether a container has an interface of this name."""

@@ -314,7 +314,7 @@ def _fault(port: NetworkDevice, bridge: int) -> str:
 
 
 def _joined(index: int, attachment: Attachment, before: VethRecord | None) -> VethRecord:
-    """Return the updated record of a veth pair after `attach`, including the pair's previous addresses."""
+    """Return a veth pair's new registry record, which also keeps the IPs of the same pair's record `before`."""
     if before is not None and before.index == index:
         attachment = replace(attachment, addresses=in_order(
             [*before.attachment.addresses, *attachment.addresses]))

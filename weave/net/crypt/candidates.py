@@ -23,7 +23,7 @@ class KernelTunnel(enum.IntEnum):
 
     @property
     def link_mode(self) -> str:
-        """Return the mode of a link that uses this tunnel."""
+        """Return the name of this tunnel type in a link's status, such as `vxlan+wireguard`."""
         return {KernelTunnel.WIREGUARD: "vxlan+wireguard", KernelTunnel.IPSEC: "vxlan+ipsec"}[self]
 
 

@@ -56,7 +56,7 @@ class CryptCore:
     # -- queries --------------------------------------------------------------------------------------------------
 
     def links(self) -> Mapping[PeerName, SecureLink]:
-        """Return the state of the tunnels to each peer after the last event."""
+        """Return the cached status of each peer's encrypted tunnels."""
         return self._links
 
     def desired_wireguard(self) -> DesiredWireGuardDevice:
@@ -87,7 +87,7 @@ class CryptCore:
     def measured(self, traffic: Mapping[bytes | AssociationId, tuple[int, int]]) -> dict[PeerName, TunnelQuality]:
         """Return the measurements, such as RTT and packet loss, of each tunnel in use.
 
-        `traffic` holds the bytes sent and received, by WireGuard public key or by association.
+        `traffic` maps each WireGuard public key and each IPsec SA to its counters of sent and received bytes.
         """
         found = {}
         for name, link in self._links.items():
@@ -105,7 +105,7 @@ class CryptCore:
         return found
 
     def peers_by(self, tunnel: KernelTunnel) -> list[PeerName]:
-        """Return the peers that have, or should have, a tunnel of this kind."""
+        """Return the peers for which a tunnel of this type (WireGuard or IPsec) is to be configured in the kernel."""
         is_wireguard = tunnel is KernelTunnel.WIREGUARD
         return sorted(name for name, peer in self._peers.items()
                       if (peer.desired_wireguard() if is_wireguard else peer.esp_in_use) is not None)
@@ -150,7 +150,7 @@ class CryptCore:
         return self._finish(effects, now, [*removed, *changed])
 
     def trust(self, addresses: Collection[IPAddress], now: float) -> list[Effect]:
-        """Remove the previous router process's XFRM policies for these trusted addresses, to allow plain VXLAN."""
+        """Allow plain VXLAN to these addresses: remove the XFRM policies that the previous router process left."""
         return self._finish(
             self._release(frozenset(), {pair for pair in self._adopted_pairs if pair.other in addresses}), now, ()
         )
@@ -235,7 +235,7 @@ class CryptCore:
         return found
 
     def _finish(self, effects: list[Effect], now: float, touched: Sequence[PeerName]) -> list[Effect]:
-        """Refresh the cached link status and the index of key epochs for the peers that an event affected."""
+        """Refresh the cached link status and key epochs of the `touched` peers; return `effects` plus new effects."""
         changed = False
         for name in touched:
             peer, before = self._peers.get(name), self._links.pop(name, None)
@@ -260,7 +260,7 @@ class CryptCore:
         return self._release({peer.desired.claim.wireguard_key}, {peer.desired.pair} if has_better else ())
 
     def _release(self, wireguard_keys: Collection[bytes], pairs: Collection[AddressPair]) -> list[Effect]:
-        """Release WireGuard peers and IPsec address pairs that the previous router process left."""
+        """Stop preserving these WireGuard peers and IPsec address pairs, which the previous router process left."""
         before = len(self._adopted_keys) + len(self._adopted_pairs)
         self._adopted_keys -= frozenset(wireguard_keys)
         self._adopted_pairs = {pair: spi for pair, spi in self._adopted_pairs.items() if pair not in pairs}
@@ -268,5 +268,5 @@ class CryptCore:
 
 
 def _reported_fields(link: SecureLink) -> tuple[object, ...]:
-    """Return the fields of an encrypted link whose changes are reported to the router. The RTT is not included."""
+    """Return the link status fields whose change triggers `LinksChanged`. The RTT is not among these fields."""
     return link.mode, link.vtep, link.reasons

@@ -84,7 +84,7 @@ class SecureLink:
     """The reason why each more preferred tunnel is unused; lists all tunnels if no tunnel is in use."""
 
     def describe(self) -> str:
-        """Explain, in one string, why the more preferred tunnel types to this peer are not in use."""
+        """Return why each tunnel type that ranks above the peer's current tunnel is not in use, as one string."""
         return "; ".join(f"no {tunnel.link_mode}: {reason}" for tunnel, reason in self.reasons)
 
     words = describe  # the name in earlier releases

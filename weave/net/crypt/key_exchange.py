@@ -92,7 +92,7 @@ class KeyExchange:
         return self._run_due(now)
 
     def set_party(self, me: Party) -> None:
-        """Use new password keys from the next exchange on. An unanswered offer is abandoned, and is sent again."""
+        """Set this host's keys for future key exchanges. An unanswered key offer is replaced by a new offer."""
         self._me, self._offer = me, None
 
     def retry_now(self, now: float) -> list[Effect]:
@@ -324,7 +324,7 @@ class KeyExchange:
         return Epoch(wire.epoch_id(state.handshake_hash), password_key, send, receive, inbound, outbound, why)
 
     def _adopt(self, epoch: Epoch, now: float) -> None:
-        """Switch outbound traffic to these keys."""
+        """Switch outbound traffic to the keys of a new epoch, and schedule the next rekey."""
         if self._previous is not None:
             self._drop(self._previous)
         self._previous, self.current = self.current, epoch

@@ -4,14 +4,15 @@
     2 accept   id of the offer (8)  Noise message 2  {"spi", "from", "to", "why"}
     3 confirm  id of the epoch (8)  MAC (32)
     4 done     id of the epoch (8)  MAC (32)
-    5 poke     flags (1: the sender wants IPsec)
+    5 poke     flags; the lowest bit means that the sender wants IPsec
     6 stale    id of the offer (8)  Noise message 2  {"floor": [incarnation, number]}
 
-The handshake is `Noise_IKpsk2_25519_AESGCM_SHA256`; its prologue contains the names of both peers. The id of an offer
-is the start of its ephemeral key, and the id of an epoch comes from the handshake's hash. `cur` is the sender's current
-epoch. `spi` is the SPI with which the sender wants to receive, or 0 for no IPsec. `from` and `to` are the addresses
-that the sender uses. `floor` identifies the responder's latest received offer; a new offer must exceed it. The type
-byte is not authenticated, so `accept` and `stale` have distinct payloads that cannot be confused.
+Sizes in parentheses are in bytes. The handshake is `Noise_IKpsk2_25519_AESGCM_SHA256`; its prologue contains the names
+of both peers. The id of an offer is the first bytes of its ephemeral key, and the id of an epoch (key generation) comes
+from the handshake's hash. `cur` is the sender's current epoch. `spi` is the SPI with which the sender wants to receive,
+or 0 for no IPsec. `from` and `to` are the addresses that the sender uses. `floor` identifies the responder's latest
+received offer; a new offer must exceed it. The type byte is not authenticated, so `accept` and `stale` have distinct
+payloads that cannot be confused.
 
 The only error that decoders raise is `WireError`.
 """
@@ -42,7 +43,7 @@ class AddressPair:
     other: IPAddress
 
     def fits(self, seen: "AddressPair | None") -> bool:
-        """Return whether both peers report the same address pair, which means that no NAT is between them."""
+        """Return whether the remote peer reports (`seen`) the same two addresses, so no NAT is between the peers."""
         return seen is not None and (seen.own, seen.other) == (self.other, self.own)
 
 

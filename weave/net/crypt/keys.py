@@ -1,9 +1,9 @@
 """Derive the keys of encrypted links, and the addresses of peers inside WireGuard. No I/O.
 
     static key of the identity -- HKDF "wireguard" --> the peer's WireGuard key (published, signed by the identity)
-    key of the password -- HKDF "pact" --> pre-shared key of the key exchange
-                             +-- HKDF, both WireGuard keys --> WireGuard's pre-shared key of a pair
-    split keys of an exchange, one for each direction
+    mesh password's key -- HKDF "pact" --> pre-shared key of the key exchange
+                             +-- HKDF, both WireGuard keys --> WireGuard's pre-shared key for two peers
+    the two keys that a key exchange produces (Noise `Split`), one for each direction
       +-- HKDF "confirm" --> MAC of the final messages of the exchange
       +-- HKDF "probe"   --> MAC of probes
       +-- HKDF "esp", SPI -> 32 bytes for AES-GCM and 4 bytes of salt
@@ -66,7 +66,7 @@ def esp_key(split_key: bytes, spi: int) -> bytes:
 
 
 def inner_address(peer: PeerName) -> IPv6Address:
-    """Return a peer's address inside WireGuard."""
+    """Return a peer's IPv6 address inside the WireGuard tunnel, which is derived from the peer name."""
     return INNER_NETWORK[int.from_bytes(peer_name_to_bytes(peer))]
 
 

@@ -32,7 +32,7 @@ from weave.net.wireguard.plan import DesiredWireGuardPeer
 
 @dataclass(frozen=True, slots=True)
 class Counterpart:
-    """The parameters of a peer to which container traffic must be encrypted."""
+    """A remote peer that needs an encrypted tunnel: its key, supported tunnel types and underlay addresses."""
 
     peer: PeerName
     static_key: bytes
@@ -54,7 +54,7 @@ class Counterpart:
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """The local host's parameters, which apply to the encrypted links to all peers."""
+    """The local host's keys, tunnel support and MTUs, which apply to the encrypted links to all peers."""
 
     party: Party
     ability: KernelAbility
@@ -142,7 +142,7 @@ class SecurePeer:
                    *(monitor.deadline() for monitor in self.monitors.values()))
 
     def resize(self, host: Host) -> None:
-        """Update the local parameters after an MTU change."""
+        """Store the local host's settings (`host`), which contain a new overlay MTU."""
         self._host = host
 
     # -- events ---------------------------------------------------------------------------------------------------
@@ -206,7 +206,7 @@ class SecurePeer:
         return effects
 
     def close(self) -> list[Effect]:
-        """Remove the peer's keys and tunnels. The next `ReconcileKernel` updates the kernel."""
+        """Return the effects that remove the peer's keys and tunnels from the kernel."""
         self.esp_in_use = None
         return [*self._perform(self.key_exchange.close(), 0.0), ReconcileKernel()]
 
@@ -220,7 +220,11 @@ class SecurePeer:
         return self._is_adopted(tunnel, now)
 
     def _is_proven(self, tunnel: KernelTunnel, now: float) -> bool:
-        """Return whether to mark the tunnel as verified in outgoing probes."""
+        """Return whether outgoing probes flag the tunnel as verified.
+
+        A tunnel counts as verified if it passed its probes. A tunnel that the previous router process left also counts
+        for a limited time, unless it fails.
+        """
         monitor = self.monitors.get(tunnel)
         return (monitor is not None and monitor.phase == PROVEN) or self._is_adopted(tunnel, now)
 

@@ -1,10 +1,11 @@
 """Probes: small datagrams that two routers exchange through a tunnel. No I/O.
 
-    kind u8 (1 request, 2 answer) | tunnel u8 | flags u8 | 0 | epoch (8) | token (8) | tag (16) | padding
+    kind (1) | tunnel type (1) | flags (1) | zero (1) | epoch (8) | token (8) | tag (16) | padding
 
-The epoch selects the key of the authentication tag, one key per direction. An answer repeats the request's token.
-Flag 1 means that the sender has proven this tunnel too. Padding makes a probe as large as the largest packet. A
-datagram with an unknown epoch is dropped after one lookup.
+Sizes in parentheses are in bytes. `kind` is 1 for a request and 2 for a reply. The epoch (key generation) selects the
+key of the authentication tag; each direction has its own key. A reply repeats the request's token. The lowest bit of
+`flags` means that the sender has verified this tunnel. Padding makes a probe as large as the largest packet. A datagram
+with an unknown epoch is dropped after one lookup.
 """
 
 from dataclasses import dataclass
@@ -36,7 +37,7 @@ class TunnelProbe:
 
 
 def encode(probe: TunnelProbe, key: bytes, size: int = 0) -> bytes:
-    """Return the datagram, padded to `size` bytes."""
+    """Encode and authenticate a tunnel probe, and pad the datagram to `size` bytes."""
     header = _HEADER.pack(probe.kind, probe.tunnel, PROVEN if probe.proven else 0, probe.epoch, probe.token)
     return (header + _mac(key, header)).ljust(size, b"\0")
 

@@ -2,13 +2,14 @@
 
     proving -> proven    a small and a large probe were answered
     proving -> failed    timeout
-    proven  -> failed    several probes in a row were lost, or many of the latest probes
+    proven  -> failed    several probes in a row were lost, or the recent loss rate is high
     failed  -> proving   the backoff has ended, or a probe from the peer has arrived
 
-A tunnel is used only while both ends have proven it, which each end flags in its probes. So no packet enters a tunnel
-that might not work, and both ends fail over together. While the peer's router is down (*suspended*), missing answers
-are ignored and a proven tunnel stays in use, because the kernels carry the traffic. A restarted router must exchange
-keys before it can answer probes, so the tunnel also stays in use until the first answer or a timeout.
+A tunnel is used only while it is in the state `proven` at both ends; each end reports that state in its probes. So no
+packet enters a tunnel that might not work, and both ends fail over together. While the peer's router is down
+(*suspended*), missing answers are ignored and a proven tunnel stays in use, because the kernels carry the traffic. A
+restarted router must exchange keys before it can answer probes, so the tunnel also stays in use until the first answer
+or a timeout.
 
 An overloaded host answers late and runs its own timers late. Neither counts as loss: a late answer is accepted, the
 timeout adapts to it, and the time during which the local process stalled is ignored.
@@ -206,7 +207,7 @@ class TunnelMonitor:
 
     @property
     def timeout_factor(self) -> float:
-        """Return the ratio of this peer's timeout to the default timeout."""
+        """Return the ratio of this peer's adaptive probe timeout to the default probe timeout."""
         return self._timeout.factor
 
     def note_delay(self, slow_s: float) -> None:

@@ -153,7 +153,7 @@ class SecureLinks:
         return self._core.measured(traffic)
 
     def adopted(self) -> frozenset[IPAddress]:
-        """Return the VXLAN destinations of unverified tunnels adopted from the previous router process."""
+        """Return the VTEPs of all IPsec peers, and of the WireGuard peers that the previous router process left."""
         kept = self._core.desired_wireguard().kept
         return frozenset(self._adopted_inner[key] for key in kept) | self._core.protected()
 
@@ -173,14 +173,14 @@ class SecureLinks:
     want, way_to = set_peers, address_pair  # the names in earlier releases
 
     async def reconcile(self, trusted: Iterable[IPAddress]) -> None:
-        """Allow plain VXLAN only to the given addresses; wait until the firewall is updated."""
+        """Allow plain VXLAN only to the `trusted` addresses; wait until the nftables table is updated."""
         self._trusted = frozenset(trusted)
         self._apply(self._core.trust(self._trusted, trio.current_time()))
         self._update_table()
         await self._table.apply()
 
     def set_psks(self, psks: Iterable[bytes]) -> None:
-        """Replace the keys of the passwords. Existing tunnels keep their keys until they are rekeyed."""
+        """Replace the pre-shared keys derived from the mesh passwords. Tunnels keep their keys until they rekey."""
         self._core.set_password_keys(tuple(map(exchange_psk, psks)))
 
     async def remove_unknown(self) -> None:

@@ -68,7 +68,10 @@ class DirectContainers:
         return (text for item in self._programmed.values() for text in item.texts)
 
     def change(self, usable: Collection[PeerName], local: Mapping[Packed, Mac], now: float) -> Change:
-        """Return the nftables map elements to delete and to add, and record the update as applied."""
+        """Return the nftables map elements to delete and to add, and assume that the caller applies them.
+
+        `usable` are the peers with a working direct link. `local` maps the IPs of local containers to their MACs.
+        """
         eligible = {key: item for key, item in self._endpoints_by_id.items() if item.endpoint.peer in usable
                and item.since + ELIGIBLE_AFTER_S <= now and not _has_any(local, item.addresses)}
         stale = sorted(self._programmed.keys() - eligible.keys())

@@ -26,7 +26,7 @@ PORT_OPTIONS = {
 
 
 def injector(netlink: Netlink, config: DatapathConfig, bridge: int) -> int:
-    """Return the index of the injection device; create or repair the veth pair if necessary."""
+    """Create or repair the veth pair that injects direct-link packets into the bridge; return `weave-lan`'s index."""
     port, end = find(netlink, PORT), find(netlink, INJECTOR)
     if port is not None and end is not None and port.master == bridge and port.is_up and end.is_up:
         return end.index

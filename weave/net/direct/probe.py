@@ -1,13 +1,14 @@
 """Encode and decode the probes of direct links: IP packets that imitate container traffic. No I/O.
 
-    sent by the VXLAN device    MAC of the other bridge | MAC of this bridge | IP, UDP | body
-    received by the bridge      MAC of the bridge | MAC of the other NIC | EtherType 0x88B6 | IP, UDP | body
-    body                        kind u8 (1 request, 2 reply) | flags u8 | token (8) | sender (6) | padding
+    sent by the VXLAN device    receiver's bridge MAC | sender's bridge MAC | IP, UDP | body
+    received by the bridge      receiver's bridge MAC | sender's NIC MAC | EtherType 0x88B6 | IP, UDP | body
+    body                        kind (1) | flags (1) | token (8) | sender's peer name (6) | padding
 
-A probe uses the first and the last address of the container range, which no container has. So switches that drop
-foreign source addresses also drop the probes, and the rules of both hosts treat probes like container traffic. The
-receiving rules set an experimental EtherType (IEEE 802), so that the host's IP stack ignores the probe. Flag 1 means
-that the sender has also verified the path. Padding makes a probe as large as the largest packet.
+Sizes in parentheses are in bytes. `kind` is 1 for a request and 2 for a reply. A probe's source and destination are the
+first and the last IP of the container range, which no container has. So switches that drop foreign source addresses
+also drop the probes, and the rules of both hosts treat probes like container traffic. The receiving rules set an
+experimental EtherType (IEEE 802), so that the host's IP stack ignores the probe. The lowest bit of `flags` means that
+the sender has verified the path. Padding makes a probe as large as the largest packet.
 """
 
 from struct import Struct
@@ -33,7 +34,10 @@ _CHECKSUM_AT = {4: 10, 6: 6}
 
 
 def encode(probe: VxlanProbe, target: PeerName, source: PeerName, network: IPNetwork, *, packet: int = 0) -> bytes:
-    """Return a probe frame from the first to the last IP of `network`. The IP packet is padded to `packet` bytes."""
+    """Return a probe frame, with its IP packet padded to `packet` bytes.
+
+    The source IP is the first address of `network`, and the destination IP is the last address.
+    """
     body = _BODY.pack(probe.kind, PROVEN if probe.proven else 0, probe.token, mac_bytes(source))
     body = body.ljust(packet - _IP_BYTES[network.version] - _UDP.size, b"\0")
     size = _UDP.size + len(body)

@@ -30,14 +30,14 @@ class DirectProof:
     """Owns the state of the direct path to each peer."""
 
     def __init__(self, me: PeerName, network: IPNetwork, entropy: Callable[[int], bytes]) -> None:
-        """Start without peers. Probes are sent from the first to the last IP of the container range `network`."""
+        """Start without peers. A probe's source is the first IP of the container range, its destination the last IP."""
         self.mtu = 0
         """MTU of the container network; large probes have this size."""
         self._me, self._network, self._entropy = me, network, entropy
         self._monitors: dict[PeerName, TunnelMonitor] = {}
 
     def set_peers(self, peers: Collection[PeerName], now: float) -> list[Send]:
-        """Replace the set of peers. A removed peer must be verified again when it returns."""
+        """Set the peers to probe; return the probes that are due. A re-added peer must pass its probes again."""
         self._monitors = {name: self._monitors.get(name) or TunnelMonitor(now, self._entropy) for name in sorted(peers)}
         return self.tick(now)
 
@@ -83,7 +83,7 @@ class DirectProof:
                 for send in self._due_probes(name, monitor, now)]
 
     def deadline(self) -> float:
-        """Return the time of the next call of `tick`."""
+        """Return the time at which `tick` must run next."""
         return min((monitor.deadline() for monitor in self._monitors.values()), default=inf)
 
     def _due_probes(self, name: PeerName, monitor: TunnelMonitor, now: float) -> list[Send]:

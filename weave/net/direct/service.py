@@ -209,7 +209,7 @@ class DirectLinks:
                           if until > now and has_device(netlink, route)}
 
     def _update(self) -> None:
-        """Update the table's elements through netlink, which takes a fraction of a millisecond."""
+        """Update the nftables maps of local and remote containers via netlink, which takes under a millisecond."""
         if self._planned is None:
             return
         self._use(self._proof.usable(trio.current_time()) & self._routed)
@@ -253,7 +253,7 @@ class DirectLinks:
 
 
 async def remove_stale() -> None:
-    """Wait for peers to stop using the direct link, then remove the nftables table and the devices."""
+    """Wait for peers to stop using direct links, then remove the table `weave_direct` and the links' veth pair."""
     await trio.sleep(HANDOVER_S)
     try:
         await nft.remove([DIRECT])

@@ -3,11 +3,11 @@
     sender     container -> bridge -> VXLAN device, chain `to_lan` -> NIC
     receiver   NIC, chain `from_lan` -> veth pair weave-lan/weave-direct -> bridge -> container
 
-`to_lan` diverts an IP packet if another host has announced its destination MAC and address, and probes have verified
-the path to that host. `from_lan` accepts a packet from a verified host's MAC if its source is a container and its
-destination is a local container. The packet then enters the bridge as it would from VXLAN, so policy, anti-spoofing,
-services and `weave flows` work unchanged. No packet is routed: the host's firewall, routes, conntrack and reverse path
-filter do not apply, and the TTL stays the same.
+`to_lan` diverts an IP packet if another host has announced the packet's destination MAC and IP, and probes have
+verified the path to that host. `from_lan` accepts a packet from a verified host's MAC if the packet's source is a
+container and its destination is a local container. The packet then enters the bridge as it would from VXLAN, so policy,
+anti-spoofing, services and `weave flows` work unchanged. No packet is routed: the host's firewall, routes, conntrack
+and reverse path filter do not apply, and the TTL stays the same.
 
 The elements of the set `lease` expire after a few seconds. If no router renews them, all packets use VXLAN.
 """
@@ -61,7 +61,8 @@ class Rules:
 def direct_table(rules: Rules, local: Mapping[Packed, Mac], remote: Iterable[tuple[int, str, str]]) -> Table:
     """Return the nftables table for direct links between these local and remote containers.
 
-    The kernel binds rules and hooks to ifindexes. Rule comments list them, so a recreated device forces a reload.
+    The kernel binds rules and hooks to ifindexes. The rule comments contain the ifindexes, so the table changes and is
+    reloaded when a device is recreated.
     """
     sets = [NftSet(LEASE, f"type ether_type; flags timeout; timeout {LEASE_S}s;", updates=Updates.DYNAMIC)]
     targets = {(version, key): element for version, key, element in remote}
@@ -88,7 +89,7 @@ def remote_element(mac: Mac, address: Packed, peer: PeerName) -> Element:
 
 
 def remote_text(mac: Mac, address: Packed, peer: PeerName) -> tuple[int, str, str]:
-    """Return the IP version, the key and the full map element for a remote container, in nft's syntax."""
+    """Return the IP version, map key and whole map element for a remote container's IP, in nft syntax."""
     key = f"{mac.hex(':')} . {ip_address(address)}"
     return _version(address), key, f"{key} : goto {_chain(peer)}"
 
@@ -128,7 +129,7 @@ def _to_lan(rules: Rules) -> Iterator[str]:
 
 
 def _from_lan(rules: Rules) -> Iterator[str]:
-    """Yield the ingress rules of the NICs."""
+    """Yield the NIC ingress rules that redirect direct-link packets from peers into the bridge."""
     peers = ", ".join(sorted({f"{quote_interface(item.device)} . {item.mac}" for item in rules.routes.values()}))
     yield f"iifname . ether saddr != {{ {peers} }} accept"
     yield (f'{_is_probe(rules.networks[0])} ether type set {ETHERTYPE:#x} ether daddr set {rules.bridge_mac} '

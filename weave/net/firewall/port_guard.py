@@ -2,14 +2,14 @@
 
     table bridge weave_ports
         senders4  port . MAC . IPv4 address   accepts most packets after a single lookup
-        macs      port . MAC                  the MAC of each port; packets with another one are dropped
+        macs      port . MAC                  the MAC of each port; other source MACs are dropped
         sources4  port . IPv4 address         allowed source addresses, in IPv4 and in ARP
         sources6  port . IPv6 address         allowed source addresses
         targets6  port . IPv6 address         allowed addresses in neighbour advertisements (RFC 4861)
 
-All packets of a port that is in no set are dropped, so a port is added before its veth pair is created. A port without
-addresses may send from the unspecified and link-local addresses. Packets with a VLAN tag are dropped. For protocols
-other than IPv4, IPv6 and ARP, only the MAC is checked.
+All packets of a port that is in no set are dropped, so a port is added to the sets before its veth pair is created. A
+port without addresses may send from the unspecified and link-local addresses. Packets with a VLAN tag are dropped. For
+protocols other than IPv4, IPv6 and ARP, only the MAC is checked.
 """
 
 import re
@@ -110,7 +110,10 @@ def checks_targets(version: str) -> bool:
 
 
 def port_table(ports: Iterable[GuardedPort], *, targets: bool = True) -> Table:
-    """Return the anti-spoofing table for these ports. With `targets`, also validate IPv6 neighbour advertisements."""
+    """Return the anti-spoofing table for these bridge ports.
+
+    With `targets`, the table also checks the target address of IPv6 neighbour advertisements.
+    """
     members: dict[str, set[str]] = {name: set() for name in _TYPES}
     for element in (element for port in ports for element in elements(port)):
         port_name, value = _parts(element)

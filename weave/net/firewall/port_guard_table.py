@@ -32,7 +32,7 @@ class PortGuard:
         self._checks_targets = True
 
     async def start(self, ports: Iterable[GuardedPort]) -> None:
-        """Load the table for the ports that already exist."""
+        """Load the anti-spoofing table, with entries for the bridge ports that already exist."""
         self._ports = {port.name: port for port in ports}
         if self._enabled and not checks_targets(version := await nft.version()):
             self._checks_targets = False
@@ -41,7 +41,7 @@ class PortGuard:
         await self.table.apply()
 
     async def wipe(self) -> None:
-        """Delete the table."""
+        """Delete the anti-spoofing table."""
         self._enabled = False
         await self.table.apply()
 

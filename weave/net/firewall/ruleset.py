@@ -91,8 +91,8 @@ def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPA
       are SNATed to their own source IP. That prevents masquerading by other programs, such as kube-proxy for sources
       outside its `--cluster-cidr`.
 
-    `joined` has pairs of `--network-range` and the local cluster's range. Containers of other clusters are not
-    external hosts, and always keep their source.
+    Each item of `joined` is a pair: the range of all clusters (`--network-range`), and the range of the local cluster.
+    Containers of other clusters are not external hosts, and always keep their source.
     """
     masquerading, identity_snat = [], []
     for subnet in _sorted(subnets):

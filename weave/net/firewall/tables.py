@@ -42,7 +42,7 @@ class Firewall:
         self.local = self._addresses(NAT, LOCAL) if nat is not None and nat.sets else None
 
     async def wipe(self) -> None:
-        """Delete the tables."""
+        """Delete the nftables tables `weave` and `weave_nat`."""
         self._is_wiped = True
         await self.table.apply()
 

@@ -92,7 +92,8 @@ def links(netlink: Netlink) -> list[NetworkDevice]:
 def addresses(netlink: Netlink, index: int = 0, where: int | None = None) -> list[Address]:
     """Return the IPs of all devices or of one device. `where` is a namespace's nsid; the default is this namespace.
 
-    Expiring addresses are omitted: the lease address for VIPs, and VIPs from an older release.
+    The expiring addresses that weave adds for VIP failover are omitted: VIPs on a NIC, and the address that serves as
+    the router's lease on its VIPs.
     """
     bodies = netlink.dump(messages.dump_addresses(index, where), "list addresses")
     return [item for item in map(read_address, bodies) if item is not None and not item.is_vip]

@@ -5,11 +5,11 @@
     policy weave-out, -in   traffic between the subnets of `weave expose`, if any, and external hosts
 
 These are ordinary files in /etc/firewalld (firewalld.zone(5), firewalld.policies(5)). firewalld reads them at each
-start and reload, so the router need not restore them. The policies apply after the rules of the zones, so what an
-operator forbids stays forbidden.
+start and reload, so the router need not restore them. The policies apply after the rules of the zones, so they do not
+override an operator's deny rules.
 
-A reload loses runtime-only settings. So before a reload, the run-time configuration is compared with the
-permanent one. `firewall-cmd` lists both.
+A reload loses runtime-only settings. So before a reload, the router compares the runtime configuration with the
+permanent configuration, as listed by `firewall-cmd`.
 """
 
 import json

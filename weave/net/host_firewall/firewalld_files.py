@@ -65,7 +65,7 @@ class Firewalld:
         return await self._apply(desired_files(bridge, exposed, ports, has_zone=is_in_a_zone(bridge, others)))
 
     async def wipe(self) -> bool:
-        """Remove weave's files; return whether there were any."""
+        """Remove weave's firewalld zone and policy files; return whether there were any."""
         return await self._apply({})
 
     async def _apply(self, desired: Mapping[str, str]) -> bool:

@@ -10,7 +10,7 @@ from weave.net.model import OpenPort
 
 
 def by_hand(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[OpenPort]) -> str:
-    """Return the commands, with a heading for each kind of firewall."""
+    """Return instructions for adding weave's firewall rules by hand with iptables, ufw or firewalld."""
     return "\n".join([
         "The router does not change the firewall of this host. If the firewall drops by default, add these rules.",
         "Rules marked (exposed) are needed on hosts that run `weave expose`.",

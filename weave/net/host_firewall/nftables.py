@@ -109,7 +109,7 @@ def _may_drop(chain: Mapping[str, Any]) -> bool:
 
 
 def _target(expression: Sequence[Json]) -> tuple[str, bool] | None:
-    """Return a rule's jump target or `DROP`, and whether the rule matches all packets; None for other rules."""
+    """Return a rule's jump target (or `DROP`), and whether it matches all packets; None unless it jumps or drops."""
     parts = [part for part in expression
              if "counter" not in part and part != {"xt": {"type": "match", "name": "comment"}}]
     for part in parts:

@@ -179,10 +179,10 @@ def of_versions(rules: Iterable[HostRule], versions: Collection[int]) -> tuple[H
 
 
 def entries(table: FilterTable, hook: Hook) -> dict[str, int]:
-    """Map each default-drop chain to its catch-all drop rule, or to 0 if the chain's policy drops.
+    """Return the chains of a hook that drop by default, each with its drop-all rule (0 if the chain's policy drops).
 
-    A drop-all chain that is the target of several jumps is not returned, because some of those jumps may match only
-    specific packets. The unconditional jump to that chain is returned as the drop rule instead.
+    If several rules jump to a drop-all chain, some of them may match only specific packets. Such a chain is omitted,
+    and the unconditional jump to it counts as the drop-all rule of the calling chain.
     """
     callers = Counter(step.target for step in table.steps)
     found: dict[str, int] = {}

@@ -165,7 +165,7 @@ class HostFirewall:
 
     @contextmanager
     def _reporting(self, subject: str) -> Iterator[None]:
-        """Log a failure, unless the previous attempt failed for the same reason."""
+        """Catch and log a failure to update the firewall table `subject`. A repeated error is logged only once."""
         try:
             yield
             self._failures.pop(subject, None)

@@ -52,7 +52,10 @@ class Ipsec:
         return change
 
     def sweep(self, known: Collection[AssociationId], kept: Collection[AddressPair]) -> set[AssociationId]:
-        """Remove weave's unused IPsec SAs; return the SAs in `known` that are missing from the kernel."""
+        """Remove weave's unused IPsec SAs; return the SAs in `known` that are missing from the kernel.
+
+        An SA is unused if it is not in `known` and its address pair is not in `kept`.
+        """
         actual = self.associations()
         for association_id in orphans(actual, known, kept):
             self.drop(association_id)

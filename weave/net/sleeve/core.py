@@ -419,7 +419,7 @@ class SleeveCore:
         return [*peer.candidates(), *self._relays(peer)]
 
     def _relays(self, peer: Peer) -> list[Address]:
-        """Return the relays to try after several direct attempts failed."""
+        """Return the relay addresses for a handshake with a peer; empty until several attempts have failed."""
         return [] if peer.attempts < limits.RELAY_AFTER_ATTEMPTS else list(map(via, self.relaying.relays(peer)))
 
     # -- helpers -------------------------------------------------------------------------------------------------

@@ -1,13 +1,13 @@
-"""One peer: its sessions, its address, and its timers. No I/O.
+"""The sleeve's state for one peer: sessions, address and timers. No I/O.
 
     none --initiate--> waiting --response--> current                (local initiator)
     none --initiation--> pending --first datagram--> current        (remote initiator)
     current --rekey--> previous, receive-only until it expires
 
-Datagrams are encrypted with `current` and decrypted with any of these sessions, so rekeying loses no packets. Several
-sessions can be pending if the RTT is longer than the handshake retry interval; the first datagram shows which one the
-peer uses. A peer's address is the source of its newest authenticated datagram. If the peer stops answering, all its
-known addresses are tried.
+Datagrams are encrypted with `current` and decrypted with the current, previous or a pending session, so rekeying loses
+no packets. Several sessions can be pending if the RTT is longer than the handshake retry interval; the first datagram
+shows which session the peer uses. A peer's address is the source of its newest authenticated datagram. If the peer
+stops answering, all its known addresses are tried.
 """
 
 from collections.abc import Iterable
@@ -171,7 +171,7 @@ class Peer:
         return [inbox for inbox in (self.current, self.previous, *self.pending) if inbox is not None]
 
     def candidates(self) -> tuple[Address, ...]:
-        """Return the addresses to try, in order of preference."""
+        """Return the peer's addresses in the order to try: the current address, NAT hints, configured addresses."""
         known: Iterable[Address | None] = (self.address, *self.hints, *self.config.addresses)
         return tuple(dict.fromkeys(location for location in known if location is not None))[:limits.MAX_CANDIDATES]
 
@@ -212,7 +212,7 @@ class Peer:
         return dropped
 
     def promote(self, inbox: Inbox) -> Inbox | None:
-        """Make a session the current session; return the evicted session, if any."""
+        """Make a session current, and the old current session receive-only; return the session that this evicts."""
         dropped, self.previous, self.current = self.previous, self.current, inbox
         self.attempts = 0
         self.unanswered_since = None

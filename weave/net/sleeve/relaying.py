@@ -51,7 +51,7 @@ class Relaying:
         return None if found is None else SendDatagram(found[0] + datagram, found[1])
 
     def through(self, name: str, peer: Peer) -> tuple[bytes, Address] | None:
-        """Return the relay header for a peer and the address of its relay; None if the relay is not reachable."""
+        """Return the relay header and UDP address for sending to `peer` via relay `name`; None if the relay is down."""
         relay = self._peers.get(name)
         if relay is None or not relay.is_direct:
             return None
@@ -59,7 +59,7 @@ class Relaying:
         return RELAY_HEAD.pack(Kind.RELAYED, 1, peer.short, self._short), relay.address
 
     def take(self, data: bytes, address: Address) -> tuple[bytes, Address] | SendDatagram | None:
-        """Decapsulate a relayed datagram that is addressed to this host; otherwise return the datagram to forward."""
+        """Decapsulate a relayed datagram for this host, or return the effect that forwards it; None to drop it."""
         where = self.route(data, address)
         if where is None:
             return None
@@ -69,7 +69,7 @@ class Relaying:
         return SendDatagram(RELAY_HEAD.pack(Kind.RELAYED, hops - 1, to, origin) + data[RELAY_BYTES:], where)
 
     def route(self, data: bytes, address: Address, count: int = 1) -> Address | None:
-        """Return the next hop of a relayed datagram, or None to drop it. For this host, return `via(relay)`.
+        """Return the next hop of a relayed datagram: `via(relay)` if it is addressed to this host, None to drop it.
 
         `data` holds the relay header that all `count` datagrams share, and at least one more byte. The source address
         must belong to an authenticated peer. A datagram is forwarded only if its relay header names that peer as the

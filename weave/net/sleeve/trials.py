@@ -44,7 +44,7 @@ class Trials:
         peer.comparison.answered(echo.number >> 1, PathKind(echo.number & 1), now)
 
     def forget(self, peer: Peer) -> None:
-        """Stop probing this peer at the fast interval."""
+        """Stop sending path-quality probes to this peer at the fast interval."""
         self._urgent.discard(peer.config.name)
 
     def _is_compared(self, peer: Peer, now: float) -> bool:

@@ -1,13 +1,14 @@
 """Encode and decode reachability probes for unencrypted VXLAN. Probes take the same path as container traffic. No I/O.
 
-    VXLAN  flags u8 (8) | 0 (3) | VNI (3) | 0
+    VXLAN  0x08 (1) | zero (3) | VNI (3) | zero (1)
     frame  MAC of the remote bridge | MAC of the local bridge | EtherType 0x88B5 | body
-    body   kind u8 (1 request, 2 answer) | flags u8 | token (8) | padding
+    body   kind (1) | flags (1) | token (8) | padding
 
-The MAC of a peer's bridge is the peer's name, so the frame identifies sender and receiver. The other kernel delivers it
-to its bridge, so an answer proves the whole path: network, firewalls and VXLAN device. 0x88B5 is reserved for local
-experiments (IEEE 802). Probes are not authenticated, like all plain VXLAN; an answer repeats a random token. Flag 1
-means that the sender has proven the path too. Padding makes a probe as large as the largest packet.
+Sizes in parentheses are in bytes. `kind` is 1 for a request and 2 for a reply. The MAC of a peer's bridge is the peer's
+name, so the frame identifies sender and receiver. The remote kernel delivers the frame to its bridge, so a reply
+verifies the whole path: network, firewalls and VXLAN device. 0x88B5 is reserved for local experiments (IEEE 802). Like
+all plain VXLAN, probes are not authenticated; a reply repeats the request's random token. The lowest bit of `flags`
+means that the sender has verified the path. Padding makes a probe as large as the largest packet.
 """
 
 from dataclasses import dataclass

@@ -80,7 +80,7 @@ class VxlanProof:
         self.broken |= dict.fromkeys(peers, "VXLAN did not reach the peer before this router restarted")
 
     def set_paths(self, paths: Mapping[PeerName, VxlanPath], now: float) -> list[Emit]:
-        """Replace the set of paths to probe, and drop the state of all other peers."""
+        """Set the peers whose VXLAN paths are probed, and discard the probe state of all other peers."""
         for name in self._peers.keys() - paths.keys():
             del self._peers[name], self._due[name]
             self.broken.pop(name, None)
@@ -135,7 +135,7 @@ class VxlanProof:
         return [emit for name, peer in due for emit in self._update(name, peer, now)]
 
     def deadline(self) -> float:
-        """Return the time of the next call of `tick`."""
+        """Return the time at which `tick` must run next."""
         return min(self._due.values(), default=inf)
 
     def _update(self, name: PeerName, peer: _Peer, now: float) -> list[Emit]:

@@ -1,4 +1,4 @@
-"""Configure the device `weave-wg`. Blocking, not a hot path.
+"""Configure the WireGuard device `weave-wg`. Blocking, not a hot path.
 
 The device has this host's tunnel address, and a route to the tunnel addresses of all peers. WireGuard drops a packet
 whose source is not the sender's tunnel address. The keys exist only in the kernel and in this process.

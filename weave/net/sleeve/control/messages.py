@@ -114,7 +114,7 @@ class Reader:
 
 
 def frame(message: Message) -> bytes:
-    """Return a message with its length prefix."""
+    """Encode a message between the router and the sleeve process, and prefix it with its length."""
     body = pack(_plain(message))
     return len(body).to_bytes(PREFIX_BYTES, "little") + body
 

@@ -44,7 +44,7 @@ class _SlowPath(IntEnum):
 
 
 class _Leftover(ctypes.Structure):
-    """The first fields of the C `struct path`, which describe the deferred event and the recently active peers."""
+    """The first fields of the C `struct path`: the event deferred to Python, and the recently active peers."""
 
     _fields_ = [("header", ctypes.c_void_p), ("data", ctypes.c_void_p), ("length", ctypes.c_uint32),
                 ("size", ctypes.c_uint32), ("descriptor", ctypes.c_int32), ("name", ctypes.c_uint8 * 28),
@@ -124,7 +124,7 @@ class FastPath:
         self._library.forget_macs(self._path)
 
     def close(self) -> None:
-        """Free the library's memory and wipe its keys."""
+        """Free the memory of the C fast path, and wipe its session keys."""
         self._library.destroy(self._path)
 
     # -- slow path -------------------------------------------------------------------------------------------------
@@ -243,7 +243,7 @@ class FastPath:
 
 
 def _load() -> ctypes.CDLL | None:
-    """Load the library; return None if it was not built for this machine."""
+    """Load the shared library of the C fast path; return None if it cannot be loaded on this machine."""
     try:
         library = ctypes.CDLL(str(LIBRARY))
     except OSError as exc:

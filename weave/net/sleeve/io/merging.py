@@ -1,9 +1,11 @@
 """Coalesce consecutive UDP frames of the same flow and size into one large frame, as the kernel's GRO does. No I/O.
 
 The kernel's cost for a small frame is far higher than the sleeve's: each frame passes the bridge, the filters and a
-veth pair. So datagrams of the same flow and size with an offloaded checksum are merged into one frame. Its virtio
-header specifies where the kernel must segment it if a receiver needs single datagrams. All other frames stay unchanged,
-and the order is kept.
+veth pair. So datagrams of the same flow and size with an offloaded checksum are merged into one frame. The virtio
+header of the merged frame specifies where the kernel must split that frame if a receiver needs single datagrams. All
+other frames stay unchanged, and the order is kept.
+
+Layout of a frame in a frame batch, with each field shown as `offset name (size in bytes)`:
 
     0 length (4) · 4 virtio header (10) · 14 Ethernet (14) · 28 IPv4 without options (20) or IPv6 (40) · UDP · payload
 """
@@ -48,7 +50,10 @@ _V6 = _Family(Struct("<4s10s18s2s2s36s2s"), 40, b"\x86\xdd")
 
 
 def merged(unit: memoryview) -> Iterator[Sequence[bytes | memoryview]]:
-    """Yield one `writev` buffer list per frame, after coalescing; raise `SleeveError` if a record is truncated."""
+    """Yield a `writev` buffer list for each frame of a frame batch, after coalescing UDP frames of the same flow.
+
+    Raise `SleeveError` if the batch is truncated.
+    """
     at, end = 0, len(unit)
     while at < end:
         start, at = at, record_end(unit, at)

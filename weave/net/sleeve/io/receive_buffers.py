@@ -184,7 +184,7 @@ class ReceiveBuffers(Area):
                 + bytes(self._spill[spill:spill + max(0, length - self.size)]))
 
     def is_whole(self, at: int, end: int) -> bool:
-        """Return whether an oversized datagram is intact, and not overwritten in the shared overflow buffer."""
+        """Return whether an oversized datagram is intact, because no later datagram reused its overflow buffer."""
         return not any(self._lengths[later] > self.size for later in range(at + limits.SPILLS, end, limits.SPILLS))
 
     def move(self, at: int, count: int) -> None:

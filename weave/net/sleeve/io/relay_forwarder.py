@@ -1,10 +1,10 @@
 """Processes relayed datagrams in bursts: forwards transit traffic, and decrypts traffic for this host. Hot path.
 
-    headers  [ r ][ r ]...              the first 16 bytes of the relay header
-    payload  [ r h0 c0 ][ r h1 c1 ]...  its last 4 bytes, then the relayed fragment
+    headers  [ r ][ r ]...              r: the first 16 bytes of each relay header
+    payload  [ r h0 c0 ][ r h1 c1 ]...  r: the relay header's last 4 bytes; h, c: a fragment's header and ciphertext
 
-Datagrams from one sender with the same relay header are checked, forwarded and reassembled together. All others are
-left untouched for the caller, which handles them one by one.
+Datagrams from one sender with the same relay header are checked, forwarded and reassembled together. All other
+datagrams are left untouched for the caller, which handles them one by one.
 """
 
 import errno
@@ -108,7 +108,7 @@ class RelayForwarder:
             )
 
     def _common_head(self, first: int, count: int) -> bytes | None:
-        """Return the relay header and the datagram type that all these datagrams share; None if they differ.
+        """Return the relay header and inner datagram type of `count` buffered datagrams; None unless all are equal.
 
         Also return None if a reserved byte is set, so that unknown formats are not forwarded.
         """

@@ -44,7 +44,7 @@ def has_tap() -> bool:
 
 
 def make(name: str) -> None:
-    """Create the persistent device, if necessary, in the network namespace of the calling thread."""
+    """Create the persistent TAP device in the calling thread's network namespace, unless the device exists."""
     descriptor = _open(name)
     try:
         fcntl.ioctl(descriptor, _TUNSETPERSIST, 1)

@@ -87,7 +87,7 @@ class HandshakeLimiter:
 
 
 def open_cookie(datagram: bytes, key: bytes, first: bytes) -> bytes | None:
-    """Return the cookie from a reply to a local initiation; None if it is forged."""
+    """Decrypt the cookie reply to this host's handshake initiation; return None if the reply is forged."""
     _, _, nonce, sealed = COOKIE_HEAD.unpack(datagram)
     try:
         return AESGCM(key).decrypt(nonce, sealed, first)

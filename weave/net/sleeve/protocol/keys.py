@@ -25,7 +25,7 @@ def sleeve_psk(mesh_psk: bytes) -> bytes:
 
 
 def tag_key(psk: bytes, receiver: Key) -> bytes:
-    """Return the key for the tags of datagrams to this receiver."""
+    """Return the key for the authentication tags of handshake datagrams to the peer with static key `receiver`."""
     return blake2s(receiver, key=psk, person=_PERSON).digest()
 
 

@@ -89,7 +89,10 @@ class SleeveSession:
         return header + self.sealer.encrypt(NONCE.pack(_CONTROL, counter), body, header)
 
     def open_control(self, datagram: bytes) -> tuple[bytes, bool]:
-        """Decrypt a control datagram; return its content and whether it is the newest. Raises `SleeveError`."""
+        """Decrypt a control datagram; return its content, and whether its counter is the highest received so far.
+
+        Raise `SleeveError` if the datagram is replayed or not authentic.
+        """
         counter = HEADER.unpack_from(datagram)[4]
         if not self.control_seen.is_new(counter):
             raise SleeveError(DropReason.CONTROL_REPLAYED)

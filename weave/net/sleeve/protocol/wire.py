@@ -6,8 +6,9 @@
     cookie                  0 kind · 4 receiver · 8 nonce (12) · sealed cookie (32)
     relayed                 0 kind · 1 hops left · 2 zeros · 4 to (8) · 12 from (8) · 20 any of the above
 
-Each field is shown as `offset name (size)`; *sealed* means encrypted and authenticated. Integers are little-endian.
-The plaintext of a control datagram starts with its type; padding at the end is ignored.
+Each field is shown as `offset name (type, or size in bytes)`. `total` and `index` number the fragments of a frame
+batch; `sender` and `receiver` are session indexes; *sealed* means encrypted and authenticated. Integers are
+little-endian. The plaintext of a control datagram starts with its type; padding at the end is ignored.
 """
 
 import struct
@@ -217,12 +218,12 @@ def via(relay: str) -> Address:
 
 
 def relay_of(address: Address) -> str | None:
-    """Return the relay of an address made by `via`; None for a direct address."""
+    """Return the relay's name if the address is a pseudo-address from `via`; None for a direct address."""
     return address[0][len(_VIA):] if address[0].startswith(_VIA) else None
 
 
 def short(key: Key) -> bytes:
-    """Return the id of a peer in the relay header."""
+    """Return a peer's id for relay headers, which is a short hash of the peer's static key."""
     return blake2s(key, digest_size=SHORT_BYTES, person=b"relay").digest()
 
 
