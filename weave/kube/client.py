@@ -134,7 +134,7 @@ class KubeClient:
     # --- all objects of a kind --------------------------------------------------------------------------------------
 
     async def page(self, resource: Resource, request: List, selection: Query) -> object:
-        """Return one page of a list, as decoded from JSON."""
+        """Send one paginated list request to the API server, and return the decoded JSON response."""
         query = dict(selection)
         if request.version:
             query["resourceVersion"] = request.version

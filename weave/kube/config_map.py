@@ -36,7 +36,7 @@ class ConfigMapKey:
         return VersionedValue(text(mapping(value.get("data")).get(self._key)), version_of(value))
 
     async def write(self, content: str, version: str) -> bool:
-        """Write the value if the ConfigMap still has this resource version; return False on a conflict."""
+        """Write `content` to the key if the ConfigMap still has this resource version; return False on a conflict."""
         value: dict[str, object] = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": self._meta,
                                     "data": {self._key: content}}
         try:

@@ -21,7 +21,7 @@ async def watch_slices(client: KubeClient, deliver: Deliver, rng: random.Random)
 
 
 async def _served_version(client: KubeClient) -> Resource:
-    """Return the version to watch: Kubernetes 1.20 has only v1beta1, and 1.25 and newer only v1."""
+    """Return the EndpointSlice API to watch: v1 if served, otherwise v1beta1 (as in Kubernetes 1.20)."""
     with trio.fail_after(limits.REQUEST_DEADLINE_S):
         group = await client.get(DISCOVERY)
     versions = [mapping(each).get("version") for each in sequence(group.get("versions"))]

@@ -8,15 +8,16 @@
     COMPARE   otherwise -> WATCH
 
 After any other failure the reflector WAITs with exponential backoff, then resumes. A list restarts if a page is
-rejected or keeps failing. After an outage, retries are fast whatever the response: a starting server reports versions
-as expired, denies requests that it will later allow, and does not serve all kinds yet.
+rejected or keeps failing. Just after an outage, every error is retried quickly, because a starting server reports
+versions as expired, denies requests that it will later allow, and does not serve all kinds yet.
 
 COMPARE detects an API server whose etcd was restored from a backup. Such a server has older resource versions, accepts
 a watch from the newer version, and sends nothing until it has caught up. The first list may come from the server's
 cache (version "0"); later lists must be current, so that the state never moves backwards.
 
-`action` is the next step. The caller runs the step and reports the outcome to a method, which returns the changes.
-Invariant: after `Synced`, the upserts and deletions add up to the last list plus the watch events since.
+The caller runs the step in `action`, and reports the outcome to a method such as `listed` or `failed`. That method
+returns the changes to the objects. Invariant: after `Synced`, the upserts and deletions add up to the last list plus
+the watch events since.
 """
 
 import json
@@ -204,7 +205,7 @@ class Reflector:
         return self._notify(self._healthy())
 
     def line(self, line: bytes, now: float) -> list[Change]:
-        """Process one line (a watch event) of the watch stream."""
+        """Process one line of the watch stream, which is one JSON event; return the resulting changes."""
         try:
             event = mapping(json.loads(line))
         except (ValueError, RecursionError):
@@ -315,7 +316,7 @@ class Reflector:
         return self._notify(State(is_healthy=False, message=str(failure), is_forbidden=status == FORBIDDEN))
 
     def _outdated(self, now: float) -> list[Change]:
-        """Relist after HTTP 410 (resource version too old). Repeated relists use backoff."""
+        """List again after HTTP 410 (resource version too old): immediately the first time, then with backoff."""
         if self._continuation:
             self._note_stale_list()
         is_first = bool(self._version) and not self._was_outdated
@@ -343,7 +344,7 @@ class Reflector:
             self._page = 0
 
     def _too_large(self) -> None:
-        """Relist after an oversized response. Reduce the page size, unless the response came from the watch cache."""
+        """List again after an oversized response, with smaller pages unless that response came from the watch cache."""
         before = self._page or limits.PAGE_OBJECTS
         was_cached = isinstance(self._next, List) and self._next.version == CACHED
         self._relist()
@@ -352,9 +353,9 @@ class Reflector:
     def _is_deleted(self, now: float) -> bool:
         """Return whether an HTTP 404 means that the CRD was uninstalled, rather than that the API server is starting.
 
-        Uninstalling a CRD normally deletes its objects first. So while objects of the kind are still cached, the 404 is
-        accepted only after it has persisted for `DENIED_RETRY_S`. Otherwise a starting API server could make policies
-        disappear.
+        Uninstalling a CRD normally deletes its objects first. So if objects of the kind are still cached, the CRD
+        counts as uninstalled only after `DENIED_RETRY_S` of 404 responses. Otherwise a starting API server could make
+        policies disappear.
         """
         if self._missed_since is None:
             self._missed_since = now

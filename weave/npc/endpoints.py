@@ -85,7 +85,10 @@ def read_hosts(value: object) -> MeshHosts:
 
 
 def read_identity(value: object) -> ClusterIdentity:
-    """Parse the cluster in the response to `GET /endpoints` or `GET /policy/state`. Only a named router sends one."""
+    """Parse the local cluster's name and IP ranges from the response to `GET /endpoints` or `GET /policy/state`.
+
+    The result is empty if the router has no `--cluster-name`.
+    """
     try:
         assert isinstance(value, Mapping)
         item = value.get("cluster")
@@ -98,7 +101,7 @@ def read_identity(value: object) -> ClusterIdentity:
 
 
 def read_joined(value: object) -> tuple[int | None, tuple[JoinedEndpoint, ...] | None]:
-    """Parse the generation and the list of the endpoints of other clusters; each is None if the response omits it."""
+    """Parse other clusters' endpoints into (generation number, endpoints); a part that the response omits is None."""
     try:
         assert isinstance(value, Mapping)
         generation, listed = value.get("joined_generation"), value.get("joined_endpoints")
@@ -111,7 +114,7 @@ def read_joined(value: object) -> tuple[int | None, tuple[JoinedEndpoint, ...] |
 
 
 def read_endpoints(value: object) -> tuple[int, list[RouterEndpoint]]:
-    """Parse the response to `GET /endpoints` into generation and endpoints; raise `RemoteError` if it is invalid."""
+    """Parse `GET /endpoints` into the list's generation number and the endpoints; raise `RemoteError` if invalid."""
     if not isinstance(value, Mapping) or not isinstance(value.get("endpoints"), list):
         raise RemoteError("the router's response has no endpoints; run the same version of the router and weave-npc")
     generation = value.get("generation")
@@ -140,7 +143,7 @@ def _read(item: object) -> RouterEndpoint:
 
 @dataclass(slots=True)
 class EndpointStore:
-    """Stores the valid endpoints, including across a router restart."""
+    """Stores the router's endpoints. After a router restart, remote endpoints are retained for `GRACE_S`."""
 
     is_synced: bool = False
     """The router has reported its endpoints at least once."""
@@ -168,7 +171,7 @@ class EndpointStore:
         return self._until if self._before else None
 
     def endpoints(self, now: float) -> list[RouterEndpoint]:
-        """Return the valid endpoints, sorted."""
+        """Return the router's endpoints, plus remote endpoints retained from before its restart, sorted by MAC."""
         if now >= self._until:
             self._before = {}
         retained = {mac: endpoint for mac, endpoint in self._before.items() if mac not in self._current}

@@ -1,7 +1,7 @@
 """The entry point of `weave-npc`: options, logging, signals and exit status.
 
 The exit status is 0 after a signal, 1 after an error (with one line on standard error), and 2 after a usage error. The
-rules always stay in the kernel.
+nftables rules stay in the kernel after any exit.
 """
 
 import gc

@@ -5,11 +5,12 @@ its endpoints. The pod also keeps its addresses from the source, unless another 
 another host while its old sandbox terminates here. A remote pod also gets the addresses of its secondary weave
 interfaces, which only the router lists.
 
-A pod is admitted only when the source has reported it and its namespace. Otherwise, policies that select namespaces by
-labels would not apply to it. The API server keeps a namespace until all its pods are removed.
+A local pod's traffic is blocked until the source has reported the pod and its namespace. Without the namespace's
+labels, policies that select namespaces would not apply to the pod. The API server keeps a namespace until all its pods
+are removed.
 
-Without a source of pods (`Mode.CONTAINERS`), every container of every host counts as a pod. Manifests of pods then add
-the names of their ports, and their service account.
+Without a source of pods (`Mode.CONTAINERS`), every container of every host counts as a pod. A Pod manifest then only
+adds named ports and a service account to its container.
 
 Every host of the mesh is a node. A host adds its addresses to the Node object of the same name, if there is one.
 """
@@ -126,10 +127,10 @@ class Placement:
 
 
 def _with_bridges(hosts: Sequence[MeshHost], endpoints: Sequence[RouterEndpoint]) -> list[MeshHost]:
-    """Add each host's bridge IPs to its addresses. Older routers announce bridge IPs only as endpoints.
+    """Add each host's bridge IPs to its addresses. Older routers list bridge IPs only as endpoints.
 
-    Addresses that containers use are removed from the hosts, because the bridge IP of a removed host may have been
-    reallocated to a container.
+    An IP that belongs to a container is dropped from every host's addresses, because the bridge IP of a removed host
+    may have been reallocated to a container.
     """
     found = {host.peer: host for host in hosts}
     used: set[IPAddress] = set()

@@ -5,8 +5,8 @@
                               /metrics
     TCP, read-only            GET /metrics · /ready
 
-`/policy/state` returns `manifests` that a client can evaluate: the original policies, and the pods with their actual
-addresses. All routes are read-only.
+`/policy/state` lets a client evaluate policies itself: the key `manifests` lists the original policies, and the pods
+with their actual addresses. All routes are read-only.
 """
 
 import logging
@@ -185,7 +185,7 @@ def _state(controller: Controller, _: Request) -> object:
 
 
 def _joined_clusters(cluster: Cluster) -> Mapping[str, object]:
-    """Return the state of joined clusters, in the format of the router's `GET /endpoints`."""
+    """Return the local cluster's name and ranges, and other clusters' endpoints, formatted as in `GET /endpoints`."""
     identity = cluster.identity
     if not identity.name:
         return {}
@@ -214,7 +214,7 @@ def _manifests(cluster: Cluster) -> Iterator[object]:
 def _service_manifests(cluster: Cluster) -> Iterator[object]:
     """Yield the manifests of services and EndpointSlices.
 
-    The response lists them under a separate JSON key, which older CLIs ignore.
+    The response to `GET /policy/state` lists these manifests under a separate JSON key, which older CLIs ignore.
     """
     for service in cluster.services.values():
         yield {"apiVersion": "v1", "kind": "Service",
@@ -245,7 +245,11 @@ def _denials(controller: Controller, counts: Mapping[tuple[str, str], int], requ
 
 
 def _unmatched(controller: Controller, request: Request) -> object:
-    """Return the policy selectors that match no pod. `near` lists pod IPs whose namespaces are searched."""
+    """Return the policy selectors that match no pod or node.
+
+    The query parameter `near` lists pod IPs. If it is given, NetworkPolicies are checked only in those pods'
+    namespaces.
+    """
     cluster = Cluster() if controller.placed is None else controller.placed.cluster
     near = set(map(ip_address, filter(None, request.query_params.get("near", "").split(","))))
     namespaces = {pod.namespace for pod in cluster.pods.values() if near & set(pod.addresses)} if near else None

@@ -4,8 +4,9 @@
       record ────────────────────┘         2. write the record, by compare-and-swap
                                            3. add the new IPs to the status of services, and create events
 
-The informer's cache may be stale, so a service is read again before its IP is released. After a conflict, the
-allocation is recomputed. Several agents may allocate concurrently; `allocator_delay` only reduces API requests.
+The informer's cache may be stale, so a service is read again before its IP is released. If a write conflicts with
+another writer, the allocation is recomputed. Several agents may allocate concurrently; `allocator_delay` only reduces
+API requests.
 """
 
 from collections.abc import Mapping
@@ -95,7 +96,7 @@ class Allocator:
         self.reconciler.trigger_at(trio.current_time() + limits.POLL_ROUTER_S)
 
     async def _allocate(self, services: _Services) -> bool:
-        """Compute and write the allocations; return False after a conflict."""
+        """Allocate external IPs, and update the allocation record and services; return False on a write conflict."""
         stored = await self._record.read()
         before = decode(stored.content)
         requests, decision = await self._decide(services, before)

@@ -3,8 +3,8 @@
     {"service": "shop/web", "addresses": ["192.168.1.50"], "local": false, "sticky": false, "nodes": ["n1"], "ports": [
         {"port": 80, "protocol": "tcp", "backends": [{"node": "n1", "port": 8080, "addresses": ["10.32.0.5"]}]}]}
 
-`nodes` lists the nodes with ready pods. With `local`, one of those nodes should announce the IPs.
-`excluded` names the local node if that node must not announce the IPs.
+`nodes` lists the nodes with ready pods. If `local` is true (`externalTrafficPolicy: Local`), one of those nodes should
+announce the IPs. `excluded` names the local node if that node must not announce the IPs.
 
 `sources` has the `loadBalancerSourceRanges` of a service. Backends outside the pod network have `"host": true`.
 A service with `sources` or host backends lists its ports in `extended_ports`. An older router ignores that key and
@@ -52,7 +52,10 @@ def _free_ports(service: Object, taken: Collection[Port]) -> list[Object]:
 
 def destination(key: str, service: Object, slices: Sequence[Slice], offer: Offer, pods: Iterable[IPNetwork], *,
                 taken: Collection[Port] = ()) -> Document | None:
-    """Return a service's external IPs and backends, skipping the ports in `taken`; None if weave allocated no IP."""
+    """Return the router's document with a service's external IPs and backends; None if weave allocated no IP.
+
+    Service ports that are in `taken` are omitted.
+    """
     addresses = [str(address) for address in addresses_of(service) if address in offer.all_ranges]
     if not addresses or not is_managed(service, takes_all=offer.takes_all):
         return None

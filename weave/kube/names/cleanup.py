@@ -30,7 +30,7 @@ RULES = (
 
 
 class CleanupAccount:
-    """The cleanup account, with a token that is renewed before it expires."""
+    """The ServiceAccount that removes the stub zone on uninstall. Its token is renewed before it expires."""
 
     def __init__(self, client: KubeClient, namespace: str) -> None:
         """Prepare the cleanup account, without creating it yet. `namespace` is the namespace in which weave runs."""
@@ -45,7 +45,7 @@ class CleanupAccount:
         return self._client.with_token(self._token) if self._token else None
 
     async def ensure(self) -> None:
-        """Create the account if it is missing, and renew its token when due."""
+        """Create the cleanup ServiceAccount and its role if missing, and renew the account's token when due."""
         if not self._is_possible or trio.current_time() < self._renew_at:
             return
         role = await self._ensure(ROLES, {"rules": RULES})

@@ -56,7 +56,7 @@ class StubZoneController:
                                    impact="cannot prepare the service account that removes the stub zone")
 
     async def run(self) -> None:
-        """Reconcile the stub zone until cancelled. Remove it on uninstall, unless a Helm hook is responsible."""
+        """Reconcile the stub zone until cancelled. On uninstall, remove the zone unless a Helm hook will remove it."""
         if self._has_uninstall_hook:
             await self._zone.run()
         if not self._is_enabled:
@@ -133,7 +133,7 @@ async def run_dns(options: NodeOptions, client: KubeClient, router: RouterClient
 
 def _router_sync(name: str, impact: str, router: RouterClient, informers: Sequence[Informer[Object]],
                  sync: Callable[[], Awaitable[None]]) -> Reconciler:
-    """Return a reconciler that calls `sync` after each change, once the informers are synced and the router is up."""
+    """Return a reconciler that calls `sync` when an informer changes, if all are synced and the router is ready."""
     async def reconcile() -> None:
         if all(informer.is_synced for informer in informers) and await router.is_ready():
             await sync()

@@ -66,7 +66,7 @@ def desired_names(pods: Mapping[str, object], attachments: Iterable[object], dom
 
 
 def registered_names(entries: Iterable[object], me: str) -> set[PodName]:
-    """Return the shared names that the local router has registered."""
+    """Return the DNS entries that the local router `me` has registered for names that several pods can share."""
     return {PodName(text(entry.get("ContainerID")), text(entry.get("Hostname")), text(entry.get("Address")))
             for entry in map(mapping, entries)
             if entry.get("Origin") == me and text(entry.get("ContainerID")).endswith(OWNER_SUFFIX)}

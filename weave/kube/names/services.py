@@ -1,6 +1,7 @@
 """Combine services and their EndpointSlices into the data for the router's cluster DNS. No I/O.
 
-Each service is one document, or several if it has many endpoints or ports; see `weave/dns/cluster/services.py`.
+A service is sent to the router as one JSON document, or as several if it has many endpoints or ports; see
+`weave/dns/cluster/services.py`.
 """
 
 import json
@@ -21,7 +22,7 @@ MAX_PORTS_PER_PART = 100
 
 
 def documents_of(key: str, service: Object, slices: Iterable[Object]) -> dict[str, Document]:
-    """Return the DNS documents of a service, indexed by the router's storage key."""
+    """Return a service's DNS data as documents for the router, keyed by `key`, `key/1`, `key/2` and so on."""
     parts = parts_of(document_of(service, slices))
     return {f"{key}/{number}" if number else key: part for number, part in enumerate(parts)}
 
@@ -57,7 +58,7 @@ def parts_of(document: Document) -> list[Document]:
 
 
 def _chunks(document: Document) -> Iterator[tuple[str, object]]:
-    """Yield the ports and endpoints of a service; an endpoint with many ports is split into several items."""
+    """Yield a service's ports and endpoints as (JSON key, item). An endpoint with many ports becomes several items."""
     for port in sequence(document.get("ports")):
         yield "ports", port
     endpoints = [mapping(each) for each in sequence(document.get("endpoints"))]
@@ -84,7 +85,7 @@ def _endpoints(value: Object, *, is_headless: bool) -> Iterable[Document]:
 
 
 def _addresses(values: Iterable[object]) -> list[str]:
-    """Return the valid IPs, skipping `None` (headless) and forms like 010.0.0.1 that old API servers accepted."""
+    """Return the valid IPs. Skip a headless service's "None", and forms like 010.0.0.1 that old API servers allowed."""
     return [text(value) for value in values if is_address(text(value))]
 
 

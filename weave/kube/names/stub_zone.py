@@ -85,7 +85,7 @@ class StubZoneEditor:
         return found is None or bool(metadata(found).get("deletionTimestamp"))
 
     async def _find(self, *, is_enabled: bool) -> _File | None:
-        """Return the file for the stub zone; None if the cluster has no CoreDNS configuration."""
+        """Return the ConfigMap key that the stub zone belongs in; None if the cluster has no CoreDNS configuration."""
         for name in CONFIGURATIONS:
             if (found := await self._read(name)) is None:
                 continue
@@ -98,7 +98,7 @@ class StubZoneEditor:
         return None
 
     async def _update(self, file: _File, *, is_enabled: bool) -> bool:
-        """Give a file its desired content; return False on a conflict."""
+        """Update a key of CoreDNS's ConfigMap to its desired content; return False on a write conflict."""
         if file.is_current:
             return True
         if not await self._write(file):

@@ -5,7 +5,7 @@
     the router's interfaces ──> the pod's network-status annotation
 
 There is no debounce, because the kubelet is already starting the pod. While the API server is unreachable, the router
-keeps the last documents.
+keeps the desired interfaces that it last received.
 """
 
 import json
@@ -76,7 +76,7 @@ def network_status(attachments: Iterable[object], extras: Iterable[object],
     """Return the network-status annotation of each pod, keyed by namespace and name.
 
     `attachments` are the weave interfaces and `extras` the interfaces of other plugins, as the router lists them.
-    `documents` list the interfaces that each pod selects. A pod is omitted until it has all of them.
+    `documents` has each pod's desired interfaces. A pod is omitted until all its desired interfaces exist.
     """
     found: dict[str, dict[str, Row]] = {}
     for item in map(mapping, attachments):

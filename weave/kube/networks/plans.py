@@ -96,7 +96,7 @@ def document_of(pod: object, definitions: Definitions, *, has_networks: bool = T
 
 
 def _main_interface(annotation: str, namespace: str, definitions: Definitions) -> list[ExtraInterface]:
-    """Return the interface that replaces the weave interface, if the pod selects another default network."""
+    """Return the interface for a pod's default-network annotation, if any; it replaces the weave interface."""
     found = read_selections(annotation, SYSTEM_NAMESPACE)
     if len(found) > 1:
         raise LocalError(f"the default-network annotation lists {len(found)} networks, but a pod can have only "

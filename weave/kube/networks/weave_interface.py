@@ -5,7 +5,7 @@
     weave.network/egress: 192.168.1.60           likewise; the pod's egress IP
     weave.network/addresses: 10.40.0.9           on a pod only
 
-The result is merged into the CNI configuration, as if the runtime had passed it.
+The parsed settings are merged into the pod's CNI configuration, as if the container runtime had passed them.
 """
 
 import re

@@ -160,7 +160,10 @@ class Agent:
         self._reclaim.trigger_at(trio.current_time() + self._rng.uniform(0, limits.CLAIM_JITTER_S))
 
     async def _reconcile_record(self) -> None:
-        """Run one step of reclaiming deleted nodes' IP ranges, once the IPAM ring has had time to sync."""
+        """Run one step of reclaiming the IP ranges of deleted nodes. Do nothing for `SETTLE_S` after a router start.
+
+        The delay gives the router time to sync the IPAM ring.
+        """
         self._reclaim.trigger_at(trio.current_time() + limits.POLL_RECORD_S * self._rng.uniform(0.8, 1.2))
         if not self._is_in_service or not self._nodes.is_synced:
             return

@@ -1,7 +1,8 @@
 """Install the CNI plugins and their configuration on the node.
 
 The configuration is written last, because it makes the node Ready, and pods must then be able to start. A configuration
-that an operator edited is kept. A hash of the content identifies an unedited configuration of any version.
+that an operator edited is kept. Edits are detected by a hash stored in the file, whichever version of weave wrote the
+file.
 """
 
 import hashlib
@@ -65,7 +66,7 @@ def _versions(portmap_versions: Sequence[str] | None) -> dict[str, object]:
 
 
 def install(paths: CniPaths, *, hairpin: bool, portmap_versions: Sequence[str] | None) -> bool:
-    """Install or update the files; return False if an operator has edited the configuration."""
+    """Install or update the CNI plugins and configuration. Keep a manually edited configuration, and return False."""
     content = read_file(paths.source)
     if content is None:
         raise EnvironmentFailure(f"the CNI plugin {paths.source} is missing; the image is incomplete, or --cni-source "

@@ -2,7 +2,7 @@
 
 Two things must never happen: a second IPAM ring, and a router that allocates addresses which other peers took over
 while its node was down. The cluster record and the membership saved on the node's disk prevent both. `decide` returns
-one step, and the caller calls it again with the result.
+one step; the caller executes the step, and then calls `decide` again.
 """
 
 from collections.abc import Set

@@ -7,8 +7,8 @@ concurrently, one of them gets a conflict and reads the record again.
     claim    marks the peer of a deleted node as leaving
     finish   removes the peer after the takeover of its IP ranges
 
-`seal` runs once and freezes the peers of the initial allocation. Every router derives the same allocation from those
-peers, so there is only one ring, in whatever order nodes join or fail.
+`seal` runs once and fixes the IPAM seed: the peers that share the initial allocation. Every router derives the same
+allocation from those peers, so there is only one ring, in whatever order nodes join or fail.
 """
 
 import json

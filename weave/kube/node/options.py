@@ -62,7 +62,7 @@ class NameOptions:
 
 def read_name_options(environ: Mapping[str, str], extra: Sequence[str], version: int, *,
                       has_stub_zone: bool) -> NameOptions:
-    """Return the DNS options; `extra` are router arguments, and `version` is the IP family of the first range."""
+    """Parse the DNS options. `extra` has router arguments, and `version` is the first pod range's IP version."""
     given = environ.get("DNS_ADDRESS", "").strip()
     addresses = ADDRESSES[version] if not given else () if given.lower() == OFF else tuple(
         argument.strip() for argument in given.split(","))
@@ -151,7 +151,7 @@ class NodeOptions:
 
     @property
     def wipe_options(self) -> tuple[str, ...]:
-        """Return the router options that set the names of network devices on this host."""
+        """Return the router's `--bridge` and `--vxlan-port` options, which identify the network devices to remove."""
         arguments = iter(self.extra)
         kept: list[str] = []
         for argument in arguments:
@@ -162,7 +162,7 @@ class NodeOptions:
         return tuple(kept)
 
     def router_arguments(self, seed: Sequence[str], *, accepts_another: bool = False) -> list[str]:
-        """Return the arguments for `weave router`."""
+        """Return the arguments for `weave router`. With `accepts_another`, the router accepts a second password."""
         return ["--nickname", self.node, "--ipalloc-range", self.range, "--ipalloc-init", f"seed={','.join(seed)}",
                 "--state-dir", str(self.state_dir), "--socket", str(self.socket), "--expect-agent",
                 "--docker", "off",  # the pod has no access to Docker, and the driver uses memory

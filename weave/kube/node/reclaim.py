@@ -4,12 +4,12 @@
     2. take     the local router takes over the peer's blocks    (idempotent)
     3. finish   remove the peer from the record                  (compare-and-swap)
 
-A deleted node keeps its addresses while the router can still reach its peer. An earlier claim would disconnect the
-node's pods.
+A deleted node keeps its addresses while the router can still reach its peer. Claiming a reachable peer would disconnect
+the node's pods.
 
 A claim is a lease. An agent that crashes after step 1 or 2 finds its claim after the restart, and renews it. If a claim
-makes no progress for `LEASE_S`, another agent claims the peer. A claim expires sooner (`CLAIM_VALID_S`), so two agents
-never act on a peer at the same time.
+makes no progress for `LEASE_S`, another agent claims the peer. An agent acts on its own claim only for the shorter
+`CLAIM_VALID_S`, so two agents never act on a peer at the same time.
 """
 
 from collections.abc import Set

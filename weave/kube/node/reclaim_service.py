@@ -1,4 +1,4 @@
-"""Execute the steps of the `Reclaimer` against the API server and the local router."""
+"""Reclaim the IP ranges of deleted nodes: execute the `Reclaimer`'s steps on the API server and the local router."""
 
 import logging
 from collections.abc import Callable, Mapping, Set
@@ -73,7 +73,7 @@ class ReclaimService:
                 assert_never(step)
 
     async def _still_reachable(self, deleted: Mapping[str, str]) -> frozenset[str]:
-        """Return the peers of deleted nodes that the router can still reach, and log each of them once."""
+        """Return the peers that the router still reaches although their Nodes are deleted. Log each peer once."""
         found = frozenset(deleted) & await self._router.reachable() if deleted else frozenset()
         for peer in sorted(found - self._reported_reachable):
             log.info("a deleted node is still reachable; not reclaiming its IP ranges until it is down", extra=fields(
@@ -119,7 +119,7 @@ class ReclaimService:
                     return
 
     async def _restore(self, stored: VersionedRecord) -> None:
-        """Recreate a lost cluster record for the existing IPAM ring."""
+        """Recreate a lost cluster record from the IPAM seed and range that this node saved on its disk."""
         log.warning("the cluster record is missing; restoring it", extra=fields(seed=",".join(self.saved.seed)))
         record = found(token_hex(8), self.saved.range, self.saved.seed)
         await self._rejoin(stored, record)

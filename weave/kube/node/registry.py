@@ -13,7 +13,7 @@ KEY = "cluster"
 
 @dataclass(frozen=True, slots=True)
 class VersionedRecord:
-    """The cluster record, and the resource version that is needed to update the record."""
+    """The cluster record, with its ConfigMap's resource version for the next compare-and-swap."""
 
     record: Record | None
     """None if the ConfigMap contains no record."""

@@ -25,7 +25,7 @@ def load_membership(state_dir: Path) -> SavedMembership | None:
 
 
 def decode_membership(content: bytes) -> SavedMembership:
-    """Return the membership that a file contains; raise `ValueError` if it is invalid."""
+    """Parse the file in which a node saves its cluster membership; raise `ValueError` if the file is invalid."""
     try:
         document = json.loads(content)
         if document["format"] != FORMAT:
@@ -41,7 +41,7 @@ def decode_membership(content: bytes) -> SavedMembership:
 
 
 def save_membership(state_dir: Path, saved: SavedMembership) -> None:
-    """Write the membership to the disk."""
+    """Save this node's cluster membership (peer name, IPAM seed and range) to a file in `state_dir`."""
     document = {"format": FORMAT, "peer": saved.peer, "seed": list(saved.seed), "range": saved.range,
                 "birth": saved.birth}
     write_file(state_dir / FILE, json.dumps(document).encode(), 0o600)

@@ -71,7 +71,7 @@ def _read_answers(message: bytes, at: int, count: int) -> _Answers:
 
 
 def _follow(found: _Answers, name: str) -> list[IPAddress]:
-    """Return the addresses of a name and of its aliases. Ignore records of other names."""
+    """Return the addresses in a DNS reply for a name, following its CNAME chain. Ignore all other records."""
     addresses: list[IPAddress] = []
     for _ in range(MAX_ALIASES):
         addresses += found.addresses.get(name, ())

@@ -90,7 +90,7 @@ def ready(packet: ParsedPacket, mtu: int) -> Iterator[bytes]:
 
 
 def _truncated(packet: ParsedPacket) -> bytes:
-    """Return a DNS reply with the TC (truncated) flag, which makes the client retry over TCP (RFC 1035)."""
+    """Return a copy of a DNS reply without answers and with the TC flag, so the client retries over TCP (RFC 1035)."""
     header = bytearray(packet.payload[:DNS_HEADER])
     header[2] |= _TRUNCATED
     header[6:] = bytes(len(header) - 6)  # keep only the question section
@@ -107,7 +107,7 @@ def _segments(packet: ParsedPacket, mtu: int) -> Iterator[bytes]:
 
 
 def _resized(packet: ParsedPacket, payload: bytes, offset: int, *, is_last: bool) -> bytes:
-    """Return a copy of the packet that carries the slice of the payload starting at `offset`."""
+    """Return a copy of the packet with a new payload. For TCP, `offset` is added to the sequence number."""
     data = bytearray(packet.data[:packet.payload_at] + payload)
     at = packet.transport_at
     if packet.version == 4:

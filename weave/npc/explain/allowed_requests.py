@@ -29,7 +29,7 @@ class AllowedRequests:
 
 @dataclass(frozen=True, slots=True)
 class RequestChange:
-    """The requests that a policy change allows and denies on a port with HTTP rules."""
+    """The HTTP requests that a policy change newly allows or denies, from one source to one destination port."""
 
     source: EndGroup
     destination: EndGroup

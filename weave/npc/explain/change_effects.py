@@ -1,4 +1,4 @@
-"""Find the traffic that a policy change newly allows, and verify the expectations given with `--deny`. No I/O."""
+"""Find the traffic that a policy change newly allows, and check that it blocks what `--deny` names. No I/O."""
 
 from collections.abc import Collection, Iterator, Sequence
 
@@ -26,7 +26,7 @@ def openings(before: Cluster, after: Cluster) -> list[dict[str, str]]:
 
 
 def openings_text(found: Sequence[dict[str, str]], *, is_applied: bool = False) -> str:
-    """Format the result of `openings` as text."""
+    """Format the ports and HTTP requests that a policy change newly allows (the result of `openings`) as text."""
     more = [f"  and {len(found) - MAX_LINES} more; `weave policy diff` lists all"] if len(found) > MAX_LINES else []
     title = "newly allowed by the change:" if is_applied else "would newly allow, whether recorded or not:"
     return "\n".join([title, *(f"  {one['from']} → {one['to']}  {one['opens']}" for one in found[:MAX_LINES]), *more])
@@ -36,12 +36,12 @@ def still_allowed(after: Cluster, change: Cluster, ends: Collection[ConnectionEn
                   owners: Owners, words: Collection[str]) -> PodConnection | None:
     """Return a connection that violates `weave policy apply --deny`; None if there is none.
 
-    `words` are the names given for the endpoint to deny, and `ends` are its pods or addresses. `after` has all policies
-    after the change, and `change` has only the policies being applied.
+    `words` are the names given to `--deny`, and `ends` are the pods or addresses that they name. `after` has all
+    policies after the change, and `change` has only the policies being applied.
 
-    The endpoint must not reach any pod whose ingress `change` restricts. Its recorded flows with pods that `change`
-    selects must also be denied. If there are no such pods or flows, all recorded flows of the endpoint must be denied.
-    DNS queries are ignored.
+    `ends` must not reach any pod that `change` selects for ingress. Recorded flows to `ends` from pods that `change`
+    selects for egress must also be denied. If neither check has anything to test, all recorded flows of `ends` must be
+    denied. DNS queries are ignored.
     """
     policies, applied = Policies(after), Policies(change)
     recorded = [one.connection for one in locate(policies, [flow for flow in flows if involves(flow, words)],

@@ -46,7 +46,7 @@ def families_of(cluster: Cluster) -> Sequence[int]:
 # The table
 
 def table(cluster: Cluster, family: int) -> list[Reachability]:
-    """Return the reachability from every group to every other group, ordered by source."""
+    """Return the reachability table: the open ports between all endpoint groups, ordered by source group."""
     found = mentions_of([cluster])
     matrix = Matrix(Policies(cluster), group_ends(cluster, found, family), group_ports(cluster, found, family))
     return [Reachability(source, tuple(matrix.groups[column] for column in members(bits)), ports,

@@ -1,9 +1,10 @@
 """Replay recorded flows against changed policies. No I/O.
 
 JSON: `{"cuts": [F], "opens": [F], "limits": [F], "gone": [F], "judged"}`; F is `{"from", "to", "protocol", "port",
-"connections", "seconds_ago", "direction", "policies"}`. `limits` are flows that would become subject to HTTP rules; the
-record contains no individual requests. Of the flows recorded as allowed, `gone` lists those that cannot be evaluated,
-and `judged` counts the rest.
+"connections", "seconds_ago", "direction", "policies"}`. `cuts` are flows that would be denied, and `opens` are flows
+that would be allowed. `limits` are flows that HTTP rules would filter; their requests cannot be evaluated, because
+requests are not recorded. Of the flows recorded as allowed, `gone` lists those that cannot be evaluated, and `judged`
+counts the rest.
 """
 
 from collections.abc import Iterable, Iterator, Sequence, Set
@@ -114,7 +115,8 @@ def refused_by_change(before: Cluster, record: Iterable[FlowReport], denied: Seq
                       owners: Owners) -> list[FlowReport]:
     """Return the recorded flows that were allowed before the policy change and are denied now.
 
-    A flow must have been recorded as allowed, except for UDP: the record of a denied UDP flow shows only the denial.
+    A flow counts only if `record` shows that it was once allowed. UDP flows are exempt from this check, because the
+    record of a UDP flow shows only the denial once the flow is denied.
     """
     used = {_pair(flow) for flow in record if flow["Verdict"] != DENIED or flow["Protocol"] == "udp"}
     policies = Policies(before)
@@ -152,7 +154,7 @@ def _deciding(before: Cluster, after: Cluster, stage: Stage, policies: tuple[str
 
 
 def _merged(flows: Iterable[ReplayedFlow]) -> list[ReplayedFlow]:
-    """Merge the flows of endpoints with several addresses, and return the most recent flow first."""
+    """Merge flows that differ only in the IPs of their client or server; return all flows, most recent first."""
     found: dict[object, list[ReplayedFlow]] = {}
     for flow in flows:
         key = flow.source, flow.destination, flow.protocol, flow.port, flow.direction, flow.policies
@@ -166,7 +168,7 @@ def _merged(flows: Iterable[ReplayedFlow]) -> list[ReplayedFlow]:
 # The change
 
 def with_policies(cluster: Cluster, policies: Cluster) -> Cluster:
-    """Return `cluster` with its policies replaced by the policies of the cluster `policies`."""
+    """Return a copy of `cluster` whose policies are taken from a second `Cluster`, the argument `policies`."""
     return replace(cluster, policies=policies.policies, cluster_policies=policies.cluster_policies)
 
 
@@ -183,7 +185,7 @@ def without(cluster: Cluster, names: Sequence[str], namespace: str) -> Cluster:
 
 
 def unresolved(before: Cluster, after: Cluster) -> list[str]:
-    """Return the domain names in the new policies whose addresses have not been learned yet."""
+    """Return the domain names that the policies in `after` use, but for which `before` has no learned addresses."""
     return sorted(mentions_of([after]).domains - before.domains.keys())
 
 

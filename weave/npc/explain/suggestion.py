@@ -3,8 +3,9 @@
 Each workload with recorded flows gets one policy for both directions. A pod is selected by its workload's labels, and
 any other peer by its address. DNS is allowed to all destinations, because a pod may not have sent a query yet.
 
-A suggestion allows nothing that the current policies deny, except the denied flows that the caller asks to allow. So it
-omits any rule that would override an HTTP rule. It also omits the DNS rule if the current policies restrict DNS.
+A suggestion allows nothing that the current policies deny, except the denied flows that the caller asks to allow. So a
+suggestion omits any rule that would open a port on which HTTP rules now filter requests. It also omits the DNS rule if
+the current policies restrict DNS.
 """
 
 import re
@@ -164,7 +165,7 @@ def _by_peer(workload: Workload, direction: Direction, connections: Sequence[tup
 
 def pods_named(cluster: Cluster, connections: Sequence[RecordedConnection], query: str,
                namespace: str) -> list[Pod]:
-    """Return the pods that `query` selects."""
+    """Return the pods that `query` selects: labels (`app=web`), `[NAMESPACE/]POD`, or a filter of `weave flows`."""
     pods = [pod for pod in cluster.pods.values() if not pod.host_network]
     if "=" in query:
         selector = make_selector([Requirement(key, Operator.IN, frozenset({value}))

@@ -43,7 +43,10 @@ class Unmatched:
 
 
 def unmatched(cluster: Cluster, namespaces: Collection[str] | None = None) -> Iterator[Unmatched]:
-    """Yield the unmatched selectors of cluster policies, and of the policies in `namespaces` (None means all)."""
+    """Yield the policy selectors that match no pod or node.
+
+    All cluster policies are checked. NetworkPolicies are checked only in `namespaces` (None means all namespaces).
+    """
     pods = _Pods(cluster)
     for key, policy in sorted(cluster.policies.items(), key=lambda item: str(item[0])):
         if namespaces is not None and policy.namespace not in namespaces:

@@ -58,7 +58,7 @@ def is_privileged(pid: int) -> bool:
 
 
 async def list_links(*which: str) -> Sequence[Mapping[str, Any]]:
-    """Return the links that `ip link show` lists for these arguments."""
+    """Run `ip -j link show` with the arguments `which`, and return the parsed links."""
     response = await run_program(["ip", "-j", "link", "show", *which], b"", None, "install iproute2")
     if response.returncode:
         raise EnvironmentFailure(f"cannot list the ports of the bridge: {first_line(response.stderr)}")

@@ -9,8 +9,9 @@ one string, and searches `rules` for a matching line:
 For ingress rules, the map `servers` lists the local servers (`ADDRESS:PORT`), and `clients` lists the clients. For
 egress rules, `servers` lists the local clients (`ADDRESS>SERVER_PORT`), and `outside` lists the servers.
 
-No field can contain its own separator: patterns are confined to their field, and a request with a misplaced space is
-rejected. An ambiguous path is replaced by a carriage return, which only the rules for all paths match.
+A match cannot span two fields of that string: patterns never match their field's separator, and a request with a
+misplaced space is rejected. An ambiguous path is replaced by a carriage return, which only the rules for all paths
+match.
 
 haproxy cannot change several maps atomically. So server and client ids carry a generation, and `steps` orders the
 updates so that every request sees either only old or only new rules.
@@ -90,7 +91,7 @@ def _rules(number: str, server: PortRequests, generation: int) -> Iterator[str]:
 
 
 def _rule(ends: str, pattern: ContentPattern | None) -> Rule:
-    """Return the haproxy map rule that allows a request pattern; a pattern of None allows all requests."""
+    """Return the parts of the haproxy regex that allows a request pattern; a pattern of None allows all requests."""
     if pattern is None:
         return (f"{_ANY_KIND}{ends}",)
     if isinstance(pattern, ServerNamePattern):
@@ -171,7 +172,7 @@ def steps(old: Maps, new: Maps) -> Iterator[tuple[str, Rows]]:
 
 
 def _group(peers: Mapping[str, str], network: str) -> str:
-    """Return the id of the peer group that a CIDR block belongs to, or of the default group."""
+    """Return the id of a CIDR block's peer group. A block that is not in `peers` gets the id of the /0 block."""
     return peers.get(network) or peers.get("::/0" if ":" in network else "0.0.0.0/0", "")
 
 

@@ -69,9 +69,9 @@ def host_ips(endpoints: Sequence[RouterEndpoint]) -> dict[str, str]:
 
 def server_ports(plan: RequestPlan, endpoints: Sequence[RouterEndpoint],
                  links: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """Map each local server (`address . port`) to its bridge port; omit bridge ports that are not in `links`.
+    """Map each local server (`IP . TCP port`) to its container's bridge port, if that bridge port is in `links`.
 
-    The router sets the alias of a bridge port to the names of the container and of its interface.
+    A bridge port is found by its interface alias, which the router sets to `CONTAINER INTERFACE`.
     """
     by_alias = {link.get("ifalias"): link["ifname"] for link in links}
     names = {address: name for one in endpoints if one.is_local
@@ -151,8 +151,8 @@ class HttpProxy:
     async def follow(self, plan: RequestPlan, endpoints: Sequence[RouterEndpoint]) -> Steering | None:
         """Load the HTTP rules into haproxy; return the connections to redirect, or None if haproxy is down.
 
-        When the first HTTP rule appears, this method waits for haproxy to start. Otherwise the rule's port would be
-        blocked until haproxy is running.
+        When the first HTTP rule appears, this method waits for haproxy to start. Without that wait, the kernel would
+        block the rule's port until haproxy is running.
         """
         self._plan = plan
         if plan:
@@ -182,7 +182,7 @@ class HttpProxy:
                         server_ports(plan, endpoints, links))
 
     def filtering(self, denied: DeniedRequest) -> tuple[Direction, str]:
-        """Return the direction and the names of the policies that denied a request."""
+        """Return which rules denied an HTTP request: their direction (ingress or egress) and their policies' names."""
         server = self._plan.servers.get((denied.destination, denied.port))
         sender = self._plan.senders.get((denied.source, denied.port))
         if sender is not None and (denied.is_egress or server is None):

@@ -40,12 +40,12 @@ done
 
 
 def wait_for_requests(directory: Path) -> NoReturn:
-    """Exec a shell loop that starts haproxy on each request from the local policy controller."""
+    """Exec a shell loop that starts haproxy whenever the local policy controller asks for it through a named pipe."""
     os.execvp("sh", ["sh", "-c", _WAIT, "weave-http-proxy", str(directory)])  # noqa: S606 - found in PATH
 
 
 async def request_proxy(bridge: str, mac: str, mtu: int, gateway: str, directory: Path) -> int:
-    """Have the http-proxy container start haproxy, and return the pid."""
+    """Ask the sidecar container `http-proxy` to start haproxy; return haproxy's PID."""
     (directory / PID).unlink(missing_ok=True)
     (directory / START).write_text(SCRIPT, encoding="ascii")
     line, is_requested = f"{bridge} {mac} {mtu} {gateway}\n", False

@@ -90,7 +90,7 @@ class Enforcer:
             await self._reconcile(ruleset)
 
     async def add_addresses(self, found: Iterable[tuple[str, IPAddress]]) -> None:
-        """Add newly resolved addresses of domain names to the nftables sets; they are in effect on return.
+        """Add newly resolved addresses of domain names to the nftables sets; return once the kernel has them.
 
         This method first waits for any ruleset update in progress, because that update may replace the sets.
         """
@@ -104,7 +104,7 @@ class Enforcer:
                 self.kernel.change(RulesetChange({}, {}, (), elements, (), ()))
 
     def is_intact(self) -> bool:
-        """Return whether the controller's tables in the kernel are unchanged."""
+        """Return whether the controller's nftables tables are still as the controller last loaded them."""
         return self.loaded is not None and self.kernel.tables() == self._state
 
     async def run(self) -> None:

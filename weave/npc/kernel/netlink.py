@@ -1,7 +1,7 @@
 """Use nftables through netlink: change set elements, read tables, and receive change notifications.
 
-An element change takes about a millisecond, so these calls block. Each notification names the socket that caused the
-change, which distinguishes the controller's changes from those of other processes.
+The calls are synchronous, because changing a set element takes only about a millisecond. Each notification names the
+socket that caused the change, which distinguishes the controller's changes from those of other processes.
 """
 
 import errno

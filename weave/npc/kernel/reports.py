@@ -1,8 +1,8 @@
 """Read the denied packets that the kernel logs through NFLOG.
 
-The rules rate-limit logging (`nft_text.REPORTS_PER_S`), and unread messages are lost. So the log only explains denials;
-the kernel's counters count them. If another process uses the NFLOG group, or the kernel lacks NFLOG, only the counters
-are available.
+The rules rate-limit logging (`nft_text.REPORTS_PER_S`), and unread messages are lost. So the log is incomplete, and the
+number of denied packets comes from nftables counters instead. If another process uses the NFLOG group, or the kernel
+lacks NFLOG, only the counters are available.
 """
 
 import os

@@ -107,11 +107,11 @@ class _Policy:
         return peer
 
     def with_namespaces(self, rules: Sequence[PolicyRule]) -> tuple[PolicyRule, ...]:
-        """Return the rules with a namespace selector in each `ClusterPeer`; the default is the policy's namespace."""
+        """Return the rules, limiting each `ClusterPeer` without a namespace selector to the policy's namespace."""
         return tuple(replace(rule, peers=rule.peers and tuple(map(self._in_clusters, rule.peers))) for rule in rules)
 
     def accepting(self, direction: str, rules: Sequence[PolicyRule], reason: str) -> Sequence[TierRule]:
-        """Convert Cilium allow rules to ClusterNetworkPolicy rules, omitting the unsupported HTTP rules."""
+        """Convert Cilium allow rules to Accept rules of a tier. Omit and report rules with HTTP or SNI filters."""
         if any(rule.requests is not None for rule in rules):
             self.problems.append(f"{self.where}.{direction} has rules.http or serverNames {reason}; these entries open "
                                  "nothing.")
@@ -204,7 +204,7 @@ def _isolated(policy: _Policy, read: Fields) -> Mapping[str, bool]:
 
 def _combined(policy: _Policy, opened: Mapping[str, Sequence[PolicyRule]], denied: Mapping[str, Sequence[TierRule]],
               isolated: Mapping[str, bool]) -> NetworkPolicy | ClusterPolicy | CombinedPolicy:
-    """Translate a Cilium policy to NetworkPolicies and cluster policies; the first of them carries any errors."""
+    """Translate a Cilium policy to a NetworkPolicy, cluster policies or both. The first result lists all errors."""
     parts: list[NetworkPolicy | ClusterPolicy] = []
     if policy.namespace is None:
         reason = f"in a {CLUSTERWIDE_KIND}; write them as {CILIUM_KIND}"

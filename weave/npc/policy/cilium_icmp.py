@@ -23,7 +23,7 @@ MAX_TYPE = 255
 
 
 def parse_icmps(value: object, where: str) -> tuple[list[IcmpType], list[int]]:
-    """Parse one `icmps` entry into two lists: the ICMP request types, and all other ICMP types."""
+    """Parse one `icmps` entry into two lists: the ICMP types that are requests (such as echo), and the other types."""
     listed = items(fields(value, where, ("fields",)).get("fields"), f"{where}.fields")
     if not listed:
         raise ManifestError(f"{where}.fields should have at least one entry")

@@ -131,6 +131,6 @@ def likely_mistakes(requests: Sequence[ContentPattern]) -> Iterator[str]:
 
 
 def _demands(pattern: str, mark: str) -> bool:
-    """Return whether `mark` occurs in a regular expression, and its first occurrence is outside all parentheses."""
+    """Return whether the first occurrence of the text `mark` in a regex is outside all groups; False if absent."""
     before, found, _ = pattern.partition(mark)
     return bool(found) and before.count("(") == before.count(")")

@@ -109,7 +109,11 @@ def _denied_peers(read: Fields, where: str, direction: str, problems: list[str])
 
 
 def _as_denied(peer: Peer) -> Peer:
-    """Return the peer for a deny rule. `world` and CIDRs also deny other clusters, so that joining opens nothing."""
+    """Adapt a peer for use in a deny rule.
+
+    `world` and CIDR peers then also match the IPs of other clusters, so that joining a cluster does not allow traffic
+    that was denied before.
+    """
     if isinstance(peer, ClusterPeer):
         return replace(peer, is_denied=True)
     if isinstance(peer, OutsidePeer):
@@ -131,7 +135,7 @@ def _denied_ports(read: Fields, where: str, problems: list[str]) -> tuple[Port, 
 
 
 def _with_hosts(peer: Peer) -> OutsidePeer | None:
-    """Return a copy of a CIDR peer that also matches host IPs; None for a /0 block or another type of peer."""
+    """Return a copy of a CIDR peer that is widened to match host IPs; None if the peer is a /0 block or not a CIDR."""
     if isinstance(peer, OutsidePeer) and isinstance(peer.addresses, BlockPeer) and peer.addresses.block.prefixlen:
         return replace(peer, matches_mesh_addresses=True)
     return None
@@ -214,7 +218,10 @@ def _rule(value: object, where: str, direction: str, problems: list[str]) -> lis
 
 
 def _dns_at_hosts(peers: Sequence[Peer] | None, ports: Sequence[Port]) -> list[PolicyRule]:
-    """Return an extra rule that extends `toCIDR` to host IPs on port 53, for weave DNS and node-local DNS caches."""
+    """Return a rule that lets `toCIDR` peers match host IPs on port 53, for weave DNS and node-local DNS caches.
+
+    Return no rule unless `ports` includes port 53 and `peers` has a CIDR other than /0.
+    """
     blocks = tuple(filter(None, map(_with_hosts, peers or ())))
     dns = tuple(PortRange(protocol, DNS_PORT, DNS_PORT) for protocol in (Protocol.TCP, Protocol.UDP)
                 if not ports or AnyPort(protocol) in ports or any(

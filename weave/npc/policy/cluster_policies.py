@@ -1,8 +1,8 @@
 """Parse ClusterNetworkPolicy, and its predecessors AdminNetworkPolicy and BaselineAdminNetworkPolicy.
 
 The API defines how these policies fail closed: an invalid Accept rule matches nothing, and an invalid Deny or Pass rule
-denies everything. So an invalid `TierRule` has an `Invalid` as its only peer, no ports, and an action other than
-`PASS`. If the subject, tier or priority is invalid, the policy applies to every pod, its accept rules match nothing,
+denies everything. So an invalid rule is parsed into an Accept or Deny `TierRule` without ports, whose only peer is
+`Invalid`. If the subject, tier or priority is invalid, the policy applies to every pod, its accept rules match nothing,
 and its pass rules deny.
 
 The predecessors (v1alpha1) have the same semantics with other field names; `Dialect` describes the differences.

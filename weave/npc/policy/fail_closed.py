@@ -1,6 +1,6 @@
 """Make policy rules fail closed while host IPs or services are still unknown. No I/O.
 
-Other rules, and other peers of the same rule, keep their meaning.
+Only the peers that depend on the unknown host IPs or services are changed; the rest of each rule stays the same.
 """
 
 from collections.abc import Callable, Sequence
@@ -32,8 +32,8 @@ Substitute = Callable[[Peer, bool], Sequence[Peer]]
 def _without_hosts(peer: Peer, allows: bool) -> Sequence[Peer]:
     """Return the fail-closed replacement for a rule's peer while the IPs of hosts are unknown.
 
-    Any external IP may then belong to a host. So in an allow rule, a peer that matches only external IPs is removed. In
-    a deny rule, a host peer also matches all external IPs.
+    Any IP outside the pod network may then belong to a host. So an allow rule loses each CIDR or domain peer that must
+    not match hosts. In a deny rule, a host or node peer is widened to all IPs outside the pod network.
     """
     if allows:
         return () if isinstance(peer, OutsidePeer) and not peer.matches_mesh_addresses else (peer,)

@@ -1,8 +1,8 @@
 """Validate the type and size of fields in decoded JSON and YAML, and raise `ManifestError` for invalid ones.
 
 Absent and null fields are equivalent, as in Kubernetes; this does not apply to label keys. If the caller lists the
-known fields, an unknown field is an error, because it may restrict the meaning of the others. Error messages name the
-field by its path, and quote and truncate text from the input.
+known fields, an unknown field is an error, because ignoring it could make a policy match more than intended. Error
+messages name the field by its path, and quote and truncate text from the input.
 """
 
 import re

@@ -106,7 +106,7 @@ class Mentions:
 
 
 def mentions_of(clusters: Iterable[Cluster]) -> Mentions:
-    """Collect the label keys, namespaces, CIDR blocks, ports and domains that the clusters' policies refer to."""
+    """Collect the label keys, namespaces, CIDR blocks, ports and domains that any policy in `clusters` refers to."""
     found = Mentions()
     for cluster in clusters:
         for policy in cluster.policies.values():
@@ -258,7 +258,7 @@ class _Blocks:
         return tuple(index for index, (mask, network) in enumerate(self._numbers) if number & mask == network)
 
     def pieces(self) -> Iterator[EndGroup]:
-        """Yield an endpoint group for each CIDR block that is not fully covered by more specific blocks."""
+        """Yield an endpoint group for each CIDR block that has addresses outside the more specific blocks within it."""
         for index, block in enumerate(self.blocks):
             free = int(block.network_address)
             for inner in self.blocks[index + 1:]:

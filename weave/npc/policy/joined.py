@@ -1,8 +1,8 @@
 """Resolve selectors with the label `io.cilium.k8s.policy.cluster` to local pods and to IPs of other clusters. No I/O.
 
 Routers announce the labels of containers, but not namespace labels, service accounts or the labels of Kubernetes pods.
-A condition on such a label fails closed: it is false in an allow rule, and true in a deny rule. A deny rule also
-matches every address of other clusters for which no endpoint is known yet.
+For another cluster's endpoints, a condition on unannounced data fails closed: it is false in an allow rule, and true in
+a deny rule. A deny rule also matches every address of other clusters for which no endpoint is known yet.
 """
 
 from weave.addresses import IPAddress
@@ -22,7 +22,11 @@ from weave.npc.policy.selectors import EVERYTHING, fulfils, selects
 
 
 def local_peers(peer: ClusterPeer, identity: ClusterIdentity) -> tuple[Peer, ...]:
-    """Return the ordinary peers that a peer stands for. Without `--cluster-name`, a condition on it fails closed."""
+    """Return the peers for the local pods that a `ClusterPeer` selects.
+
+    Without `--cluster-name`, a condition on the cluster name fails closed: it matches nothing in an allow rule, and
+    everything in a deny rule.
+    """
     if not identity.name:
         return ALL_PEERS if peer.is_denied and peer.clusters.requirements else ()
     return (peer.pods,) if _selects_cluster(peer, identity.name) else ()
@@ -36,7 +40,10 @@ def may_select_others(peer: ClusterPeer, identity: ClusterIdentity) -> bool:
 
 
 def listed_addresses(peer: ClusterPeer, cluster: Cluster) -> frozenset[IPAddress]:
-    """Return the IPs of other clusters that an allow rule matches, or that a deny rule is known not to match."""
+    """Return IPs of other clusters: for an allow rule those that the peer matches, for a deny rule the exceptions.
+
+    The exceptions are the IPs that the peer is known not to match.
+    """
     matched: set[IPAddress] = set()
     others: set[IPAddress] = set()
     for endpoint in cluster.joined_endpoints:

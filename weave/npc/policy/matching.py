@@ -120,7 +120,7 @@ class Policies:
         return self._backends[peer]
 
     def listed(self, peer: ClusterPeer) -> frozenset[IPAddress]:
-        """Return the cached result of `listed_addresses`."""
+        """Return the IPs of other clusters that `listed_addresses` computes for a peer; the result is cached."""
         if peer not in self._listed:
             self._listed[peer] = listed_addresses(peer, self.cluster)
         return self._listed[peer]

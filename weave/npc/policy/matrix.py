@@ -58,9 +58,9 @@ class Matrix:
 
     def requests_over(self, index: int, port: int,
                       direction: Direction) -> tuple[Bits, Sequence[tuple[str, ContentPattern, Bits]]]:
-        """Return the peer groups whose traffic with the pod group `index` on a TCP port is subject to HTTP rules.
+        """Return the peer groups that HTTP rules filter on one TCP port of pod group `index`, and those rules.
 
-        The second return value lists tuples: (policy name, request pattern, peer groups to which the pattern applies).
+        The groups are a bit set. Each rule is (policy name, request pattern, peer groups to which the pattern applies).
         Call this only if a NetworkPolicy selects the pod group in this direction.
         """
         pod, ports = self.groups[index].end.pod, PortGroup(Protocol.TCP, ((port, port),))
@@ -149,7 +149,7 @@ class Matrix:
         return opened
 
     def _matched(self, rule: PolicyRule | TierRule, index: int) -> Bits:
-        """Return the bit set of the groups that match a rule's peers. `index` is the pod group that has the rule."""
+        """Return the bit set of the endpoint groups that a rule's peers match, when applied to pod group `index`."""
         pod = self.groups[index].end.pod
         assert pod is not None
         if rule.peers is None:
@@ -200,7 +200,10 @@ class Matrix:
 
     def _over(self, selected: Sequence[Port | Invalid] | None, index: int, ports: PortGroup,
               direction: Direction) -> Bits:
-        """Return the bit set of the peer groups for which a rule's ports (`selected`) include the group `ports`."""
+        """Return the bit set of peer groups for which a rule's port list, `selected`, matches the port group `ports`.
+
+        The result depends on the peer only for named ports in an egress rule.
+        """
         if selected is None:
             return self._all
         found = 0
@@ -250,5 +253,5 @@ def reported_destinations(groups: Sequence[EndGroup], index: int) -> Bits:
 
 
 def same_ends(one: Cluster, policies: Cluster) -> Cluster:
-    """Return a copy of the cluster `one` that has the policies of the cluster `policies`."""
+    """Return a copy of `one` whose policies are taken from a second `Cluster`, the argument `policies`."""
     return replace(one, policies=policies.policies, cluster_policies=policies.cluster_policies)

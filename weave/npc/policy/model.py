@@ -405,7 +405,7 @@ class Key:
 
 @dataclass(frozen=True, slots=True)
 class ClusterIdentity:
-    """The local cluster's place among joined clusters. All fields are empty without `--cluster-name`."""
+    """The local cluster's name and IP ranges, for joining clusters. All fields are empty without `--cluster-name`."""
 
     name: str = ""
     ranges: tuple[IPNetwork, ...] = ()
@@ -414,13 +414,13 @@ class ClusterIdentity:
 
     @property
     def other_ranges(self) -> tuple[BlockPeer, ...]:
-        """Return the addresses that are reserved for other clusters, whether or not a cluster has joined."""
+        """Return the IP ranges reserved for other clusters: `--network-range` minus the local cluster's ranges."""
         return tuple(BlockPeer(network, self.ranges) for network in self.network_ranges)
 
 
 @dataclass(frozen=True, slots=True)
 class JoinedEndpoint:
-    """An interface of a container, pod or host of another cluster. No local policy has it as its subject."""
+    """An interface of a container, pod or host in another cluster. Local policies can match it only as a peer."""
 
     cluster: str
     addresses: tuple[IPAddress, ...]

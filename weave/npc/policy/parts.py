@@ -25,7 +25,7 @@ def parse_block(value: object, where: str) -> IPNetwork:
 
 
 def parse_block_peer(value: object, where: str) -> BlockPeer:
-    """Parse a block with its exceptions."""
+    """Parse an `ipBlock`: a `cidr`, and the subnets in its `except` list."""
     read = fields(value, where, ("cidr", "except"))
     block = parse_block(read.get("cidr"), f"{where}.cidr")
     excepts = [parse_block(entry, f"{where}.except[{index}]")

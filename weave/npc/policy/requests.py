@@ -4,9 +4,10 @@ A pattern is a regular expression that must match the whole field. The CLI evalu
 with PCRE. So only the syntax on which Python, PCRE and Envoy agree is accepted: letters, escaped punctuation, `.`,
 character classes, groups, alternatives and repetitions.
 
-As in Cilium, `path` is matched against the path with its query. The server gets the request unchanged, so matching
-normalises the path only as all servers do: percent-encoded characters are decoded, and `//` and `/./` become `/`. Only
-a dot in a pattern matches an encoded `/` or `?`. An ambiguous path matches only the patterns that allow every path.
+As in Cilium, `path` is matched against the path with its query. The server gets the request unchanged, so the path is
+normalised for matching only in the steps that all servers share: percent-encoded characters are decoded, and `//` and
+`/./` become `/`. An encoded `/` or `?` (`%2F`, `%3F`) is matched only by the wildcard `.`. An ambiguous path matches
+only the patterns that allow every path.
 """
 
 import re
@@ -127,8 +128,8 @@ def unrolled_length(expression: str) -> int:
 def confined(pattern: str, excluded: str) -> str:
     """Restrict a regex so that it cannot match any character in `excluded`.
 
-    The HTTP proxy joins a request's fields into one string, and a match must not extend into the next field. A
-    negated class also excludes `PLACEHOLDER`.
+    The HTTP proxy joins a request's fields into one string, and a match must not extend into the next field. A negated
+    character class also excludes `PLACEHOLDER`, which stands for an encoded `/` or `?` in a path.
     """
     def confine(token: re.Match[str]) -> str:
         if token["any"]:

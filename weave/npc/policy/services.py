@@ -13,7 +13,7 @@ from weave.npc.policy.selectors import make_selector, selects
 
 @dataclass(frozen=True, slots=True)
 class ServiceBackends:
-    """The backends of some services."""
+    """The backends of the services that a `toServices` peer matches, as pod selectors and IP addresses."""
 
     pods: tuple[tuple[str, Selector], ...]
     """The namespace and the pod selector of each service that has a selector."""

@@ -1,7 +1,8 @@
 """Compile the policies of a cluster to a ruleset for the pods of this host. No I/O, and fast after small changes.
 
-Only policies that apply to a pod of this host become rules. The profile of a pod consists of the tier Admin, then each
-NetworkPolicy that selects it, then a final denial. If no NetworkPolicy selects it, the tier Baseline follows instead.
+Only policies that apply to a pod of this host become rules. A pod's chain evaluates the Admin tier, then each
+NetworkPolicy that selects the pod, and then denies. If no NetworkPolicy selects the pod, the Baseline tier follows the
+Admin tier instead.
 
 The compiler caches its results for each policy, selector and local pod, by object identity, so that the change of one
 pod is cheap. A new compiler returns the same ruleset for the same cluster.
@@ -53,7 +54,7 @@ CLUSTER_NAME_SERVERS = PodAddresses("kube-system", None, Selector((
 
 @dataclass(frozen=True, slots=True)
 class LocalPods:
-    """The endpoints of this host."""
+    """The pods and the other endpoints on this host, with their IP addresses."""
 
     pods: Mapping[Key, tuple[IPAddress, ...]] = field(default_factory=dict)
     """The local pods that the source has reported, with their actual addresses."""
@@ -73,7 +74,7 @@ class _Profile:
 
     @property
     def has_domains(self) -> bool:
-        """Return whether any of these policies has an egress rule with domain names."""
+        """Return whether any policy in this profile has an egress rule with domain names."""
         peers = (*(peer for tiered in (*self.admin, *self.baseline) for rule in tiered.egress for peer in rule.peers),
                  *(peer for policy in self.policies for rule in policy.egress or () for peer in rule.peers or ()))
         return any(isinstance(peer.addresses if isinstance(peer, OutsidePeer) else peer, DomainPeer) for peer in peers)
@@ -91,7 +92,7 @@ _Identity = tuple[Direction, int, tuple[tuple[int, ...], ...]]
 
 @dataclass(frozen=True, slots=True)
 class _LocalPod:
-    """The compiled form of a local pod. Successive rulesets share its strings, which makes comparing them fast."""
+    """A local pod's addresses in nft syntax, and its policies. Rulesets share these strings, so they compare fast."""
 
     pod: Pod | None
     addresses: tuple[IPAddress, ...]
@@ -103,7 +104,7 @@ class _LocalPod:
 
 @dataclass(eq=False, slots=True)
 class _Structure:
-    """The part of a ruleset that does not depend on addresses."""
+    """The chains and set definitions of a ruleset: the part that stays the same when pod addresses change."""
 
     profiles: Mapping[_Identity, _Profile] = field(default_factory=dict)
     """The compiled profiles. They are kept alive so that their identities stay unique."""

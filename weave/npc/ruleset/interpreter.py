@@ -58,7 +58,7 @@ class DirectionOutcome:
 
 
 def trace(rules: PolicyRuleset, packet: FirstPacket, direction: Direction) -> DirectionOutcome:
-    """Evaluate the rules for one direction."""
+    """Simulate the nftables rules of one direction (ingress or egress) for a packet, and return the verdict."""
     address = packet.source if direction is Direction.EGRESS else packet.destination
     profile = rules.dispatch.get(map_name(direction, address.version), {}).get(str(address))
     if profile is None:
@@ -74,7 +74,7 @@ _Decided = tuple[NftRule, tuple[str, ...]]
 
 
 def _run(rules: PolicyRuleset, chain: PolicyChain, packet: FirstPacket, tags: tuple[str, ...]) -> _Decided | None:
-    """Return the outcome of a chain, with the tags of earlier log rules; None if it ends without a verdict."""
+    """Run a packet through a chain; return the deciding rule and the tags logged so far, or None without a verdict."""
     assert chain.family == packet.source.version
     for rule in chain.rules:
         if not all(_matches(rules, match, packet) for match in rule.matches):

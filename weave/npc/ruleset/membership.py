@@ -261,7 +261,7 @@ def _changed(old: Mapping[Name, Value], new: Mapping[Name, Value]) -> Iterator[N
 
 
 def _remove(index: dict[Name, dict[Entry, Value]], place: Name, entry: Entry) -> None:
-    """Remove an entry from an index, and remove its bucket if that becomes empty."""
+    """Remove `entry` from `index[place]`, and delete `index[place]` if it is then empty."""
     index[place].pop(entry, None)
     if not index[place]:
         del index[place]

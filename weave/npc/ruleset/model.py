@@ -5,9 +5,10 @@ in the map `ingress4/6`. An address in neither map is unrestricted.
 
     map ──► profile ──► tier Admin ──► policies ──► deny, or tier Baseline
 
-A profile is the ordered set of policies for a pod in one direction. Pods with the same policies share it. The names of
-chains and sets below the maps contain a hash of their contents. So equal names mean equal contents, and a changed chain
-is added under a new name before the old one is removed. Elements are texts in the syntax of nft.
+A profile is the ordered set of policies for a pod in one direction. Pods with the same policies share it. The name of
+each chain or set that the maps refer to, directly or indirectly, contains a hash of its contents. So equal names mean
+equal contents, and a changed chain is added under a new name before the old one is removed. Set elements are strings in
+nft syntax.
 """
 
 from collections.abc import Mapping

@@ -4,9 +4,9 @@ In the table `inet weave-npc`, the forward hook applies the source's egress poli
 policies. Both must accept the packet. The input hook applies egress policies to a pod that connects to its host. The
 table `bridge weave-npc` limits which addresses may send and receive on container ports (`admission`).
 
-Every packet is filtered, not only the first of a connection, and always by its conntrack entry: `ct original` is the
-initiator, and `ct reply ... saddr` is the real destination after DNAT. So replies get the verdict of their connection,
-and a connection that a new policy denies is cut at its next packet in either direction.
+Every packet is filtered, not only the first of a connection. The rules match the addresses in the conntrack entry:
+`ct original` is the initiator, and `ct reply ... saddr` is the real destination after DNAT. So replies get the verdict
+of their connection, and a connection that a new policy denies is cut at its next packet in either direction.
 
 Chain and set names are constants or hashes. Untrusted text reaches nft only in comments, which `_quoted` sanitises.
 """
@@ -204,9 +204,9 @@ def _name_replies(ruleset: PolicyRuleset, *, is_learning: bool) -> Iterator[str]
 
 
 def _multicast(chain: str, bridge: str, *, multicast: bool) -> Iterator[str]:
-    """Allow or deny all multicast, because policies cannot select multicast receivers.
+    """Yield rules that accept or drop all multicast, because policies cannot select multicast receivers.
 
-    The rule matches the address first, because matching an interface name is slower.
+    Each rule tests the destination IP before the interface name, because comparing a name is slower.
     """
     for family in FAMILIES:
         yield f"add rule {chain} {_PROTOCOL[family]} daddr {_MULTICAST[family]} iifname {_quoted(bridge)} " + (

@@ -100,7 +100,7 @@ _Peers = Mapping[IPNetwork, int]
 
 
 def _plan(everything: Policies, local: LocalPods, direction: Direction) -> tuple[_Ports, _Peers, frozenset[str]]:
-    """Return, for one direction, the HTTP rules of each port, the peer groups, and the domain names in use."""
+    """Return one direction's HTTP rules by pod IP and port, each CIDR's peer group, and the rules' domain names."""
     cluster = everything.cluster
     found: list[tuple[IPAddress, int, Pod]] = []
     relevant: dict[Key, NetworkPolicy] = {}

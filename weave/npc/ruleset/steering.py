@@ -16,8 +16,8 @@ such a connection only if it has the mark that `leaving` and `calling` set:
 
 The proxy's connection to a local server bypasses conntrack, because NAT and policy have already handled the client's
 connection. After the SYN, the proxy's packets to that server also bypass the bridge, which saves a tenth of the proxy's
-CPU time. A local server gets a copy of the client's SYN as a probe. If the server refuses the probe, the client gets
-that RST instead of the proxy's SYN-ACK, so a service can retry another backend.
+CPU time. To test whether a local server is listening, the rules send it a copy of the client's SYN. If the server
+answers with a RST, the client gets that RST instead of the proxy's SYN-ACK, so a service can retry another backend.
 
 Dynamic sets track the proxied connections, so that a rule change does not interrupt them. If the proxy exits, its
 device disappears and the packets are dropped. `steering_support` generates the `inet` and `bridge` tables.
@@ -175,7 +175,7 @@ def _chains(new: Steering) -> dict[str, list[str]]:
 
 
 def _entering() -> list[str]:
-    """Return the rules for frames that leave the bridge towards a container or a tunnel."""
+    """Return the rules for frames on their way into a container or a tunnel, as they leave the bridge."""
     return [
         "meta l4proto != tcp accept",
         *_per_family(f"{has_mark(FROM_PROXY)} {{request}} @back{{v}} goto to_proxy"),

@@ -3,9 +3,9 @@
 The redirect rules (module `steering`) have no access to conntrack, so the `inet` table passes them the connection state
 as packet marks.
 
-The proxy must evaluate a masqueraded client by its original address, as the policy rules do. So the `inet` table
-restores that address after SNAT. The redirect rules and the proxy then repeat the SNAT towards the server, and reverse
-it in the replies.
+The proxy must see a masqueraded client's original address, as the policy rules do. So the `inet` table restores that
+address after SNAT. The redirect rules and the proxy then repeat the SNAT towards the server, and reverse it in the
+replies.
 """
 
 from collections.abc import Iterable, Iterator
@@ -54,7 +54,7 @@ def _recreate(table: TableName, *chains: str) -> Iterator[str]:
 
 
 def host_lines(new: Steering) -> Iterator[str]:
-    """Yield the commands that replace the `inet` table."""
+    """Yield the nft commands that replace the `inet` table, which marks packets for the HTTP proxy's redirect rules."""
     yield from _recreate(OWN, "untracked", "proxied", "unmark", "own", "restore_source")
     yield f"add rule {OWN} untracked {has_mark(PROXY_TO_LOCAL)} notrack"
     yield f"add rule {OWN} proxied {has_mark(FROM_PROXY)} ct mark set ct mark | {FROM_PROXY}"

@@ -37,7 +37,7 @@ _CHANGES_OTHERS = ("namespace", "namePrefix", "nameSuffix", "commonLabels", "lab
 
 
 def place_for(files: Mapping[str, Set[ObjectKey]], name: str, objects: Set[ObjectKey]) -> str:
-    """Return the name of the policy file that already defines these objects, or `name` if there is no such file.
+    """Return the policy file in which to save `objects`: the file that already defines any of them, or else `name`.
 
     Raise `LocalError` if overwriting that file would delete other objects, or if several files define the objects.
     """
@@ -72,9 +72,9 @@ class FileContents:
 
 
 def read_objects(data: bytes, *, is_json: bool, namespace: str = DEFAULT_NAMESPACE) -> FileContents:
-    """Return the objects of a file; raise a one-line `ManifestError` if a possible policy cannot be parsed.
+    """Parse a manifest file; raise a one-line `ManifestError` if an unparsable part might be a policy.
 
-    Objects that name no namespace are in `namespace`.
+    `namespace` is the default for objects without `metadata.namespace`.
     """
     try:
         documents = list(read_documents(decode(data), is_json=is_json))

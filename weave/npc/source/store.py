@@ -123,7 +123,7 @@ class PolicyStore:
     """The objects that changed since `_cluster` was built, with their values in `_cluster`."""
 
     def apply(self, changes: Sequence[SourceChange]) -> bool:
-        """Apply changes; return whether the rules may need to change."""
+        """Apply the source's changes to the stored objects; return whether the ruleset must be recompiled."""
         matters = False
         for change in changes:
             match change:
