@@ -81,7 +81,7 @@ def connect(path: str) -> sqlite3.Connection:
 
 
 def _open_engine(file: DatabaseFile, steps: Sequence[Migration]) -> tuple[Engine, int]:
-    """Return the engine of the database and the number of rows, after verifying every row's checksum."""
+    """Open or create the database and verify every row's checksum; return its `Engine` and the row count."""
     if sqlite3.sqlite_version_info < OLDEST_SQLITE:
         raise file.failed(f"SQLite {sqlite3.sqlite_version} is too old; version 3.37 or newer is needed")
     files.ensure_database(file, lambda path: _fill(path, file, steps))

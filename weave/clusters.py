@@ -24,7 +24,7 @@ _NAME = re.compile(rf"(?=.{{1,{MAX_NAME_CHARACTERS}}}\Z)[a-z0-9]([-a-z0-9]*[a-z0
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """The name of a cluster, and the ranges in which other clusters reach its containers."""
+    """A cluster's name, and the IP ranges through which other clusters address its containers."""
 
     name: str
     ranges: tuple[IPNetwork, ...] = ()
@@ -34,7 +34,7 @@ class Cluster:
         return " ".join([self.name, *map(str, self.ranges)])
 
     def within_families(self, network_ranges: Iterable[IPNetwork]) -> "Cluster":
-        """Return this cluster without the ranges of address families that `network_ranges` lacks."""
+        """Return a copy of this cluster that keeps only the address families found in `network_ranges`."""
         versions = {network.version for network in network_ranges}
         return Cluster(self.name, tuple(range_ for range_ in self.ranges if range_.version in versions))
 
@@ -48,9 +48,10 @@ def check_cluster_name(name: str) -> str:
 
 
 def free_range(wanted: IPNetwork, network: IPNetwork, taken: Sequence[IPNetwork]) -> IPNetwork | None:
-    """Return a part of `network` that overlaps no taken range, and is as large as `wanted` if possible.
+    """Return a subnet of `network` that overlaps no range in `taken`, preferably of the same size as `wanted`.
 
-    The result is at most half of `network`, so that other clusters can join. Return None if no part is large enough.
+    The result is at most half of `network`, so that other clusters can join. Return None if no free subnet is large
+    enough.
     """
     shortest = max(wanted.prefixlen, network.prefixlen + 1)
     longest = max(shortest, network.max_prefixlen - (MIN_FREE_ADDRESSES - 1).bit_length())

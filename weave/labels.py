@@ -38,12 +38,12 @@ def pod_of(labels: Labels) -> tuple[str, str] | None:
 
 
 def workload_of(name: str) -> str:
-    """Return the workload name for a pod name (`NAMESPACE/POD`); return any other name unchanged."""
+    """Strip the replica suffix from `NAMESPACE/POD` to get the workload's name; return other names unchanged."""
     return _REPLICA.sub("", name) if "/" in name else name
 
 
 def namespaced(labels: Labels, container: str) -> tuple[str, str]:
-    """Return a container's policy namespace and name. A container outside Kubernetes is treated as a pod."""
+    """Return the namespace and pod name under which network policies see a container, even outside Kubernetes."""
     return pod_of(labels) or (labels.get(NAMESPACE) or DEFAULT_NAMESPACE, container)
 
 

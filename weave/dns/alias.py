@@ -35,7 +35,7 @@ class Alias:
         return self.query.qtype in _ADDRESSES
 
     def leading_to(self, target: bytes) -> "Alias":
-        """Return a copy with the CNAME chain extended to `target`."""
+        """Return a copy of this alias whose CNAME chain is extended to `target`."""
         return replace(self, target=target, via=(*self.via, self.target))
 
     @property

@@ -57,7 +57,7 @@ class Bursts:
         """The number of replies that are not sent yet."""
 
     def receive(self, now: float = 0) -> Iterator[tuple[int, bytes, str]]:
-        """Yield the index, payload and source address of each received datagram that has no cached reply.
+        """Receive a batch of datagrams; for each one without a cached reply, yield its index, payload and source.
 
         Raise `OSError` if the socket fails.
         """
@@ -81,7 +81,7 @@ class Bursts:
             yield place, bytes(data[at:at + length]), socket.inet_ntop(family, name[address])
 
     def reply(self, place: int, reply: bytes) -> None:
-        """Queue the reply to the datagram at this index for `send`."""
+        """Queue a reply to the datagram at index `place` of the received batch. `send` transmits the queued replies."""
         replies, index = self._replies, self._waiting
         at, length = index * EDNS_UDP_BYTES, len(reply)
         replies.data[at:at + length] = reply
@@ -102,7 +102,7 @@ class Bursts:
         return lost
 
     def source(self, place: int) -> Source:
-        """Return the source address and port of the datagram at this index."""
+        """Return the source address and port of the datagram at index `place` of the received batch."""
         name = self._names[place * NAME_BYTES:(place + 1) * NAME_BYTES]
         if self._family == socket.AF_INET:
             port, address = _IPV4.unpack_from(name)

@@ -250,7 +250,7 @@ class Catalogue:
         return FOREIGN
 
     def single_label(self, name: Labels, qtype: int) -> LookupResult:
-        """Look up a single label as a name in the weave domain."""
+        """Look up a single-label name such as `db` by appending the weave domain."""
         return self._at(name + self.apex, self.apex, qtype)
 
     def addresses(self, fqdn: str) -> list[IPAddress]:
@@ -270,10 +270,11 @@ class Catalogue:
         return sorted(live, key=lambda a: (a.version, a))
 
     def in_networks(self, name: Labels, networks: Collection[str], named: Collection[str] | None = None) -> list[Found]:
-        """Resolve a name in the weave domain to its reachable addresses within these networks.
+        """Resolve a name in the weave domain to its reachable addresses within the Docker `networks`.
 
         If no address is found, try the name as NAME.NETWORK, such as `db.shop_back`. `named` lists the allowed values
-        of NETWORK. None allows any network, and also searches the joined clusters.
+        of NETWORK. If `named` is None, any NETWORK is allowed, and the joined clusters are searched last, provided that
+        `networks` includes `COMMON`.
         """
         found = self._preferred(
             [(owner, address) for owner, address in self._live(name) if self.network_of(address) in networks])
@@ -289,7 +290,7 @@ class Catalogue:
         return [Found(address, owner == self._me) for owner, address in found]
 
     def _in_clusters(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
-        """Resolve a name that is qualified with the local cluster, or that belongs to a joined cluster."""
+        """Resolve a name such as `db.east` that has the local cluster's label, or else look in the joined clusters."""
         plain = self._unqualified(name)
         if plain is None:
             return [] if name == self.name_server else self.joined.addresses(name)
@@ -378,7 +379,7 @@ class Catalogue:
         return {entry.fqdn for _, entry in self._live_entries(reverse)} or self.joined.names(reverse)
 
     def _preferred(self, found: list[tuple[PeerName, IPAddress]]) -> list[tuple[PeerName, IPAddress]]:
-        """Return the service IPs among these addresses. If there are none, return all addresses."""
+        """Return only the service IPs in `found`, or all of `found` if it has no service IP."""
         services = [item for item in found if item[1] in self._service_addresses] if self._service_addresses else []
         return services or found
 

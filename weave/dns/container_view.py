@@ -28,7 +28,7 @@ class ContainerView:
         self._turns = count()
 
     def reply(self, data: bytes, networks: Collection[str]) -> bytes | None:
-        """Return the reply to a query of a container in these networks; None if Docker should answer."""
+        """Answer a DNS query from a container on `networks`; return None if Docker's resolver should answer."""
         try:
             query = parse_query(data)
         except (NotAQuery, BadQuery):
@@ -79,7 +79,10 @@ class ContainerView:
         return Reply(rcode, is_authoritative=True, authority=(soa,))
 
     def _encode(self, query: Query, reply: Reply) -> bytes:
-        """Encode the reply, omitting records that do not fit. Clear TC, because a TCP retry would go to Docker."""
+        """Encode the reply, omitting records that do not fit.
+
+        The TC bit is cleared, because the client's retry over TCP would reach Docker's resolver instead of weave.
+        """
         encoded = bytearray(encode_reply(query, reply, query.udp_limit))
         encoded[TC_AT] &= ~TC_BIT
         return bytes(encoded)

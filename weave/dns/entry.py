@@ -53,7 +53,7 @@ def decode_name_entry(key: bytes, value: bytes) -> NameEntry:
 
 
 def check_registration(container: str, address: IPAddress) -> None:
-    """Raise `LocalError` for a container id or an address that peers would refuse."""
+    """Raise `LocalError` if other peers would reject a DNS record with this container id or address."""
     if len(container) > MAX_CONTAINER_ID or not container.isprintable():
         raise LocalError(f"the container id {container[:40]!r} must be at most {MAX_CONTAINER_ID} printable characters")
     if is_misleading(address):

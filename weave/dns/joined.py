@@ -16,7 +16,11 @@ _EntryKey = tuple[PeerName, bytes]
 
 
 class JoinedNames:
-    """Stores the names of other clusters, each under its plain name, its qualified name and its reverse name."""
+    """Indexes the DNS records of other clusters.
+
+    Each record is found by its plain name (`db.weave.local`), by its cluster-qualified name (`db.east.weave.local`),
+    and by the reverse name of its address.
+    """
 
     def __init__(self, domain: str) -> None:
         self.reachable: frozenset[PeerName] = frozenset()
@@ -29,7 +33,7 @@ class JoinedNames:
         """The number of indexed names in the subdomains of each name."""
 
     def put(self, owner: PeerName, key: bytes, cluster: str, entry: NameEntry) -> None:
-        """Add an entry. Ignore a name outside the weave domain, or a name that is too long once it is qualified."""
+        """Add a DNS record, unless its name is outside the weave domain or too long with the cluster label added."""
         self.remove(owner, key)
         qualified = f"{entry.fqdn.removesuffix(self._domain)}{cluster}.{self._domain}"
         if not entry.fqdn.endswith(f".{self._domain}") or not is_registrable(qualified):
@@ -40,7 +44,7 @@ class JoinedNames:
             self._below.update(name[depth:] for depth in range(1, len(name)))
 
     def remove(self, owner: PeerName, key: bytes) -> None:
-        """Remove an entry, if it exists."""
+        """Remove the DNS record that the peer `owner` gossiped under `key`, if it exists."""
         for name in self._entries.pop((owner, key), ()):
             del self._nodes[name][owner, key]
             if not self._nodes[name]:
@@ -55,10 +59,10 @@ class JoinedNames:
         return name in self._nodes or name in self._below
 
     def addresses(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
-        """Return the addresses of a plain or qualified name, each with its host."""
+        """Resolve a name, with or without its cluster label, to (peer, address) pairs. Skip unreachable peers."""
         return [(owner, entry.address) for (owner, _), entry in self._nodes.get(name, {}).items()
                 if owner in self.reachable]
 
     def names(self, reverse: Labels) -> set[str]:
-        """Return the qualified names of the address that has this reverse name."""
+        """Resolve a reverse name to cluster-qualified names such as `db.east.weave.local`. Skip unreachable peers."""
         return {entry.fqdn for (owner, _), entry in self._nodes.get(reverse, {}).items() if owner in self.reachable}

@@ -45,9 +45,9 @@ class ListenAddress:
         serve: Callable[[Sockets], Awaitable[None]],
         on_problem: Callable[[IPAddress, str | None], None],
     ) -> None:
-        """`serve` is the callback that answers queries until it is cancelled or a socket fails.
+        """Create the listener without binding its sockets.
 
-        The callback must not close the sockets.
+        The callback `serve` answers queries until it is cancelled or a socket fails. It must not close the sockets.
         """
         self.problem: str | None = None
         """The error message while DNS cannot be served at this address; otherwise None."""

@@ -3,7 +3,7 @@
 A plain query (one question, at most an OPT record without options) is parsed here in about two microseconds. For all
 other queries, dnslib parses the additional section, and this module catches all dnslib errors. An invalid message
 raises `NotAQuery` if it must be ignored, or `BadQuery` if it needs an error reply from `encode_error`. Replies are
-encoded here.
+encoded here. The message layout, with the byte offset before each field:
 
      0  id      2  flags   4  QDCOUNT 6  ANCOUNT 8  NSCOUNT 10 ARCOUNT
     12  question: name, type, class; then records: name, type, class, TTL, length, data

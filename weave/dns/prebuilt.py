@@ -80,9 +80,9 @@ class PrebuiltTable:
     def serve(self, descriptor: int, queries_at: int, replies_at: int, now: float) -> tuple[int, list[int]]:
         """Receive batches of queries and answer them from the cache; stop at the first batch with a cache miss.
 
-        Return the size of the last batch and the indexes of its cache misses. The size is 0 if no queries remain, and
-        -1 after an error (see `ctypes.get_errno()`). The caller must send the replies to that batch's cache hits from
-        the reply buffer.
+        Return the number of queries in the last batch, and the indexes of its cache misses. The number is 0 if no
+        queries remain, and -1 after an error (see `ctypes.get_errno()`). The replies to that batch's cache hits are
+        left in the buffer at `replies_at`, and the caller must send them.
         """
         count = self._library.serve(self._at, descriptor, queries_at, replies_at, now)
         return count, self._head.others[:self._head.other_count] if count > 0 else []

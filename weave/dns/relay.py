@@ -218,7 +218,7 @@ def servfail(query: Query) -> bytes:
 
 
 def _that_fit(reply: UpstreamReply, limit: int) -> tuple[list[int], int]:
-    """Return how many records of each DNS section fit within the size limit, and where the last record ends."""
+    """Return how many records of each DNS section fit into `limit` bytes, and the offset at which they end."""
     last = HEADER_BYTES + reply.question_bytes
     counts = []
     is_full = False

@@ -32,7 +32,7 @@ class UpstreamServers:
         return self._reconcile()
 
     def avoid(self, ours: Collection[str]) -> bool:
-        """Exclude the local listen addresses; return whether that changed the server list."""
+        """Exclude the local listen addresses from the upstream servers; return whether the server list changed."""
         self._ours = frozenset(ours)
         return self._reconcile()
 

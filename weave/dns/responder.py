@@ -74,7 +74,7 @@ class Prebuilt:
 
 
 class Responder:
-    """Decides the replies. All sockets of a server share one responder."""
+    """Decides whether to answer, refuse or forward each DNS query. All sockets of a server share one responder."""
 
     def __init__(self, catalogue: Catalogue, *, clients: Sequence[IPNetwork] = (),
                  table: PrebuiltTable | None = None) -> None:
@@ -108,7 +108,8 @@ class Responder:
     def datagram(self, data: bytes, source: str) -> bytes | AskUpstream | None:
         """Handle one UDP query from `source`; return the reply, a query to forward upstream, or None to ignore it.
 
-        Without the C reply cache, this method is the hot path, so a repeated query costs only one dictionary lookup.
+        Without the C reply cache, every UDP query passes through this method. It therefore answers a repeated query
+        with a single dictionary lookup.
         """
         self.refresh()
         prebuilt = self._prebuilt.get(data[2:])
@@ -118,7 +119,7 @@ class Responder:
         return self._reply(data, source, is_datagram=True)
 
     def stream(self, data: bytes, source: str) -> bytes | AskUpstream | None:
-        """Return the reply to one message of a TCP connection, the query to forward upstream, or None."""
+        """Handle one TCP query from `source`; return the reply, a query to forward upstream, or None to ignore it."""
         return self._reply(data, source, is_datagram=False)
 
     @property

@@ -55,7 +55,7 @@ class DnsServer:
         on_problem: Callable[[IPAddress, str | None], None] = lambda _address, _problem: None,
         rng: Random | None = None,
     ) -> None:
-        """`on_problem` is called with the error if a listen address fails, and with None when it recovers."""
+        """Create the server. `on_problem` gets the error when a listen address fails, and None when it recovers."""
         self._catalogue = catalogue
         self._config = config
         self._on_problem = on_problem
@@ -85,7 +85,7 @@ class DnsServer:
         self._changed.set()
 
     def set_rewritten(self, is_rewritten: bool) -> None:
-        """Record whether nftables redirects the DNS port (`port`) to `listen_port`. If not, bind both ports."""
+        """Record whether nftables redirects `port` to `listen_port`. Without that redirect, both ports are bound."""
         if is_rewritten != self._is_rewritten:
             self._is_rewritten = is_rewritten
             self._changed.set()
@@ -161,7 +161,7 @@ class DnsServer:
             nursery.start_soon(served.run)
 
     async def _serve(self, forwards: trio.Nursery, sockets: Sockets) -> None:
-        """Serve one pair of sockets. `forwards` runs the UDP queries that are forwarded upstream."""
+        """Serve DNS on a UDP and a TCP socket. Tasks in the nursery `forwards` forward UDP queries upstream."""
 
         def on_forward(forward: AskUpstream, data: bytes, send: SendReply) -> None:
             self._forward_datagram(forwards, forward, data, send)

@@ -48,7 +48,7 @@ class Allocators:
     # --- requests ------------------------------------------------------------------------------------------------
 
     async def allocate(self, ident: str, subnet: IPNetwork | None = None) -> IPInterface:
-        """Allocate an address for `ident` in a subnet (None: the default of the first range); may block forever."""
+        """Allocate an address for `ident` in `subnet` (None: the first allocator's default); may block forever."""
         return await self.reserve(ident, subnet).settled()
 
     def reserve(self, ident: str, subnet: IPNetwork | None = None) -> Reservation:
@@ -111,7 +111,7 @@ class Allocators:
         return [service.view() for service in self._services.values()]
 
     def refused(self) -> Counter[str]:
-        """Return the counters of IPAM input from other peers that was rejected, by reason."""
+        """Return how many IPAM messages and gossip entries from other peers were rejected, by reason."""
         counts: Counter[str] = Counter()
         for service in self._services.values():
             if service.core is not None:
@@ -146,7 +146,7 @@ class Allocators:
             service.set_exclusions(networks, fixed)
 
     def assume_standalone(self) -> None:
-        """Record that this router has no configured peers, so that allocation can skip the startup sync."""
+        """Record that no peers are configured, so that allocation need not wait for a ring sync at startup."""
         for service in self._services.values():
             service.assume_standalone()
 
@@ -163,7 +163,7 @@ class Allocators:
             service.resync()
 
     def outdated(self, in_use: Sequence[IPAddress]) -> None:
-        """Record that the state file is stale, and which IPs the other peers report as in use on this host."""
+        """Mark the state file as stale. `in_use` lists the IPs that other peers report as in use on this host."""
         for family, service in self._services.items():
             service.outdated([int(address) for address in in_use if address.version == family])
 

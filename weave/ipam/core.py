@@ -87,7 +87,7 @@ class IpamCore(IpamStatus):
     # --- start and time ----------------------------------------------------------------------------------------------
 
     def start(self, now: float) -> list[Effect]:
-        """Publish the local ranges; call this once, before any other method."""
+        """Start the ring sync and gossip this peer's address ranges. Call this once, before any other method."""
         self.startup_sync.start(now, STALE_SYNC_TIMEOUT_S if self.space.may_be_copy else SYNC_GRACE_S, START_SETTLE_S)
         if self.space.may_be_copy:
             # an address that is released here may still be in use on the original host
@@ -98,7 +98,7 @@ class IpamCore(IpamStatus):
         return self._finish(now)
 
     def outdated(self, in_use: Iterable[int], now: float) -> list[Effect]:
-        """Record that the state file is stale, and which IPs the other peers report as in use on this host.
+        """Mark the state file as stale. `in_use` lists the IPs that other peers report as in use on this host.
 
         A state file is stale if it was restored from a backup, or copied to another machine (a clone). Allocation
         pauses for `CLONE_DETECTION_S`, which is long enough to detect a running clone.
@@ -138,7 +138,7 @@ class IpamCore(IpamStatus):
         return self._finish(now)
 
     def assume_standalone(self, now: float) -> list[Effect]:
-        """Record that this router has no configured peers, so that allocation can skip the startup sync.
+        """Record that no peers are configured, so that allocation need not wait for a ring sync at startup.
 
         The sync is not skipped if other peers own part of the range, because they may connect and have a newer ring.
         """
@@ -177,7 +177,7 @@ class IpamCore(IpamStatus):
         return self._attempt(request, lambda: self._serve(request, requests.allocation(ident, subnet)), now)
 
     def claim(self, request: int, ident: str, interface: IPInterface, now: float) -> list[Effect]:
-        """Allocate exactly this address to `ident`."""
+        """Allocate the specific address `interface` to `ident` (usually a container ID)."""
         requests = self.address_requests
         return self._attempt(request, lambda: self._serve(request, requests.claim(ident, interface)), now)
 
@@ -204,7 +204,7 @@ class IpamCore(IpamStatus):
         return self._finish(now)
 
     def prime(self, request: int, now: float) -> list[Effect]:
-        """Complete the request once the IPAM ring is initialized."""
+        """Queue a request that only waits for the IPAM ring; it is answered once the ring exists."""
         self.address_requests.waiting_for_ring.append(request)
         return self._finish(now)
 

@@ -24,7 +24,7 @@ class Persist:
 
 @dataclass(frozen=True, slots=True)
 class Publish:
-    """Set the local entry `key` in the gossip channel, or withdraw it with None."""
+    """An effect that sets this peer's gossip entry `key`. A value of None withdraws the entry."""
 
     key: bytes
     value: bytes | None
@@ -40,7 +40,7 @@ class SendTo:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """Return the result of a local request to its caller."""
+    """An effect that delivers the result of a local IPAM request to its caller."""
 
     request: int
     outcome: Outcome

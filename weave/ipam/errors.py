@@ -12,4 +12,4 @@ class AddressNotHeld(LocalError):  # noqa: N818 - a released name
 
 
 class Released(LocalError):  # noqa: N818 - a released name
-    """The container was released while its request for an address was pending."""
+    """A container's addresses were released while its request for an address was still pending."""

@@ -70,7 +70,7 @@ class RingMember:
             initial, EntryKeys(core.address_range), core.bootstrap, core.space, outbox)
 
     def start(self, now: float) -> None:
-        """Resume after a restart: publish the local ranges."""
+        """Resume after a restart: quarantine the taken-over ranges again, and gossip this peer's address ranges."""
         self.takeovers.quarantine_taken(now)
         self._advertisement.start(now)
         self.ownership.announce()
@@ -129,7 +129,7 @@ class RingMember:
     # --- gossip ------------------------------------------------------------------------------------------------------
 
     def ranges_changed(self, entries: Sequence[tuple[PeerName, RangeEntry]], now: float) -> None:
-        """Merge the ranges that peers publish, except those of other rings."""
+        """Merge the ring records that peers gossip. Ignore records with a different ring id."""
         local = [
             (owner, entry.block, entry.range) for owner, entry in entries
             if entry.range is None or entry.ring_id == self.ownership.initial.ring_id

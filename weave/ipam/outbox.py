@@ -14,7 +14,7 @@ from weave.names import PeerName
 
 
 class PendingEffects:
-    """The effects of the current event, and the entries that this peer has published."""
+    """Queues the side effects of the current IPAM event, and tracks the gossip entries that this peer has published."""
 
     def __init__(self, address_range: AddressRange) -> None:
         self.published: dict[bytes, bytes] = {}
@@ -28,7 +28,7 @@ class PendingEffects:
         self._rows.extend(changes)
 
     def publish(self, key: bytes, value: bytes | None) -> None:
-        """Publish a local entry, or withdraw it with None; do nothing if the entry is unchanged."""
+        """Queue an update of this peer's gossip entry `key`; None withdraws it. An unchanged value is skipped."""
         if self.published.get(key) == value:
             return
         if value is None:

@@ -43,7 +43,7 @@ class Ownership:
         self._update_owned()
 
     def announce(self) -> None:
-        """Publish all ranges that this peer is responsible for; call this after a restart."""
+        """After a restart, gossip this peer's ranges, and transferred ranges that the new owner does not gossip yet."""
         for range_ in self.ring.ranges():
             self._publish(range_.block)
 
@@ -112,7 +112,7 @@ class Ownership:
             self.space.own(local)
 
     def _publish(self, block: Block) -> None:
-        """Publish or withdraw the local entry for a block."""
+        """Gossip a block's ring record if this peer owns the block or is still transferring it; else withdraw it."""
         held = self.ring.get(block)
         is_due = held is not None and held.version > 0 and (
             held.owner == self._me or (held.writer == self._me and not self.is_published_by_owner(held)))

@@ -19,8 +19,8 @@ size. Two rules make every partial view safe:
 Therefore the peer with the latest record of an address is its only owner, whatever the other peers know. Exceptions are
 takeovers and restored databases; even then the merge has the same result at all peers.
 
-Merging is a join for each block: the record with the higher version wins; then the higher owner, then the higher
-writer.
+Records are merged block by block. The record with the higher version wins. Ties go to the higher owner name, then to
+the higher writer name.
 """
 
 from bisect import bisect_right
@@ -138,7 +138,7 @@ class Ring:
         return [found[block] for block in sorted(found)][:most]
 
     def transfer(self, segment: Segment, block: Block, successor: PeerName, writer: PeerName, bump: int = 1) -> Range:
-        """Return the ring record that transfers one block of a segment to `successor`; the caller must merge it.
+        """Build the ring record that transfers `block` to `successor`. The caller must merge it into the ring.
 
         `block` must lie within `segment`. That guarantees that no more specific ring record overlaps the block.
         """
@@ -168,8 +168,8 @@ class Ring:
     def _sweep(self) -> Iterator[Segment]:
         """Yield all segments of the ring in address order.
 
-        `stack` holds the nested blocks that contain the current address. Each block is paired with its takeover count,
-        which includes the enclosing blocks.
+        `stack` holds the nested blocks that contain the current address. Each block is paired with the number of times
+        that it or an enclosing block was taken over from a dead peer.
         """
         everything = [range_ for by_start in self._by_size.values() for range_ in by_start.values()]
         everything.sort(key=lambda range_: (range_.block.start, -range_.block.size))

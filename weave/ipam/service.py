@@ -1,8 +1,8 @@
 """Runs the IPAM state machine on trio, with a store and a clock. The router has one service per address family.
 
-Requests and mesh events go to the core. One task executes the core's effects in order, and another task runs its
-timers. While a commit runs, the effects of later events are collected, and the next commit stores all their changes
-together (group commit). No answer is sent before its changes are durable.
+Requests and mesh events go to the state machine (the core). One task executes the core's effects in order, and another
+task runs its timers. While a commit runs, the effects of later events are collected, and the next commit stores all
+their changes together (group commit). No answer is sent before its changes are durable.
 """
 
 import logging
@@ -194,11 +194,11 @@ class IpamService:
         self._dispatch(lambda core, now: core.set_exclusions(networks, fixed, now))
 
     def assume_standalone(self) -> None:
-        """Record that this router has no configured peers, so that allocation can skip the startup sync."""
+        """Record that no peers are configured, so that allocation need not wait for a ring sync at startup."""
         self._dispatch(lambda core, now: core.assume_standalone(now))
 
     def others_use(self, announced: Sequence[tuple[int, frozenset[PeerName]]]) -> None:
-        """Record, for each address, which remote peers announce that they use the address."""
+        """Record the addresses that remote peers announce as in use, and exclude them from allocation."""
         self._dispatch(lambda core, now: core.others_use(announced, now))
 
     def resync(self) -> None:
@@ -206,7 +206,7 @@ class IpamService:
         self._dispatch(lambda core, now: core.resync(now))
 
     def outdated(self, in_use: Sequence[int]) -> None:
-        """Record that the state file is stale, and which IPs the other peers report as in use on this host."""
+        """Mark the state file as stale. `in_use` lists the IPs that other peers report as in use on this host."""
         self._dispatch(lambda core, now: core.outdated(in_use, now))
 
     def clone_seen(self, has_clone: bool) -> None:
@@ -333,7 +333,8 @@ class IpamService:
     def _roll_back(self, rows: Sequence[Change], failure: CannotStore) -> None:
         """Fail the requests whose results are not committed to disk, and roll back their allocations.
 
-        The uncommitted rows stay queued. When the disk recovers, they are stored, and further rows release their IPs.
+        The uncommitted rows stay queued. When the disk recovers, they are stored, followed by the changes that release
+        the rolled-back IPs.
         """
         for request in [request for request, call in self._calls.items() if call.is_decided]:
             self._end(request, failure)
@@ -342,7 +343,7 @@ class IpamService:
         self._take(core, core.roll_back([*rows, *later], trio.current_time()))
 
     def _require_writable_store(self, *, is_known: bool = False) -> None:
-        """Raise `CannotStore` for a request that would change the state while the disk rejects writes."""
+        """Raise `CannotStore` while the disk rejects writes, unless the request needs no write (`is_known`)."""
         if self._store_error is not None and not is_known:
             raise type(self._store_error)(str(self._store_error))
 

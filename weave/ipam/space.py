@@ -120,8 +120,8 @@ class Space:
     def next_free(self, low: int, high: int, skip: Skip = nothing, *, from_top: bool = False) -> int | None:
         """Return the lowest free address between `low` and `high` (the highest with `from_top`), or None.
 
-        Ranges that a takeover reversed are searched last, and from the opposite end. Ranges that another host may also
-        allocate from are skipped; see `last_resort`.
+        Each takeover flips the direction in which a range is allocated. Flipped ranges are searched last, from the
+        opposite end. Ranges that another host may also allocate from are skipped; see `last_resort`.
         """
         return self._choose(low, high, lambda each: skip(each) or self._shared_around(each), from_top=from_top)
 
@@ -131,7 +131,7 @@ class Space:
         In order of preference:
 
         1. Ranges taken over from a dead peer.
-        2. Ranges shared with a clone, searched from the opposite end.
+        2. Ranges shared with a clone (a host with a copy of the state file), searched in reverse order.
         3. The released address that has been on hold longest.
         4. Addresses reserved for a dead peer's containers.
         """
@@ -165,7 +165,7 @@ class Space:
 
         The result is the largest CIDR block that leaves this peer at least half of its free addresses in the interval.
         If only one address is free, that address is granted. Ties go to the highest block, because allocation starts at
-        the lowest address. Ranges that another host may also allocate from are granted last.
+        the lowest address. A range that a clone or a previous owner may still allocate from is granted last.
         """
         most = max(1, self.free.count(low, high) // 2)
         free = [(segment, start, end) for segment in segments

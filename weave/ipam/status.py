@@ -61,7 +61,7 @@ class IpamStatus:
         return {ident: self.address_requests.lookup(ident, None) for ident in self.space.idents()}
 
     def own_blocks(self) -> list[IPNetwork]:
-        """Return the blocks of the range that this peer owns."""
+        """Return the address space that this peer owns, as CIDR blocks."""
         segments = () if self.ownership is None else self.ownership.segments
         return [ip_network((self.address_range.address(block.start), self.address_range.prefix(block)))
                 for segment in segments for block in blocks_between(segment.start, segment.end)]

@@ -94,7 +94,7 @@ def text(kind: int, value: str) -> bytes:
 
 
 def mapping(kind: int, values: Mapping[int, bytes]) -> bytes:
-    """Pack an attribute that contains raw attributes, in the order of their numbers."""
+    """Pack a nested attribute from a map of attribute types to payloads, sorted by type."""
     return nested(kind, *(attribute(key, values[key]) for key in sorted(values)))
 
 

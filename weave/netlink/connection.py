@@ -165,7 +165,7 @@ class Netlink:
     def transact(self, messages: Sequence[Message], subject: str) -> None:
         """Execute an atomic nfnetlink transaction. The first and the last message are the batch delimiters.
 
-        The second-last message requests the acknowledgement, because nfnetlink does not acknowledge the last one.
+        nfnetlink does not acknowledge the closing delimiter, so NLM_F_ACK is set on the message before it.
         """
         first = self._send(messages, NLM_F_ACK, flagged=-2)
         last = first + len(messages) - 2

@@ -172,7 +172,7 @@ def destroy_socket(connection: Translated) -> Message:
 
 
 def _read_tuple(data: bytes) -> tuple[int, IPAddress | None, int, IPAddress | None, int]:
-    """Return protocol, source and destination of one direction."""
+    """Decode a conntrack tuple: protocol, source address and port, destination address and port."""
     parts = read_attributes(data)
     ip, protocol = (read_attributes(parts.get(kind, b"")) for kind in (CTA_TUPLE_IP, CTA_TUPLE_PROTO))
     source = ip.get(CTA_IP_V4_SRC) or ip.get(CTA_IP_V6_SRC)

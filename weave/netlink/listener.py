@@ -17,10 +17,10 @@ BUFFER_BYTES = 1 << 18
 
 def listen(protocol: int, groups: Iterable[int], buffer: int = BUFFER_BYTES,
            subject: str = "listen for changes in the kernel") -> socket.socket:
-    """Return a non-blocking socket that receives these groups, in the network namespace of the calling thread.
+    """Return a non-blocking socket that joins these netlink multicast groups, in the calling thread's namespace.
 
-    Notifications that exceed its buffer (bytes) are lost, and then `recv` fails once with ENOBUFS. If the socket cannot
-    be opened, raise `NetlinkFailure` with `subject`.
+    Notifications that overflow the receive buffer of `buffer` bytes are lost, and then `recv` fails once with ENOBUFS.
+    If the socket cannot be opened, raise `NetlinkFailure` with `subject`.
     """
     with ExitStack() as undo:
         try:

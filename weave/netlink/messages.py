@@ -1,7 +1,7 @@
 """Build requests for rtnetlink. No I/O.
 
-Requests that are rare use the generic packers of `codec`. Forwarding and neighbour entries are sent by the thousand, so
-one `Struct` packs each of them.
+Infrequent requests use the generic packers of `codec`. FDB and neighbour requests are sent by the thousand, so each is
+packed with a single `Struct` for speed.
 """
 
 from collections.abc import Mapping
@@ -212,8 +212,9 @@ def get_route(destination: IPAddress, source: IPAddress | None = None, arrives: 
               port: tuple[int, int] | None = None) -> Message:
     """Request a route lookup for an address. `arrives` is the ingress ifindex, or 0 for locally generated traffic.
 
-    `port` is the IP protocol number and the destination port, which ip rules can match.
-    The reply names the routing table. Over IPv6 it always does, and a kernel with strict checking rejects the flag.
+    `port` is the IP protocol number and the destination port, which ip rules can match. The reply names the routing
+    table. IPv4 needs RTM_F_LOOKUP_TABLE for that. IPv6 does not, and a kernel with strict checking rejects the flag for
+    IPv6.
     """
     bits = destination.max_prefixlen
     flags = nl.RTM_F_LOOKUP_TABLE if destination.version == 4 else 0
@@ -304,12 +305,12 @@ def set_tunnel(device: int, mac: bytes, vtep: bytes) -> Message:
 
 
 def delete_tunnel(device: int, mac: bytes, vtep: bytes) -> Message:
-    """Revert `add_flood` or `set_tunnel`."""
+    """Delete a VXLAN FDB entry that `add_flood` or `set_tunnel` has added."""
     return _tunnel(nl.RTM_DELNEIGH, 0, device, mac, vtep)
 
 
 def set_port_of(device: int, mac: bytes) -> Message:
-    """Add a permanent bridge FDB entry for a MAC on this port."""
+    """Add a static, externally learned bridge FDB entry that forwards `mac` to the bridge port `device`."""
     return Message(nl.RTM_NEWNEIGH, nl.NLM_F_CREATE | nl.NLM_F_REPLACE, _PORT.pack(
         nl.AF_BRIDGE, device, nl.NUD_NOARP, nl.NTF_MASTER | nl.NTF_EXT_LEARNED, 0, 10, nl.NDA_LLADDR, mac))
 

@@ -119,7 +119,7 @@ class Address:
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """An FDB entry of a VXLAN device (with `vtep`) or of the bridge."""
+    """A forwarding database (FDB) entry of a bridge or of a VXLAN device. Only VXLAN entries have a `vtep`."""
 
     device: int
     mac: str

@@ -1,6 +1,7 @@
 """Build the rtnetlink requests for VIPs: proxy neighbour entries, host routes and the lease address. No I/O.
 
-The entries and routes carry weave's protocol number, so that a restarted router finds them.
+The lease is an expiring loopback address; the IPv4 host routes disappear when it expires. The entries and routes carry
+weave's protocol number, so that a restarted router finds them.
 """
 
 from ipaddress import IPv4Address
@@ -20,7 +21,10 @@ _LIFETIMES = Struct("=II8x")
 
 
 def set_lease(address: IPv4Address, lifetime_s: int) -> Message:
-    """Add or renew an expiring loopback address (the lease). The address is host-scoped and marked as deprecated."""
+    """Add or renew the VIP lease: an expiring, host-scoped, deprecated address on the loopback interface.
+
+    When the lease expires, the kernel deletes the IPv4 VIP routes, which use it as their source address.
+    """
     return Message(nl.RTM_NEWADDR, _REPLACE, ADDRESS.pack(nl.AF_INET, 32, 0, nl.RT_SCOPE_HOST, LOOPBACK_INDEX)
                    + codec.attribute(nl.IFA_LOCAL, address.packed)
                    + codec.attribute(nl.IFA_CACHEINFO, _LIFETIMES.pack(0, lifetime_s)))

@@ -141,7 +141,7 @@ def _socket_address(address: IPAddress, port: int) -> bytes:
 
 
 def read_device(body: bytes) -> WireGuardDevice:
-    """Read one reply of the dump."""
+    """Decode one reply to `get_device`, which may contain only some of the device's peers."""
     codec.read_fixed(GENERIC, body)
     found = read_attributes(body, GENERIC.size)
     key = found.get(WGDEVICE_A_PRIVATE_KEY, b"")

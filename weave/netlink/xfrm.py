@@ -90,7 +90,7 @@ class AssociationState:
 
 @dataclass(frozen=True, slots=True, order=True)
 class PolicyKey:
-    """The selector of an XFRM policy: UDP from a source host to a destination host and port."""
+    """The selector of an XFRM policy, which matches UDP packets by source IP, destination IP and destination port."""
 
     outbound: bool
     source: IPAddress

@@ -4,7 +4,8 @@ At each hook, the kernel calls chains by priority, lowest first. Every new base 
 sees which chains run before it. conntrack has the priority -200, DNAT -100 and SNAT 100. The filters of iptables, ufw
 and Docker have 0, and firewalld has 10. For bridged packets, the host's own firewall has -200.
 
-This module also lists the marks, conntrack zones and groups, whose numbers must be unique among weave's features.
+This module also lists the packet marks, conntrack zones, NFLOG groups and device groups, whose numbers must be unique
+among weave's features.
 """
 
 from collections.abc import Sequence
@@ -245,7 +246,7 @@ _BY_NAME = {(entry.table, entry.chain): (hook.partition(" ")[2], entry) for hook
 
 
 def hook_of(table: TableName, chain: str) -> tuple[str, BaseChain]:
-    """Return the hook of a base chain, and its registry entry."""
+    """Return the netfilter hook that a base chain attaches to, and the chain's `BaseChain` definition."""
     return _BY_NAME[table, chain]
 
 
@@ -270,5 +271,5 @@ def hook_text(table: TableName, chain: str, devices: Sequence[str] = ()) -> str:
 
 
 def tables(*owners: Owner) -> list[TableName]:
-    """Return the tables of these owners."""
+    """Return the nftables tables that the programs in `owners` create."""
     return list(dict.fromkeys(table for table, _ in _BY_NAME if table.owner in owners))

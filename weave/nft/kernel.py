@@ -1,7 +1,7 @@
 """Access nftables in one network namespace, and report the changes that other programs make there.
 
 One socket receives the kernel's notifications for all watchers. A notification carries the netlink port of the socket
-that made the change. The port of `nft` is its pid, so changes made through this class are recognised and not reported.
+that made the change. The port of `nft` is its pid, so changes made through `Nftables` are recognised and not reported.
 """
 
 import socket
@@ -49,7 +49,7 @@ class Enter(Protocol):
     """Calls a function in a network namespace."""
 
     def __call__(self, function: Callable[[], T], /) -> T:
-        """Return the result of the function."""
+        """Call `function` inside the network namespace, and return its result."""
 
 
 def _call(function: Callable[[], T], /) -> T:
@@ -57,7 +57,7 @@ def _call(function: Callable[[], T], /) -> T:
 
 
 def host_nftables() -> "Nftables":
-    """Return the instance for the network namespace of this process, which all tasks of the event loop share."""
+    """Return the `Nftables` client for this process's network namespace. All tasks of the event loop share it."""
     if (found := _shared.get()) is None:
         _shared.set(found := Nftables())
     return found
@@ -67,7 +67,7 @@ class Nftables:
     """Owns the netfilter sockets of one network namespace. The sockets are open only while they are in use."""
 
     def __init__(self, namespace: int | None = None, enter: Enter = _call) -> None:
-        """For another network namespace, pass its descriptor and a function that opens sockets in it."""
+        """Create the client. For another network namespace, pass its descriptor and an `Enter` callback for it."""
         self.namespace = namespace
         self._enter = enter
         self._netlink: Netlink | None = None
@@ -153,7 +153,7 @@ class Nftables:
             netlink.transact(messages, purpose)
 
     def outline(self, table: TableName) -> Outline | None:
-        """Read the structure of a table; return None if the table does not exist."""
+        """Read a table's set names, rule counts and digest from the kernel; None if the table does not exist."""
         family, purpose = FAMILIES[table.family], f"read the nftables table {table}"
         with self.connected() as netlink:
             if not has_table(netlink, table):
@@ -194,7 +194,7 @@ class Nftables:
         return [element for body in bodies for element in read_map(body)]
 
     async def elements(self, table: TableName, item: NftSet, name: str) -> list[str]:
-        """Return the elements of the nftables set or map `name`, in nft's syntax. `item` says whether it is a map."""
+        """Return the elements of the set or map `name`, in nft's syntax. `item.kind` selects `set` or `map`."""
         if not self.keys(table, name):
             return []
         return listed_elements(await nft.list_text([item.kind, table.family, table.name, name], self.namespace))

@@ -1,12 +1,12 @@
 """Reconcile nftables tables with their desired state, using incremental updates where possible.
 
-The owner describes its tables with a pure function (`weave.nft.table`), and starts `run` in its nursery::
+The caller describes its tables with a pure function (`weave.nft.table`), and starts `run` in its nursery::
 
     self._table = ManagedTable("egress", (EGRESS,), self._desired, impact="egress rules are not applied")
 
-After a change of the desired state, the owner calls `trigger`, or awaits `apply` if it needs the result. Each pass is
-one transaction for all tables, so no packet meets half of a change. A failed pass is retried and reported by the
-`Reconciler`. When another program changes a table, the kernel's notification starts a repair; nothing is polled.
+After a change of the desired state, call `trigger`, or await `apply` to get the result. Each pass is one transaction
+for all tables, so no packet sees a partly applied change. A failed pass is retried and reported by the `Reconciler`.
+When another program changes a table, the kernel's notification starts a repair; nothing is polled.
 """
 
 import logging
@@ -71,11 +71,11 @@ class ManagedTable:
         return self._kernel or host_nftables()
 
     def loaded(self, name: TableName) -> Table | None:
-        """Return the loaded table description; None if the table does not exist or its state is unknown."""
+        """Return the `Table` last loaded into the kernel; None if the table does not exist or its state is unknown."""
         return self._loaded.get(name)
 
     def restore_after(self, other: "ManagedTable") -> None:
-        """Restore `other` before these tables after a flush, so that no packet bypasses the drop rules of `other`."""
+        """After a ruleset flush, restore the tables of `other` first, so that no packet bypasses their drop rules."""
         self._restored_first.append(other.apply)
 
     def trigger(self) -> None:
@@ -93,7 +93,7 @@ class ManagedTable:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Watch for drift during the `with` block. Use this to call `apply` before `run` has started."""
+        """Detect table changes by other programs during the `with` block, for calls of `apply` before `run` starts."""
         with self.kernel.subscribed(self._notified):
             self._must_verify = True
             yield
@@ -106,11 +106,11 @@ class ManagedTable:
                 await self.reconciler.run(task_status)
 
     def update_elements(self, transaction: Sequence[Message]) -> None:
-        """Change elements of `Updates.NETLINK` and `Updates.DYNAMIC` sets immediately, through netlink.
+        """Add or delete set elements immediately, through netlink.
 
-        In an `Updates.DECLARED` set, only add elements that the next reconcile would add anyway. The `desired` callback
-        must already return the changed state. If the table is missing or has an unexpected structure, the reconciler
-        reloads it.
+        This is meant for sets in the modes `Updates.NETLINK` and `Updates.DYNAMIC`. In the mode `Updates.DECLARED`, the
+        caller may only add elements that the next reconcile would add anyway. The `desired` callback must already
+        return the changed state. If the table is missing or has an unexpected structure, the reconciler reloads it.
         """
         if self._replay is not None:
             self._replay.append(transaction)
@@ -196,7 +196,7 @@ class ManagedTable:
         return True
 
     async def _load(self, desired: Desired, loaded: Desired, damaged: set[TableName]) -> bool:
-        """Update the tables incrementally, or replace them. Return whether the netlink-managed sets were reset."""
+        """Update the tables incrementally, or replace them. Return whether sets were refilled from `desired`."""
         text, is_refilled = "", False
         for name, table in desired.items():
             is_known = name in loaded and name not in damaged

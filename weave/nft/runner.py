@@ -27,7 +27,7 @@ Json = Mapping[str, object]
 
 
 def require_nft(purpose: str, *, elsewhere: bool = False) -> None:
-    """Raise `EnvironmentFailure` if a required program is missing. The error names the program's `purpose`."""
+    """Raise `EnvironmentFailure`, naming `purpose`, if `nft` is missing. `elsewhere` also requires `nsenter`."""
     for program in ("nft", "nsenter") if elsewhere else ("nft",):
         if shutil.which(program) is None:
             raise EnvironmentFailure(f"{program} is not installed; weave needs it to {purpose}; "

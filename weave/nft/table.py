@@ -100,7 +100,7 @@ class Outline:
     """The comment in the chain `revision`."""
 
     def matches(self, table: Table) -> bool:
-        """Return whether the kernel has the structure of `table`, with no rule added or removed."""
+        """Return whether the kernel's table has the same set names, rule counts and digest as `table`."""
         counts = {chain.name: len(chain.rules) for chain in table.chains if chain.rules} | {REVISION: 1}
         return self == Outline(frozenset(item.name for item in table.sets), counts, table.digest)
 
@@ -146,9 +146,9 @@ def refill(table: Table) -> str:
 
 
 def difference(loaded: Table, desired: Table) -> str:
-    """Return the nft commands that change the `Updates.DECLARED` set elements of `loaded` into those of `desired`.
+    """Return the nft commands that update the set elements of `loaded` to match `desired`.
 
-    Both tables must have the same structure.
+    Only sets in the mode `Updates.DECLARED` are updated. Both tables must have the same set definitions and chains.
     """
     commands = []
     for old, new in zip(loaded.sets, desired.sets, strict=True):
@@ -164,7 +164,7 @@ def difference(loaded: Table, desired: Table) -> str:
 
 
 def dynamic_sources(table: Table, actual: Outline) -> Iterator[tuple[NftSet, str]]:
-    """Yield each dynamic set of `table` with the name of the kernel set whose elements it inherits in a reload."""
+    """Yield each dynamic set of `table` with its current name in the kernel, so that a reload can copy its elements."""
     for item in table.sets:
         source = next((name for name in (item.name, *item.former_names) if name in actual.sets), None)
         if item.updates is Updates.DYNAMIC and source is not None:

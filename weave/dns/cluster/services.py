@@ -20,7 +20,7 @@ from weave.errors import LocalError, RemoteError
 
 
 class BadService(RemoteError):  # noqa: N818 - named after the document
-    """A document that does not describe a valid service."""
+    """The JSON description of a Kubernetes service is invalid."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class ClusterService:
 
 @dataclass(frozen=True, slots=True)
 class ServiceChanges:
-    """A message about changed services. A complete update may take several messages."""
+    """A message that lists changed and deleted Kubernetes services. A full resync may span several messages."""
 
     changed: Mapping[str, tuple[ClusterService, bytes]]
     """Services by NAMESPACE/NAME or NAMESPACE/NAME/PART, each with the document to store."""
@@ -72,7 +72,7 @@ class ServiceChanges:
 
 
 def read_changes(data: bytes) -> ServiceChanges:
-    """Parse a message; raise `BadService` if it is invalid or a service in it has no name."""
+    """Parse a JSON update of Kubernetes services; raise `BadService` if it is invalid or a service has no name."""
     try:
         fields = _map(json.loads(data), "a message about services")
     except (ValueError, RecursionError) as exc:
@@ -98,7 +98,7 @@ def _key(document: object) -> str:
 
 
 def read_service(document: object) -> ClusterService:
-    """Parse the document of a service; raise `BadService` if it is invalid."""
+    """Parse the JSON description of a Kubernetes service; raise `BadService` if it is invalid."""
     fields = _map(document, "a service")
     what = f"the service {str(fields.get('namespace'))[:64]}/{str(fields.get('name'))[:64]}"
     external = str(fields.get("external_name") or "").lower().rstrip(".")

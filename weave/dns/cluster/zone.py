@@ -1,13 +1,13 @@
 """Serve the DNS zone of a Kubernetes cluster, according to the Kubernetes DNS specification 1.1.0.
 
-                                   web.shop.svc.cluster.local   A, AAAA   cluster IPs; of a headless service: all pods
+                                   web.shop.svc.cluster.local   A, AAAA   cluster IPs, or all pod IPs if headless
                         _http._tcp.web.shop.svc.cluster.local   SRV       a named port
                              web-0.web.shop.svc.cluster.local   A, AAAA   one pod
-                         10-32-0-5.shop.pod.cluster.local       A         any address in the range of pods
+                         10-32-0-5.shop.pod.cluster.local       A         any address in the pod subnets
                                dns-version.cluster.local        TXT
                                9.0.96.10.in-addr.arpa           PTR       the service, or the pod of a headless service
 
-It handles names and records, not DNS messages.
+This module handles names and records, not DNS messages.
 """
 
 import re
@@ -52,7 +52,7 @@ class ClusterZone:
 
     @property
     def services(self) -> int:
-        """Return the number of services. A service that is split into several documents counts once."""
+        """Return the number of Kubernetes services. A large service that was sent in several parts counts once."""
         return sum(1 for key in self._records if key.count("/") < 2)
 
     def put(self, key: str, service: ClusterService | None) -> None:

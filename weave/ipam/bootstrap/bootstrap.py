@@ -1,8 +1,8 @@
 """Bootstraps the ring of a peer, and detects competing rings.
 
-Each peer publishes the id of its ring in its hint entry. A few peers also publish the ring's initial allocation. A peer
-without a ring joins the ring of the reachable peers. If there is no such ring, `--ipalloc-init` selects how to create
-it.
+Each peer gossips the id of its ring, along with its free address count. A few peers also publish the ring's initial
+allocation. A peer without a ring joins the ring of the reachable peers. If there is no such ring, `--ipalloc-init`
+selects how to create it.
 
 A peer never switches rings, because it would lose addresses that are in use. If two rings meet, one ring takes
 precedence (`Bootstrap.precedence`). Peers of the other ring keep their addresses, but stop allocating until an operator
@@ -169,8 +169,8 @@ class Bootstrap:
         """Return a ring's precedence. If rings compete, only the ring with the highest precedence may allocate.
 
         The ring with more reachable members wins, so that one misconfigured host cannot stop allocation in a whole
-        network. In a tie, a ring loses if one of its members has a configured peer in the other ring. All connected
-        peers compute the same result.
+        network. In a tie, a ring loses if one of its members is configured to connect to a member of the other ring.
+        All connected peers compute the same result.
         """
         members = self.ring_peers(ring.ring_id)
         is_joining = not self._joining.isdisjoint(members) or (is_local and self._is_joining(ring))

@@ -31,13 +31,13 @@ class InitialAllocation:
 
     @cached_property
     def ring_id(self) -> bytes:
-        """Return the id of the ring that is derived from this allocation."""
+        """Return the ring id: a hash of the IPAM range and the initial peers."""
         text = " ".join([_CONTEXT, str(self.network), *self.peers])
         return blake2b(text.encode(), digest_size=RING_ID_BYTES).digest()
 
     @property
     def rank(self) -> tuple[int, bytes]:
-        """Return the last tie-breaker between competing rings: the ring with more initial peers ranks higher."""
+        """Return the sort key that breaks a tie between competing rings: the initial peer count, then the ring id."""
         return len(self.peers), self.ring_id
 
     def shares(self) -> list[tuple[Block, PeerName]]:

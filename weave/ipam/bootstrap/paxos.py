@@ -1,4 +1,4 @@
-"""Single-decree Paxos over gossip: the peers of a new network agree once on the peers that share the range.
+"""Single-decree Paxos over gossip: a new network decides which peers initially share the IPAM range.
 
 Every elector is an acceptor and may also propose. Instead of answering messages, each elector publishes its state in
 one gossip entry, which all others see:
@@ -54,7 +54,7 @@ class Vote:
 
 
 class Paxos:
-    """A Paxos node: proposer and acceptor, or only a learner if `expected` is 0."""
+    """A Paxos proposer and acceptor. A non-voting peer passes 0 as the `expected` voter count, and only learns."""
 
     def __init__(self, me: PeerName, expected: int, stored: Vote | None, rng: "Random") -> None:
         self.vote = replace(stored or Vote(expected), expected=expected, wants=False)
@@ -82,7 +82,7 @@ class Paxos:
         self.vote = replace(local, promised=max(local.promised, vote.promised), accepted=accepted, value=value)
 
     def lost(self, peer: PeerName) -> None:
-        """Forget the Paxos state of a peer that has withdrawn its vote because it knows the result."""
+        """Forget a peer's Paxos state. A peer withdraws its vote once it knows the outcome of the election."""
         self._remote_votes.pop(peer, None)
 
     def peers_changed(self, reachable: frozenset[PeerName]) -> None:
@@ -124,7 +124,10 @@ class Paxos:
 
     @property
     def expected(self) -> int:
-        """Return the expected number of Paxos voters: the maximum of all configured counts and the reachable count."""
+        """Return the expected number of Paxos voters.
+
+        This is the highest count that any voter has configured, or the number of reachable voters if that is higher.
+        """
         return max(self.vote.expected, *(vote.expected for vote in self._remote_votes.values()), len(self.electors()))
 
     def electors(self) -> list[PeerName]:
@@ -160,7 +163,7 @@ class Paxos:
         return self.vote.wants or self._is_observer_waiting or any(vote.wants for vote in self._remote_votes.values())
 
     def _propose(self, now: float) -> None:
-        """Start a ballot if the proposal delay has passed."""
+        """Start a new Paxos ballot, unless this peer is still backing off or waiting for more voters."""
         if now < self._next_attempt:
             return
         wait = self._wait(now)

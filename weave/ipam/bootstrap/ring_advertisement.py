@@ -16,7 +16,7 @@ from weave.ipam.space import Space
 
 
 class RingAdvertisement:
-    """Publishes this peer's free space hint and, if necessary, the ring's initial allocation."""
+    """Gossips this peer's approximate free address count and, if necessary, the ring's initial allocation."""
 
     def __init__(self, initial: InitialAllocation, keys: EntryKeys, bootstrap: Bootstrap, space: Space,
                  outbox: PendingEffects) -> None:
@@ -35,7 +35,7 @@ class RingAdvertisement:
         self._holdoff_until = now + SEED_HOLDOFF_S
 
     def publish(self, now: float) -> None:
-        """Publish the free space hint and the initial allocation, if they are due."""
+        """Gossip this peer's approximate free address count and the ring's initial allocation, each if it is due."""
         self._publish_initial(now)
         if now >= self._hint_due and not self._is_hint_published():
             self._hint_due = now + HINT_INTERVAL_S

@@ -65,13 +65,13 @@ class StartupSync:
         return nonce == self._nonce
 
     def answered(self, now: float) -> bool:
-        """Record a response; return whether the sync is complete."""
+        """Record that a peer has answered the ring sync request; return whether the sync is complete."""
         self.is_done = self.is_done or now >= self._settled_at
         self._request_at = max(self._request_at, self._settled_at)
         return self.is_done
 
     def deadline(self, *, may_request: bool) -> float:
-        """Return the time to call `has_timed_out` and `next_request` next."""
+        """Return the next deadline: the sync's timeout or, with `may_request`, the next request if that is earlier."""
         if self.is_done:
             return inf
         return min(self._timeout_at, self._request_at) if may_request else self._timeout_at

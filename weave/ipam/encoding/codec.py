@@ -91,7 +91,7 @@ def range_fields(range_: Range) -> list[wire.Plain]:
 
 
 def decode_range(block: Block, values: Sequence[object]) -> Range:
-    """Decode a range from its block and its fields."""
+    """Decode the ring record of `block` from its fields: owner, version and writer."""
     owner, version, writer = values
     return Range(block, name_of(owner), wire.expect_int(version, "version", 1, MAX_VERSION), name_of(writer))
 

@@ -7,6 +7,9 @@
     free<family>                  a peer's free space         [ring id, bits]
     joining<family>               a peer dials another ring   []
 
+The columns are the key, its meaning and its value. In a Paxos entry, `expected` is the configured number of voters, and
+`wants` says whether requests are waiting for the ring. `bits` is the bit length of the free address count.
+
 Each address family has its own allocator, which ignores the keys of the other family.
 """
 
@@ -35,14 +38,14 @@ class RangeEntry:
 
 @dataclass(frozen=True, slots=True)
 class InitialAllocationEntry:
-    """The initial allocation of a ring; None if withdrawn."""
+    """A gossip entry with a ring's initial allocation. `initial` is None if the peer has withdrawn the entry."""
 
     initial: InitialAllocation | None
 
 
 @dataclass(frozen=True, slots=True)
 class VoteEntry:
-    """An elector's Paxos state, and the IPAM range that it votes on; None if withdrawn."""
+    """A gossip entry with a voter's Paxos state and IPAM range. Both are None if the peer has withdrawn the entry."""
 
     network: IPNetwork | None
     vote: Vote | None

@@ -45,7 +45,7 @@ class Stored:
 
 
 def table_names(family: int) -> tuple[str, str, str, str]:
-    """Return the names of the tables for ring, used addresses, initial allocation and vote."""
+    """Return the names of the four database tables: ring, used addresses, initial allocation and Paxos vote."""
     prefix = "ipam" if family == 4 else "ipam6"
     return f"{prefix}.ring", f"{prefix}.used", f"{prefix}.seed", f"{prefix}.paxos"
 
@@ -77,12 +77,12 @@ class Rows:
         return Delete(self._used, address.to_bytes(self._address_range.address_bytes))
 
     def taken(self, changes: Iterable[Change]) -> list[tuple[int, Allocation]]:
-        """Return the addresses that these changes record as used."""
+        """Return the addresses that these database writes would store as in use, each with its allocation."""
         return [self._read_used(change.key, change.value) for change in changes
                 if isinstance(change, Put) and change.table == self._used]
 
     def initial_allocation(self, initial: InitialAllocation) -> Iterable[Change]:
-        """Store the initial allocation, and remove the vote, which is no longer needed."""
+        """Return the database writes that store the initial allocation and delete the obsolete Paxos vote."""
         return Put(self._seed, SEED_KEY, codec.encode_initial_allocation(initial)), Delete(self._paxos, VOTE_KEY)
 
     def vote(self, vote: Vote) -> Change:

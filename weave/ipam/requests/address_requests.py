@@ -96,13 +96,16 @@ class AddressRequests:
         return [each for each in found if subnet is None or each.network == subnet]
 
     def unserved(self) -> Iterator[tuple[int, int]]:
-        """Yield the address intervals of the pending requests, without duplicates."""
+        """Yield each distinct interval `(low, high)` from which a pending request needs an address."""
         return iter(dict.fromkeys(spec.bounds for spec in self.pending.values()))
 
     # --- serving -------------------------------------------------------------------------------------------------
 
     def known(self, spec: AddressRequest) -> Outcome:
-        """Resolve a request from existing allocations: return the IP, an `AddressTaken` error, or None."""
+        """Answer a request from the existing allocations; return None if it needs a new allocation.
+
+        The answer is the IP that the requester already has, or `AddressTaken` if another owner has the claimed IP.
+        """
         if spec.claimed is None:
             held = self.lookup(spec.ident, spec.subnet)
             return held[0] if held else None
@@ -167,7 +170,7 @@ class AddressRequests:
                 self.end(request, outcome)
 
     def serve_last_resort(self, bounds: tuple[int, int]) -> None:
-        """Serve pending requests when no peer has free addresses, by using taken-over or recently released IPs."""
+        """Serve the pending requests for `bounds` from `Space.last_resort`, because no peer has free addresses."""
         for request, spec in list(self.pending.items()):
             if spec.bounds == bounds and spec.claimed is None:
                 address = self._space.last_resort(

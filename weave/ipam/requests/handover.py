@@ -1,8 +1,9 @@
 """Hands this peer's address ranges over to a successor when this peer leaves the network permanently.
 
-Several peers may leave at once, unaware of each other. So this peer first queries the peers that own the
-fewest addresses, and chooses a successor among those that accept. A peer that is also leaving denies the query. This
-peer retransmits the handover until the successor gossips the ranges, because no other peer could retransmit it.
+Several peers may leave at once, unaware of each other. So this peer first sends a `ViewRequest` to the peers that own
+the fewest addresses. A peer that is also leaving denies the request, and the successor is chosen among the other peers
+that answer. This peer retransmits the handover until the successor gossips the ranges, because no other peer could
+retransmit it.
 """
 
 from collections.abc import Iterable

@@ -29,7 +29,7 @@ class SpaceGrants:
         self._grants: OrderedDict[tuple[PeerName, int], GrantSpace] = OrderedDict()
 
     def answer(self, peer: PeerName, request: RequestSpace) -> GrantSpace | DenySpace:
-        """Return the grant or the denial; a repeated request gets the same grant again.
+        """Grant or deny a peer's request for address space. A repeated request gets the same grant again.
 
         The transfer of ownership is stored before the grant is sent.
         """
@@ -62,7 +62,7 @@ class SpaceGrants:
         return [ownership.ring.transfer(segment, block, peer, self._me)]
 
     def _grant_reclaim(self, peer: PeerName, request: RequestSpace) -> list[Range]:
-        """Return the ranges to grant to a peer that reclaims its IPs, excluding IPs that other hosts use."""
+        """Return the ring records that give a returning peer its containers' IPs back, except IPs used elsewhere."""
         if self._ownership.ring.written >= MAX_WRITTEN or request.high - request.low > MAX_RECLAIM:
             return []
         found = islice(self._unused(request.low, request.high, peer), MAX_ENTRIES_PER_MESSAGE)

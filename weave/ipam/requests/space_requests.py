@@ -41,7 +41,7 @@ class Search:
     backoff: float = limits.SPACE_BACKOFF_S
 
     def wake(self, now: float) -> None:
-        """Reset the backoff, so that the next round starts immediately."""
+        """Reset the backoff, so that this search for free addresses queries the peers again immediately."""
         self.retry_at = now
         self.backoff = limits.SPACE_BACKOFF_S
 
@@ -74,7 +74,7 @@ class SpaceRequests:
         self._searches = {bounds: self._searches.get(bounds) or Search() for bounds in (*needed, *sorted(self._in_use))}
 
     def wake(self, peers: Iterable[PeerName], now: float) -> None:
-        """Retry the requests for address space to these peers, because the peers may have free addresses now."""
+        """Ask these peers for address space again, because they may have free addresses now."""
         peers = set(peers)
         for search in self._searches.values():
             search.denied -= peers

@@ -1,10 +1,10 @@
 """Takes over all space of a dead peer.
 
 The addresses of the dead peer's containers stay reserved, because the peer may return with those containers. A takeover
-first waits until the local view of the ring is up to date (`startup_sync`). Then it requests the view of all reachable
-peers, because the dead peer may have granted ranges shortly before it died. If two peers take over the same ranges, the
-request reveals the conflict, and one peer aborts. In case the request is lost, taken-over space is quarantined, so that
-gossip settles the ownership before an address is allocated twice.
+first waits until the local view of the ring is up to date (`startup_sync`). Then it sends a `ViewRequest` to all
+reachable peers, because the dead peer may have granted ranges shortly before it died. If two peers take over the same
+ranges, the `ViewRequest` reveals the conflict, and one peer aborts. In case that message is lost, taken-over space is
+quarantined, so that gossip settles the ownership before an address is allocated twice.
 """
 
 from collections.abc import Callable, Iterable
@@ -56,10 +56,10 @@ class Takeovers:
         self._takeovers[request] = Takeover(peer, self._rng.randint(1, MAX_NONCE))
 
     def view_for(self, source: PeerName, query: ViewRequest) -> View | DenySpace:
-        """Answer a peer's request for this peer's view of the IPAM ring. The ranges of `query.peer` come first.
+        """Answer a `ViewRequest` with the known ring records, starting with those that `query.peer` owns or wrote.
 
-        The sender is either taking over those ranges or syncing its own ranges. If both peers are taking over the same
-        ranges, the peer with the lower name aborts its takeover.
+        The sender is either taking over the ranges of `query.peer` or syncing its own ranges. If both peers are taking
+        over the same ranges, the peer with the lower name aborts its takeover.
         """
         for request, takeover in list(self._takeovers.items()):
             if takeover.peer == query.peer and source != query.peer:
@@ -89,7 +89,10 @@ class Takeovers:
         return False
 
     def denied(self, peer: PeerName, nonce: int) -> bool:
-        """Abort the local takeover, if any, whose ranges another peer is also taking over; return True if aborted."""
+        """Abort the takeover whose `ViewRequest` was denied by `peer`; return whether there was such a takeover.
+
+        The denial means that `peer` is taking over the same ranges.
+        """
         for request, takeover in list(self._takeovers.items()):
             if takeover.nonce == nonce and peer in takeover.waiting:
                 self._abort(request, peer)
