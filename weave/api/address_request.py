@@ -30,7 +30,7 @@ DEFAULT_REQUEST = AnyInSubnet()
 
 
 def parse_address_request(text: str) -> AddressRequest:
-    """Parse one request; raise `LocalError` with an example if it is invalid."""
+    """Parse an address request, such as `net:default`; raise `LocalError` with an example if it is invalid."""
     kind, colon, rest = text.strip().partition(":")
     if colon and kind == "net":
         return DEFAULT_REQUEST if rest == "default" else AnyInSubnet(parse_network(rest))

@@ -1,4 +1,4 @@
-"""The report rows of joined clusters, and their text form."""
+"""The status of each joined cluster, as JSON in the router's report and as text."""
 
 from collections.abc import Sequence
 from typing import TypedDict

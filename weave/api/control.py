@@ -231,7 +231,7 @@ class Bundles(Protocol):
     """Collects support bundles: the files to attach to a bug report."""
 
     async def everywhere(self) -> Mapping[str, Mapping[str, str]]:
-        """Return the reports, logs and kernel state of all hosts, as text by host and file name."""
+        """Collect the report, logs and kernel state of each host; return them as `{host: {file name: text}}`."""
 
 
 class Diagnosis(Protocol):
@@ -248,7 +248,8 @@ class Diagnosis(Protocol):
                     repair: bool = True) -> CheckReport:
         """Return the findings for all hosts, or probe the path from `source` to `destination`.
 
-        With `repair`, a host that finds drift on the path reconciles its datapath at once.
+        With `repair`, a host on the path reconciles its datapath at once if its kernel state differs from the desired
+        state.
         """
 
     async def policies(self, address: str) -> Sequence[object] | None:
@@ -384,7 +385,7 @@ class Control(Protocol):
         """Return the generation of the endpoints of other clusters, as soon as it differs from `after` (long poll)."""
 
     def joined_endpoints(self) -> Sequence[JoinedEndpointReport]:
-        """Return the interfaces of other clusters."""
+        """Return the container interfaces in the other clusters of the network."""
 
     async def release(self, ident: str, address: IPAddress | None) -> None:
         """Release one address of a container, or all; raise `NotFound` if the address is not allocated."""

@@ -199,8 +199,8 @@ def merged(flows: Sequence[FlowReport], missing: Mapping[str, str], left_out: in
            requests: Sequence[RequestCountReport] = ()) -> FlowsReport:
     """Merge the flows of several hosts into one report.
 
-    The client's host counts a UDP flow as allowed even if the server's host denies it. If both records exist, only the
-    denied record is kept.
+    The client's host reports a UDP flow as allowed even if the server's host denies it. If a UDP flow is reported as
+    both allowed and denied, only the denied flow is kept.
     """
     denied = {_pair(flow) for flow in flows if flow["Verdict"] == "denied" and flow["Protocol"] == "udp"}
     latest = sorted((flow for flow in flows if flow["Verdict"] == "denied" or _pair(flow) not in denied),

@@ -30,7 +30,7 @@ class _Samples(Collector):
             self._by_name[metric.name].append(metric)
 
     def collect(self) -> Iterator[MetricFamily]:
-        """Yield the samples grouped by name."""
+        """Yield one Prometheus metric family for each metric name."""
         for name in sorted(self._by_name):
             yield _family(name, self._by_name[name])
 

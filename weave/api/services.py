@@ -305,7 +305,7 @@ def find_port(service: ServiceReport, protocol: str, port: int) -> ServicePort:
 
 
 def labelled_members(name: str) -> str:
-    """Return the backend selector of a service that is defined by a container label."""
+    """Return the backend selector for the containers whose service label names the service `name`."""
     return f"{_MEMBER_LABEL}{LABEL}={name}"
 
 

@@ -22,7 +22,7 @@ _SYMBOL_WIDTH = max(map(len, SYMBOLS.values()))
 
 
 class StepReport(TypedDict):
-    """The result of checking one setting on the path of a packet."""
+    """The result of checking one component on a packet's path, such as a route or a neighbour entry."""
 
     Step: str
     """The checked component, such as container, policy, route, neighbour, forwarding or link."""
@@ -72,7 +72,7 @@ class TraceReport(TypedDict):
 
 def step(name: str, state: State, cause: str, remedy: str = "", command: str = "", *, seen: str = "",
          safe: bool = False) -> StepReport:
-    """Build the report of one trace step. A step with a fix also gets separate fields for cause, remedy and command."""
+    """Build the result of one check in a trace. If there is a fix, also set `Cause`, `Remedy` and `Command`."""
     found: StepReport = {"Step": name, "State": state, "Text": sentence(cause, remedy, command)}
     if remedy or command:
         found |= {"Cause": cause, "Remedy": remedy, "Command": command, "Seen": seen, "Safe": safe}

@@ -92,7 +92,7 @@ def check_vip(address: IPAddress) -> IPAddress:
 
 
 def invalid_vip(address: IPAddress) -> LocalError:
-    """Return the error for a special-purpose address."""
+    """Return the error for a special-purpose IP address, which cannot be a VIP."""
     return LocalError(f"{address} is a special-purpose address and cannot be an external IP or egress IP; choose an "
                       "unused unicast address of the hosts' LAN")
 
@@ -109,7 +109,7 @@ def ownerless_warnings(vips: Iterable[VipReport]) -> list[str]:
 
 
 def request_warnings(vips: Sequence[VipReport]) -> list[str]:
-    """Return warnings for VIPs without an eligible host, and for unknown nicknames in their owner policies."""
+    """Return warnings for VIPs that no host can own, and for unknown nicknames among preferred or excluded hosts."""
     unknown = [f"no reachable host has the nickname {name}; to list the hosts, run `weave status peers`"
                for vip in vips for name in (*vip.get("PreferredHosts", ()), *vip.get("ExcludedHosts", ()))
                if all(host["NickName"].lower() != name for host in vip["Hosts"])]

@@ -1,4 +1,4 @@
-"""`VirtualServer`: how a feature describes a service IP or a VIP to `weave check`, which probes the address."""
+"""`VirtualServer`, the description of a service IP or VIP that `weave check` needs to probe that address."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -8,7 +8,10 @@ from weave.addresses import IPAddress
 
 @dataclass(frozen=True, slots=True)
 class VirtualServer:
-    """One address that weave DNATs to backends, with its ports. Services that share a VIP have one object each."""
+    """A service IP or VIP that weave DNATs to backends, with its ports.
+
+    If several services share a VIP, each service has its own `VirtualServer`.
+    """
 
     name: str
     address: IPAddress
@@ -27,6 +30,6 @@ class VirtualServer:
     """Only certain source ranges may connect."""
 
     def target(self, protocol: str, port: int) -> int | None:
-        """Return the backends' port for a port of this address; None if the port is not forwarded."""
+        """Return the backend port to which a port of this virtual server is DNATed; None if it is not forwarded."""
         is_in_range = any(protocol == name and port in ports for name, ports in self.ranges)
         return port if is_in_range else self.ports.get((protocol, port))

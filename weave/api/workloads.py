@@ -115,6 +115,9 @@ def _merged(flows: Sequence[FlowReport], workloads: Mapping[str, str]) -> FlowRe
 
 
 def _merged_end(ends: Sequence[FlowEndReport], workloads: Mapping[str, str]) -> FlowEndReport:
-    """Merge flow endpoints into one, named by workload and count, such as `web (3)`. One container keeps its name."""
+    """Merge the flow endpoints of one workload into one endpoint with a name such as `web (3)`.
+
+    If all endpoints belong to the same container, the result keeps that container's name.
+    """
     count = len({(end["ContainerID"], end["NickName"]) for end in ends})
     return ends[0] if count == 1 else {**ends[0], "Name": f"{workload_at(ends[0], workloads)} ({count})"}

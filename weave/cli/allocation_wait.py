@@ -22,7 +22,7 @@ REPORT_S = 5.0
 
 @contextmanager
 def explained(router: Client, awaited: str = "an address") -> Iterator[None]:
-    """Wrap a request that may block. After `EXPLAIN_AFTER_S`, print on standard error why IPAM is not ready."""
+    """Print on standard error why IPAM is not ready, if the `with` block takes longer than `EXPLAIN_AFTER_S`."""
     is_done = threading.Event()
 
     def explain() -> None:

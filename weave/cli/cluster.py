@@ -83,7 +83,10 @@ def _running_router() -> "Report | None":
 
 
 def _check_destination(password_file: Path | None, root: Path, *, is_running: bool) -> None:
-    """Raise `LocalError` if the settings could not be stored. Call this before the one-time token is redeemed."""
+    """Raise `LocalError` if `weave cluster join` would be unable to save the password or the router's options.
+
+    Call this before the one-time token is redeemed.
+    """
     from weave.install import files
 
     if password_file is not None:
@@ -112,7 +115,10 @@ def _change_service(root: Path, network: "JoinSettings", options: dict[str, str]
 
 
 def _print_options(request: "JoinRequest", network: "JoinSettings", options: dict[str, str], path: Path) -> None:
-    """Print the options on standard output, so that a script can pass them to the router."""
+    """Save the network's password at `path`, and print the router options for the joining cluster.
+
+    The options go to standard output, so that a script can pass them to the router.
+    """
     from weave.install import clusters
 
     if network.password:

@@ -112,7 +112,7 @@ class Word(click.Choice[str]):
 
     def convert(self, value: str, param: click.Parameter | None,  # noqa: ARG002 - click's signature
                 ctx: click.Context | None) -> str:
-        """Return the value; exit with status 2 if it is unknown."""
+        """Return the argument if it is one of the choices; otherwise exit with status 2."""
         if value not in self.choices:
             known = ", ".join(self.choices)
             raise click.UsageError(f"`{value}` is not one of {known}{suggestion(value, self.choices)}", ctx)

@@ -23,7 +23,10 @@ def running(ctx: click.Context, param: click.Parameter, incomplete: str) -> list
 
 
 def known(kind: str) -> Complete:
-    """Return a shell completion callback. `kind` names the function that extracts candidates from the report."""
+    """Return a shell completion callback that takes its candidates from the router's report.
+
+    `kind` names a function in `weave.api.text.completion`, such as `hosts`.
+    """
 
     def complete(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:  # noqa: ARG001
         from weave.api.text import completion as words

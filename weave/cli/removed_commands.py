@@ -104,7 +104,7 @@ _OUTPUT_FOR_SHELL: dict[tuple[str, ...], str] = {
 
 
 def output_for_shell(words: Sequence[str]) -> str:
-    """Return the stdout of a removed command: text that makes a calling shell script fail."""
+    """Return the text that a removed Weave Net command prints to make a calling shell script fail; may be empty."""
     return _OUTPUT_FOR_SHELL.get(tuple(words), "")
 
 

@@ -68,9 +68,9 @@ def read_chain(top: Fields, default_name: str = "") -> Chain:
 def input_for(chain: Chain, plugin: Values, capabilities: Values, args: Values, previous: Values | None) -> bytes:
     """Build the JSON configuration that one CNI plugin reads from standard input.
 
-    `capabilities` holds the requested values, such as IPs or a MAC. A value goes into `runtimeConfig` if the plugin
-    declares that capability. `args.cni` receives `args`, and each `BY_ARGUMENT` capability that no plugin
-    declares.
+    `capabilities` holds the requested values, such as IPs or a MAC. A value goes into `runtimeConfig` if this plugin
+    declares the capability. If no plugin of the chain declares `ips` or `mac`, that value goes into `args.cni` instead.
+    The entries of `args` always go into `args.cni`.
     """
     conf: dict[str, object] = {**plugin, "name": chain.name}
     if chain.version:

@@ -41,7 +41,10 @@ class ExtraInterface:
         return written if _MAC.fullmatch(written) else ""
 
     def cni_args(self, of_runtime: str) -> str:
-        """Return `CNI_ARGS` plus the requested MAC. macvlan reads the MAC only from `CNI_ARGS` or `runtimeConfig`."""
+        """Return the runtime's `CNI_ARGS` with the requested MAC added.
+
+        The macvlan plugin reads the MAC only from `CNI_ARGS` or `runtimeConfig`.
+        """
         if not self.mac:
             return of_runtime
         kept = [pair for pair in of_runtime.split(";") if pair.partition("=")[0] not in ("", "IgnoreUnknown", "MAC")]
@@ -49,7 +52,7 @@ class ExtraInterface:
 
     @property
     def value(self) -> dict[str, object]:
-        """Serialise the interface as a JSON object; the inverse of `read_extra`."""
+        """Serialise this request for a secondary interface as a JSON object; the inverse of `read_extra`."""
         return {"interface": self.interface, "network": self.network, "configuration": self.chain.value,
                 "capabilities": dict(self.capabilities), "args": dict(self.args),
                 "gateways": [str(gateway) for gateway in self.gateways]}

@@ -59,7 +59,7 @@ class PodmanNetwork:
 
 
 def read_network(network: Fields, host: CniSettings) -> PodmanNetwork:
-    """Parse a network; raise `CniError` if weave cannot provide it."""
+    """Parse a Podman network definition; raise `CniError` if weave does not support its settings."""
     options = network.fields("options")
     if unknown := sorted(options.values.keys() - {MTU, NO_DEFAULT_ROUTE, NAMES}):
         raise invalid(f"the driver weave has no option {unknown[0][:80]!r}; its options are {MTU}, {NAMES} and "
@@ -126,7 +126,7 @@ def created_network(network: Fields, host: CniSettings) -> dict[str, object]:
 
 
 def netconf_of(request: Fields, network: PodmanNetwork, host: CniSettings, dns_server: IPAddress | None) -> NetConf:
-    """Return the CNI configuration for a `setup` request, without DNS names."""
+    """Translate a netavark `setup` request into a CNI configuration. The container's DNS names are not included."""
     options, subnets = request.fields("network_options"), network.subnets or host.default_subnets
     static = [parse_address(text) for text in options.texts("static_ips")]
     for address in static:
@@ -171,7 +171,7 @@ def read_port_mappings(request: Fields) -> tuple[PortMapping, ...]:
 
 
 def status_block(result: Result, network: PodmanNetwork) -> dict[str, object]:
-    """Return the response to `setup` for the result of a CNI ADD."""
+    """Translate the result of a CNI ADD into the response to a netavark `setup` request."""
     interface, search = result.interfaces[-1], list(result.dns.search)
     subnets = [{"ipnet": str(item.interface), **({"gateway": str(item.gateway)} if item.gateway else {})}
                for item in result.addresses]

@@ -37,7 +37,7 @@ class CniSettings:
 
 
 def check_bridge(conf: NetConf, host: CniSettings) -> None:
-    """Raise `CniError` if the configuration names another bridge."""
+    """Raise `CniError` if the CNI configuration names a bridge other than the router's bridge."""
     if conf.bridge and conf.bridge != host.bridge:
         raise invalid(f"bridge is {conf.bridge!r}, but the router uses {host.bridge!r}; remove the key 'bridge'")
 
@@ -60,7 +60,7 @@ def _chosen_by_args(args: Mapping[str, str]) -> tuple[RequestedAddress, ...]:
 
 
 def _completed(address: IPAddress, subnets: Sequence[IPNetwork]) -> IPInterface:
-    """Add a prefix length to a bare IP address, taken from the first subnet that contains the address."""
+    """Return an IP address with the prefix length of the first subnet that contains the address."""
     for subnet in subnets:
         if address in subnet:
             return ip_interface(f"{address}/{subnet.prefixlen}")

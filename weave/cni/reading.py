@@ -19,7 +19,7 @@ MAX_TEXT_CHARACTERS = 1024
 
 
 def decode(data: bytes) -> "Fields":
-    """Return the JSON object; raise `CniError` for anything else."""
+    """Parse a CNI network configuration as JSON; raise `CniError` unless it is a JSON object."""
     try:
         value = json.loads(data.decode("utf-8"), parse_constant=_refuse_constant)
     except (ValueError, RecursionError) as exc:

@@ -105,7 +105,10 @@ def read_call(request: Request) -> CniCall:
 
 
 def read_variables(request: Request, conf: NetConf) -> CniCall:
-    """Validate the variables of a request whose input is not a CNI configuration; raise `CniError` if invalid."""
+    """Validate only the environment variables of a CNI request; raise `CniError` if they are invalid.
+
+    The caller supplies `conf`, because the request's standard input is not a CNI configuration.
+    """
     verb = _read_verb(request.environment)
     _check_environment(verb, request.environment)
     return _call(verb, request, conf)

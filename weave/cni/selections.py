@@ -47,7 +47,7 @@ class Selection:
 
     @property
     def definition(self) -> str:
-        """Return the key of the NetworkAttachmentDefinition."""
+        """Return `NAMESPACE/NAME` of the NetworkAttachmentDefinition, or only `NAME` if there is no namespace."""
         return f"{self.namespace}/{self.name}" if self.namespace else self.name
 
 

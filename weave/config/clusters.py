@@ -12,7 +12,10 @@ MAX_CLUSTER_PEERS = 16
 
 
 def parse_cluster(name: str | None, ranges: Sequence[IPNetwork], network_ranges: Sequence[IPNetwork]) -> Cluster | None:
-    """Return the local cluster, or None without `--cluster-name`; raise `LocalError` if the options do not match."""
+    """Return the local cluster, or None without `--cluster-name`.
+
+    Raise `LocalError` if `--cluster-name`, `--network-range` and `--ipalloc-range` are inconsistent.
+    """
     if name is None:
         if network_ranges:
             raise LocalError("--network-range needs a --cluster-name")

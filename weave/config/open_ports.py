@@ -18,5 +18,5 @@ def open_ports(settings: Settings) -> tuple[OpenPort, ...]:
 
 
 def manual_rules(settings: Settings) -> str:
-    """Return the rules that an operator must add when the router runs with `--no-host-firewall`."""
+    """Return the firewall rules that an operator must add when the router runs with `--no-host-firewall`."""
     return by_hand(settings.bridge, settings.ipalloc_range, open_ports(settings))

@@ -137,7 +137,7 @@ class Settings:
 
     @property
     def container_ranges(self) -> tuple[IPNetwork, ...]:
-        """Return the ranges of the containers of all clusters, one for each address family of the local cluster."""
+        """Return the IP range that covers the containers of all clusters, for each address family of this cluster."""
         whole = {network.version: network for network in self.network_range}
         return tuple(whole.get(range_.version, range_) for range_ in self.ipalloc_range)
 
@@ -385,7 +385,7 @@ def _port(number: int, option: str, most: int = MAX_PORT) -> int:
 
 
 def _vxlan_port(number: int, control: int) -> int:
-    """Validate the VXLAN port. `--port` must not collide with it or with the adjacent WireGuard and probe ports."""
+    """Validate `--vxlan-port`. `--port` must differ from it and from the WireGuard and probe ports that follow it."""
     last = _port(number, "--vxlan-port", MAX_PORT - PROBE_PORT_OFFSET) + PROBE_PORT_OFFSET
     if number <= control <= last:
         raise LocalError(f"--port {control} is one of the UDP ports {number} to {last} that --vxlan-port {number} "
@@ -423,7 +423,7 @@ def _advertised(text: str) -> IPAddress:
 
 
 def _at_most(values: Iterable[T], option: str) -> tuple[T, ...]:
-    """Deduplicate the values; raise `LocalError` if they exceed the number that a peer can advertise."""
+    """Deduplicate an option's values; raise `LocalError` if there are more than a peer can advertise."""
     unique = tuple(dict.fromkeys(values))
     if len(unique) > MAX_ADDRESSES:
         raise LocalError(f"{option} has {len(unique)} values; a peer can advertise at most {MAX_ADDRESSES}")

@@ -61,7 +61,10 @@ def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, rep
 
 
 def redeem(request: JoinRequest, token: str) -> JoinSettings:
-    """Register the cluster at the inviting host, and return that host's settings. A refusal keeps the token valid."""
+    """Register this cluster with the inviting host, and return that host's settings.
+
+    If either host refuses the handshake, the token stays valid.
+    """
     network = joining.fetch_settings(
         request.hosts[0], token, {CLUSTER: str(request.cluster), JOIN_VERSION: request.version}, _require_cluster)
     if request.has_password and not network.password:
@@ -84,7 +87,7 @@ def cluster_options(request: JoinRequest, network: JoinSettings) -> dict[str, st
 
 
 def option_warnings(own: Mapping[str, str], network: JoinSettings) -> list[str]:
-    """Return a warning for each option that should be the same in all clusters, but differs."""
+    """Return a warning for each option that should be the same in all clusters, but differs in the inviting one."""
     return [f"the other cluster uses {name} {wanted}; unless this cluster does too, {consequence}"
             for name, (default, consequence) in _SAME_IN_ALL_CLUSTERS.items()
             if (wanted := network.options.get(name, default)).rstrip(".") != own.get(name, default).rstrip(".")]

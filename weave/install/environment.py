@@ -33,7 +33,7 @@ def words_of(text: str, name: str) -> list[str]:
 
 
 def with_words(text: str, name: str, words: Sequence[str]) -> str:
-    """Return the file with a new value for a variable. All other lines stay unchanged."""
+    """Return the text of the options file with the variable `name` set to `words`. Other lines stay unchanged."""
     found = _find(text, name)
     line = f"{name}={' '.join(words)}"
     lines = text.splitlines()
@@ -44,7 +44,7 @@ def with_words(text: str, name: str, words: Sequence[str]) -> str:
 
 
 def with_peers(text: str, peers: Iterable[str]) -> str:
-    """Return the file with these peers added to the existing ones."""
+    """Return the text of the options file with `peers` added to the configured peers."""
     known = words_of(text, PEERS)
     merged = list(dict.fromkeys([*known, *peers]))
     return text if merged == known else with_words(text, PEERS, merged)

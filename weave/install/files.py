@@ -49,7 +49,7 @@ SELINUX = Path("/sys/fs/selinux/enforce")
 
 
 def installed_package() -> Package:
-    """Return where this package is installed."""
+    """Return the directories in which weave's executables and data files are installed."""
     return Package(Path(sysconfig.get_path("scripts")), Path(sysconfig.get_path("data")) / "share")
 
 
@@ -211,7 +211,7 @@ def _write_password(path: Path, network: "JoinSettings | None", *, may_create: b
 
 
 def _write_item(item: Item, path: Path) -> str:
-    """Write a file or create a link. Items below /usr/local are optional, because /usr may be read-only."""
+    """Write a file or create a symlink; return a status line. A read-only /usr/local is not an error."""
     try:
         if item.target is None:
             _replace(path, item.text, item.mode)

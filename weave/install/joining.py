@@ -40,10 +40,10 @@ def check_host(host: str) -> None:
 
 def fetch_settings(host: str, token: str, features: Mapping[str, Plain] | None = None,
                    check: Check | None = None) -> JoinSettings:
-    """Return the settings of the mesh that `host` belongs to; raise `LocalError` if the request fails.
+    """Fetch the mesh's settings from the inviting router at `host`; raise `LocalError` if the request fails.
 
-    If this host was in the mesh before, its own address is removed from the list of peers. `features` are added to
-    the hello, and `check` may refuse the inviting host before the token is used.
+    If the local host was in the mesh before, its address is removed from the returned peers. `features` are sent in the
+    handshake's hello message. The callback `check` can reject the inviting router before the token is used.
     """
     return trio.run(_fetch, host, token, features, check)
 
@@ -81,7 +81,7 @@ def _handshake(token: str, features: Mapping[str, Plain], check: Check | None) -
 
 
 async def _receive(stream: trio.SocketStream, established: Established) -> bytes:
-    """Return the first message of the session."""
+    """Return the first message that the inviting host sends after the handshake."""
     data, received = established.leftover, 0
     with trio.move_on_after(RESPONSE_TIMEOUT_S):
         while received <= 2 * MAX_SETTINGS_BYTES:

@@ -72,7 +72,7 @@ def omissions() -> Iterator[str]:
 
 
 def run_demo(report: Callable[[Step, bool], None]) -> list[Step]:
-    """Run the demo, and return the steps. `report` is called before (False) and after (True) each step."""
+    """Run the demo, and return its steps. Call `report(step, False)` before each step, `report(step, True)` after."""
     require_programs(DEMO_PROGRAMS)
     steps: list[Step] = []
     with temporary(LAB) as lab, ExitStack() as servers:
@@ -270,7 +270,7 @@ def _wrong_password(scenario: Scenario) -> Iterator[str]:
 
 
 def _failure_reasons(scenario: Scenario, host: str, other: str) -> list[str]:
-    """Return why the mesh connections from `host` to the underlay address `other` have failed."""
+    """Return the error message of each failed mesh connection from `host` to the underlay address `other`."""
     connections = probes.rows(probes.section(scenario.report(host), "Router"), "Connections")
     return [str(row["Info"]) for row in connections
             if str(row["Address"]).startswith(other) and row.get("State") in ("failed", "retrying", "refused")]

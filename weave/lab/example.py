@@ -22,7 +22,7 @@ EXTERNAL_IP, CLIENT_IP = UNDERLAY[250], UNDERLAY[251]
 
 
 class Workload(NamedTuple):
-    """The replicas of one program of the example."""
+    """One component of the example application, such as `web` or `db`, and its number of replicas."""
 
     name: str
     replicas: int
@@ -82,7 +82,7 @@ while True:
 
 
 def start_example(lab: Lab) -> list[str]:
-    """Start the example's missing containers, spread over the hosts; return their names."""
+    """Start the example application's containers that do not exist yet, spread over the hosts; return their names."""
     policies = directory(lab.name) / "policies"
     policies.mkdir(exist_ok=True)
     (policies / "db-clients.yaml").write_text(POLICY, encoding="utf-8")

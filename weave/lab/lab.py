@@ -85,7 +85,7 @@ class Lab:
 
     @property
     def cli_prefix(self) -> str:
-        """Return the command that selects this lab, for use in messages."""
+        """Return `weave lab`, with `--lab NAME` unless this is the default lab, for commands in messages."""
         return "weave lab" if self.name == "lab" else f"weave lab --lab {self.name}"
 
     # -- hosts --------------------------------------------------------------------------------------------------
@@ -402,7 +402,7 @@ class Lab:
 
 @contextmanager
 def temporary(name: str) -> Iterator[Lab]:
-    """Create a lab for the duration of the `with` block. Remove a leftover lab of its name first.
+    """Create a lab for the duration of the `with` block. First remove any leftover lab with the same name.
 
     If another temporary lab is using `name`, use name-2, name-3 and so on.
     """
@@ -467,7 +467,7 @@ def _terminate(process: LabProcess, number: int) -> None:
 
 
 def _reap(pid: int) -> None:
-    """Reap a child process that has exited. Ignore processes that another command started."""
+    """Reap a child process that has exited. Do nothing if an earlier `weave lab` command started the process."""
     child = _children.get(pid)
     if child is not None and child.poll() is not None:
         del _children[pid]

@@ -109,7 +109,7 @@ def section(seen: Mapping[str, object], name: str) -> Mapping[str, object]:
 
 
 def rows(part: Mapping[str, object], name: str) -> list[Mapping[str, object]]:
-    """Return the list `name` from a section of a router's status report."""
+    """Return the JSON objects listed under the key `name` in a section of a router's status report."""
     found = part.get(name)
     return [row for row in found if isinstance(row, dict)] if isinstance(found, list) else []
 

@@ -92,7 +92,7 @@ def make_directory(path: Path) -> None:
 
 @contextmanager
 def reserved(name: str) -> Iterator[str]:
-    """Reserve the first free lab name of `name`, `name-2`, `name-3` and so on, during the `with` block."""
+    """Reserve a lab name during the `with` block: `name` if it is free, otherwise `name-2`, `name-3` and so on."""
     for number in count(1):
         candidate = name if number == 1 else f"{name}-{number}"
         with _flock(_reservation(candidate), wait=False) as is_acquired:
@@ -102,7 +102,7 @@ def reserved(name: str) -> Iterator[str]:
 
 
 def is_reserved(name: str) -> bool:
-    """Return whether a lab's name is reserved."""
+    """Return whether a process has reserved this name for a temporary lab."""
     with _flock(_reservation(name), wait=False) as is_acquired:
         return not is_acquired
 

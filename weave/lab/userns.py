@@ -52,8 +52,8 @@ def enter_temporary() -> None:
 def enter(lab: str, *, keep: Callable[[], bool] | None = None) -> None:
     """If this process is unprivileged, continue in the namespaces of a rootless lab.
 
-    With the callback `keep`, create the namespaces if they are missing. At exit, remove the namespaces if `keep`
-    returns false.
+    Missing namespaces are created only if `keep` is given. `keep` is called at exit; if it returns false, the
+    namespaces are removed.
     """
     if is_privileged():
         return

@@ -35,9 +35,10 @@ class Overview:
         self._text = ""
 
     def render(self, report: Report, networks: Sequence[NetworkReport] = ()) -> tuple[str, str]:
-        """Return two JSON texts for the web UI: the whole overview, and only its list of hosts.
+        """Return two JSON strings for the web UI: the whole overview, and the list of hosts alone.
 
-        If only the measurements and counters of hosts have changed, the previous overview string is returned again.
+        If only the hosts' measurements and counters have changed since the last call, the first string stays the same
+        and only the second is updated.
         """
         endpoints, names = report["Endpoints"], None if report["DNS"] is None else report["DNS"]["Entries"]
         if endpoints is not self._endpoints or names is not self._names or networks != self._networks:

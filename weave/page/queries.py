@@ -61,7 +61,7 @@ def _container_ip(report: Report, address: str) -> str:
 
 @dataclass(slots=True)
 class _Query:
-    """One route, with its access control, rate limit and deadline."""
+    """One HTTP route of the web UI's details panel, with its access control, rate limit and deadline."""
 
     action: str
     answer: Callable[[Mapping[str, str]], Awaitable[object]]

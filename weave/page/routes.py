@@ -71,7 +71,7 @@ class _Events:
             self._viewers -= 1
 
     async def _stream(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Stream section updates until the client disconnects or the server stops."""
+        """Send the web UI's updates as server-sent events until the client disconnects or the server stops."""
         await send({"type": "http.response.start", "status": 200, "headers": _STREAM_HEADERS})
         await send({"type": "http.response.body", "body": _COMMENT, "more_body": True})
         turn = trio.Lock()

@@ -54,7 +54,7 @@ class Hook(IntEnum):
 
 
 def is_supported_machine() -> bool:
-    """Return whether this module knows the system call of this architecture."""
+    """Return whether Python is 64-bit and this module knows the bpf system call number for this CPU architecture."""
     return platform.machine() in _SYSCALLS and sys.maxsize > 1 << 32
 
 
@@ -85,7 +85,7 @@ class Map:
         return self._value.raw
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Add or replace an element. A short value is padded with zeros."""
+        """Add or replace a map element. A value shorter than the map's value size is padded with zeros."""
         self._value.raw = value.ljust(len(self._value), b"\0")
         self._access(_MAP_UPDATE, key, ctypes.addressof(self._value))
 
@@ -113,7 +113,7 @@ class RingReader:
         self._producer.close()
 
     def take(self) -> list[bytes]:
-        """Remove and return the complete records."""
+        """Remove and return the records in the ring buffer, up to the first record that is still being written."""
         records = []
         with memoryview(self._consumer).cast("Q") as consumer, memoryview(self._producer).cast("Q") as producer:
             position, end = consumer[0], producer[0]
@@ -155,7 +155,7 @@ def load_program(name: str, kind: ProgramType, code: bytes, maps: Iterable[tuple
 
 
 def has_tcx() -> bool:
-    """Return whether the kernel has tcx hooks, by listing the programs of the loopback device."""
+    """Return whether the kernel has tcx hooks. The test queries the tcx programs of the loopback device."""
     try:
         _call(_PROG_QUERY, pack("=II", 1, Hook.INGRESS))
     except OSError as exc:
@@ -166,7 +166,7 @@ def has_tcx() -> bool:
 
 
 def check_permission() -> None:
-    """Raise `OSError` if the kernel does not let this process load tc programs, by loading an empty program."""
+    """Load an empty tc program as a test; raise `OSError` if the kernel does not permit this process to do so."""
     os.close(load_program("weave_probe", ProgramType.TC, _RETURN_ZERO, ()))
 
 

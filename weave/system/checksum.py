@@ -4,7 +4,7 @@ MOST = 0xFFFF
 
 
 def checksum(data: bytes) -> int:
-    """Return the checksum of an even number of bytes."""
+    """Return the Internet checksum (RFC 1071) of `data`, whose length must be even."""
     return MOST ^ ones_complement_sum(data)
 
 

@@ -36,6 +36,6 @@ sendmmsg.argtypes = [ctypes.c_int, ctypes.c_void_p, ctypes.c_uint, ctypes.c_int]
 
 
 def memory(length: int) -> tuple[memoryview, int]:
-    """Return a buffer with a fixed address, and that address."""
+    """Allocate a buffer that never moves in memory; return the buffer and its memory address."""
     area = (ctypes.c_char * length)()
     return memoryview(area).cast("B"), ctypes.addressof(area)

@@ -26,7 +26,7 @@ def printing(program: str) -> Iterator[None]:
 
 
 def flush(program: str) -> None:
-    """Flush standard output; exit as `printing` does if that fails."""
+    """Flush standard output; if that fails, print a one-line error and exit with status 1."""
     try:
         if sys.stdout is not None:
             sys.stdout.flush()

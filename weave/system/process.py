@@ -36,7 +36,7 @@ def run(program: str, body: Callable[[], None]) -> NoReturn:
 
 
 def complaint(text: str) -> str:
-    """Format the exit message of a process for standard error, with error priority for the journal."""
+    """Return a fatal error message for standard error; if that is the systemd journal, add the error priority."""
     return with_priority(text, logging.ERROR) if is_journal(sys.stderr) else text
 
 

@@ -40,12 +40,15 @@ class Reconciler:
     def __init__(self, name: str, reconcile: Callable[[], Awaitable[object]], *, impact: str, debounce_s: float = 0.0,
                  resync_s: float = inf, on_resync: Callable[[], None] | None = None,
                  watch: Callable[[], Awaitable[object]] | None = None, max_backoff_s: float = MAX_BACKOFF_S) -> None:
-        """Configure the loop. No pass runs before `run` or `reconcile_now`.
+        """Configure the loop. `reconcile` is not called before `run` or `reconcile_now`.
 
-        `name` is the metric label. `impact` says what does not work while passes fail. A pass starts `debounce_s` after
-        the first trigger, and later triggers do not postpone it. A resync pass runs every `resync_s`, regardless of
-        triggers; `on_resync` is called before it, to invalidate cached actual state. `watch` is awaited between
-        passes, and its return is a trigger; it must also return for a change that happened before the call.
+        * `name` labels the loop's metrics.
+        * `impact` says what does not work while `reconcile` fails.
+        * `debounce_s` is the delay from the first trigger to `reconcile`. Later triggers do not extend the delay.
+        * `resync_s` is the interval of the periodic resync, which calls `reconcile` regardless of triggers.
+        * `on_resync` is called before each resync, to invalidate any cached copy of the actual state.
+        * `watch` is awaited between the calls of `reconcile`, and triggers the next call when it returns. `watch` must
+          also return if the change happened before `watch` was called.
         """
         self.name = name
         self.error: str | None = None

@@ -9,7 +9,7 @@ from weave.api.server.replies import ApiReply
 
 
 def all_operations(features: Sequence[Operation]) -> tuple[Operation, ...]:
-    """Return the common operations, the operations of `features`, and the OpenAPI document that describes them."""
+    """Return all API operations: the core operations, those in `features`, and `GET /openapi.json`."""
     async def describe(_: ApiCall) -> ApiReply:
         return ApiReply(value=document(operations))
 

@@ -169,7 +169,11 @@ async def _cancel_on_joined_change(call: ApiCall, joined_after: int, waiting: tr
 
 
 async def _clusters_value(call: ApiCall, after: int | None, joined_after: int | None) -> dict[str, object]:
-    """Describe joined clusters. A watcher gets their endpoints only if it sends an outdated `joined_after`."""
+    """Return the fields about joined clusters in the response to `GET /endpoints`.
+
+    A long poll (`after` is set) gets the other clusters' endpoints only if it sends a `joined_after` that differs from
+    their current generation number.
+    """
     cluster = call.control.cluster()
     if cluster is None:
         return {}

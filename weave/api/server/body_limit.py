@@ -72,7 +72,10 @@ class _Upload:
     """The client disconnected before the body was complete."""
 
     async def read(self, receive: Receive) -> None:
-        """Read the request body until it is complete, the client disconnects, or the upload exceeds `MAX_COST`."""
+        """Read the request body until it is complete or the client disconnects.
+
+        Stop early if the received bytes plus an overhead for each chunk exceed `MAX_COST`.
+        """
         while not self.is_whole and self.cost <= MAX_COST:
             message = await receive()
             if message["type"] != "http.request":

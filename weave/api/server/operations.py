@@ -70,7 +70,7 @@ class Operation:
 
     @property
     def all_fields(self) -> tuple[Field, ...]:
-        """Return the fields, including `timeout` if the operation may wait."""
+        """Return the arguments of this operation, plus `timeout` if the operation may block."""
         return (*self.fields, TIMEOUT) if self.waits else self.fields
 
     @property
@@ -80,7 +80,7 @@ class Operation:
 
     @property
     def has_body(self) -> bool:
-        """Return whether the fields are expected in the body."""
+        """Return whether this operation takes its arguments in the request body, as POST and PUT do."""
         return self.method in ("POST", "PUT")
 
 

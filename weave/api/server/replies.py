@@ -29,7 +29,7 @@ class ApiReply:
     content_type: str = TEXT
 
     def to_response(self, *, wants_json: bool) -> Response:
-        """Return the HTTP response, with status 204 if there is neither text nor value."""
+        """Convert this reply to an HTTP response. The status is 204 if the reply has neither text nor a JSON value."""
         if self.value is not None and (wants_json or self.text is None):
             return json_response(self.value, self.status)
         if self.text is not None:

@@ -127,7 +127,7 @@ class _Server:
                 self.ending.set()
 
     async def _own_connections(self, task_status: trio.TaskStatus[trio.Nursery] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run the nursery of the connection tasks. On shutdown, give the connections `GRACE_S` to finish."""
+        """Run the trio nursery that serves the connections. On shutdown, give them `GRACE_S` seconds to finish."""
         with trio.CancelScope(shield=True):
             async with trio.open_nursery() as guard:
                 async with trio.open_nursery() as connections:

@@ -1,4 +1,4 @@
-"""The hosts of a report as table rows: address, path and number of containers of each host. No I/O."""
+"""Build a table row for each host in the router's report: address, link mode and container count. No I/O."""
 
 from collections import Counter
 from typing import Literal, TypedDict
@@ -75,7 +75,10 @@ def _address_of(report: Report, peer: PeerReport) -> str:
 
 
 def quality(report: Report, link: LinkReport) -> tuple[float | None, float | None]:
-    """Return a link's round-trip time and loss. Plain VXLAN links report only the control connection's RTT."""
+    """Return a link's RTT in ms and its packet loss in percent.
+
+    Plain VXLAN links are not measured: the result is the RTT of the control connection, and None for the loss.
+    """
     measured = link["Quality"]
     if measured is not None:
         return measured["RTTms"], measured["LossPercent"]

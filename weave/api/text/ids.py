@@ -8,5 +8,5 @@ _RUNTIME_ID = re.compile(r"[0-9a-f]{32,}")
 
 
 def short_id(container: str) -> str:
-    """Shorten a container id for display. Return any other id, such as a namespace name, unchanged."""
+    """Shorten a container runtime's hexadecimal ID for display. Other IDs, such as namespace names, stay unchanged."""
     return container[:SHORT_CHARACTERS] if _RUNTIME_ID.fullmatch(container) else container

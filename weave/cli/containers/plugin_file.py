@@ -14,7 +14,10 @@ MAX_FILE_BYTES = 1 << 20
 
 
 def read_plugin_file(path: Path) -> Mapping[str, object]:
-    """Read a CNI configuration. The network name defaults to the NetworkAttachmentDefinition or file name."""
+    """Read a CNI configuration from a file, which may be a NetworkAttachmentDefinition.
+
+    If the configuration has no network name, use the name of the NetworkAttachmentDefinition, or else of the file.
+    """
     document, name = _document(path), re.sub(r"[^A-Za-z0-9_.-]+", "-", path.stem).strip("_.-") or "network"
     if document.get("kind") == NETWORK_DEFINITIONS.kind:
         name = text(metadata(document).get("name")) or name

@@ -60,7 +60,7 @@ def is_nameless(target: Target) -> bool:
 
 
 def _resolve(word: str, stopped: list[str]) -> Target | None:
-    """Resolve an argument to a container. Append each runtime that is not running to `stopped`."""
+    """Resolve an argument to a container. Append the name of each runtime with a stale socket to `stopped`."""
     if not word:
         raise LocalError("the name of the container is empty")
     process = word.removeprefix("pid:")
@@ -127,7 +127,10 @@ def running_names() -> list[str]:
 
 
 def _query(socket_path: str, runtime: str, what: str, *words: str) -> HttpResponse:
-    """Send a request with the oldest API version. If the runtime rejects it, retry with the required version."""
+    """Send a request to a container runtime with Docker API version `API_VERSION`.
+
+    If the runtime rejects that version, retry with the version that its error message names.
+    """
     response = _request(socket_path, runtime, what, API_VERSION, *words)
     if response.status == 400:
         named = [version for version in _VERSION.findall(response.text) if version != API_VERSION]

@@ -1,1 +1,1 @@
-"""The commands `weave check` and `weave trace`."""
+"""The commands `weave check`, `weave trace` and `weave logs`."""

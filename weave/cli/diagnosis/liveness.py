@@ -61,7 +61,7 @@ def state_directory() -> Path:
 
 
 def require_not_suspended(router: Client) -> None:
-    """Raise `LocalError` if the router's process is stopped, instead of waiting for a timeout."""
+    """Raise `LocalError` if the router's process is suspended (SIGSTOP), so that the caller avoids a timeout."""
     from weave.features.diagnosis.gather.process import process
 
     try:

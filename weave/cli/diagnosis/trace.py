@@ -66,7 +66,7 @@ def query_path(operation: str, source: str, destination: str, port: str | None =
 
 
 def addresses_of(source: str, destination: str) -> tuple[str, str]:
-    """Return the addresses to which the router resolves two endpoints."""
+    """Ask the router to resolve a source and a destination; return their IP addresses."""
     result = query_path("trace", source, destination)
     return result["From"]["Address"], result["To"]["Address"]
 

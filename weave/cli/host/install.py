@@ -111,7 +111,10 @@ def _join(host: str, peers: Sequence[str], root: Path) -> None:
 
 
 def check_peers(peers: Sequence[str], invite: str = "weave invite") -> None:
-    """Raise `LocalError` if HOST is invalid or is an invitation token; tokens must stay out of the shell history."""
+    """Raise `LocalError` if a peer argument is an invalid address or an invitation token.
+
+    Tokens must stay out of the shell history.
+    """
     from weave.install import joining
 
     for peer in peers:
@@ -122,7 +125,7 @@ def check_peers(peers: Sequence[str], invite: str = "weave invite") -> None:
 
 
 def read_token(host: str, invite: str = "weave invite") -> str:
-    """Read the token from standard input. The whole line that the command `invite` prints is accepted."""
+    """Read an invitation token from standard input. The input may be the whole line that contains the token."""
     from weave.install import joining
 
     if sys.stdin.isatty():

@@ -193,7 +193,7 @@ def _wait_until_ready(process: "subprocess.Popen[bytes]", api: Client, log: Path
 
 
 def _status(api: Client) -> int | None:
-    """Return the HTTP status of the status page; None if no router responds."""
+    """Return the HTTP status code of `GET /status`; None if no router responds."""
     try:
         return api.request("GET", "status", timeout_s=RESPONSE_TIMEOUT_S).status
     except Unreachable:
@@ -310,7 +310,7 @@ def _warn_of_docker_networks(settings: Settings) -> None:
 
 
 def _remove_directories(settings: Settings) -> None:
-    """Remove the log and the directories of this host's router, if they are otherwise empty."""
+    """Remove the router's log and its empty state and runtime directories, if they are at the default paths."""
     from weave.install.layout import RUNTIME, STATE
 
     if settings.state_dir == STATE:

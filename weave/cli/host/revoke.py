@@ -63,13 +63,13 @@ def _request(body: Mapping[str, list[str] | str | bool]) -> "RevocationReport":
 
 
 def _names(hosts: Sequence["RevocationHost"]) -> list[str]:
-    """Return the peer names in comma-separated groups, because the API limits the number of items in a list."""
+    """Join the hosts' peer names into comma-separated strings, because the API limits the length of a list."""
     return [",".join(host["Name"] for host in hosts[start:start + NAMES_PER_ITEM])
             for start in range(0, len(hosts), NAMES_PER_ITEM)]
 
 
 def _confirm(plan: str) -> None:
-    """Show the plan, and ask the operator to confirm it."""
+    """Show which hosts a revocation would affect, and ask the operator to confirm the revocation."""
     if not sys.stdin.isatty():
         raise LocalError("nothing was revoked: check the list of remaining hosts with --dry-run, then add --yes")
     click.echo(plan, err=True)

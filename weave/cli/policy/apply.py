@@ -116,7 +116,7 @@ def _destinations(policy_dir: Path | None, kubeconfig: Path | None, data: Mappin
 
 def _watch(change: "WatchedChange", before: "Cluster", desired: "Cluster", record: "FlowHistory",
           watch_s: int) -> "Sequence[FlowReport]":
-    """Poll until the new policies deny a recorded flow or the watch period ends; return the denied flows."""
+    """Poll until the new policies deny a previously used connection, or for `watch_s`; return the denied flows."""
     from weave.npc.explain.replay import refused_by_change
 
     is_enforced = False

@@ -81,7 +81,10 @@ def trace(source: str, destination: str, port: str | None, request: tuple[str, .
 
 
 def _refuse_other_networks(source: str, destination: str) -> None:
-    """Reject addresses in secondary networks, where no policy applies. Skip this check if no router is running."""
+    """Raise `NotFound` if the source or destination is an IP in a secondary network, where no policy applies.
+
+    The check is skipped if no router is running.
+    """
     from weave.api.client import Unreachable
     from weave.api.control import ExtraAttachment
     from weave.api.text.completion import refuse_extra
@@ -108,7 +111,10 @@ def _request(words: tuple[str, ...]) -> "tuple[str | None, HttpRequest | TlsConn
 
 def _connections(policies: "Policies", source: str, destination: str, port: str | None, namespace: str, *,
                  may_query_router: bool) -> "Sequence[PodConnection]":
-    """Resolve the arguments to connections. The router resolves names that are not in the policy manifests."""
+    """Return the connections that the arguments FROM, TO and PORT describe.
+
+    With `may_query_router`, the router resolves names that are not in the policy manifests.
+    """
     from weave.npc.explain.ends import UnknownEndError, find_connections, parse_port
 
     selected = None if port is None else parse_port(port)
@@ -124,7 +130,7 @@ def _connections(policies: "Policies", source: str, destination: str, port: str 
 
 
 def _resolve_with_router(policies: "Policies", source: str, destination: str) -> tuple[str, str]:
-    """Resolve two endpoints to pods or addresses, with the router's help."""
+    """Ask the router to resolve a source and a destination to pods or IPs. Unresolved names stay unchanged."""
     from weave.api.client import Refused, Unreachable
     from weave.cli.diagnosis.trace import addresses_of
 

@@ -19,7 +19,7 @@ from weave.npc.policy.model import Cluster
 
 
 def require_denied(words: Sequence[str], after: Cluster, change: Cluster, history: FlowHistory, namespace: str) -> None:
-    """Raise `LocalError` if a `--deny` value matches no endpoint, or if the new policies still allow the endpoint."""
+    """Raise `LocalError` if a `--deny` value matches no endpoint, or if the new policies still allow its traffic."""
     applied = replace(after, policies=change.policies, cluster_policies=change.cluster_policies)
     for word in words:
         names = expand_services([word])

@@ -47,7 +47,10 @@ def read_flow_history(since: str) -> FlowHistory:
 
 def _complete(first: "FlowsReport", since_s: int,
               owners: "Collection[IPAddress]") -> "tuple[Sequence[FlowReport], int]":
-    """Fetch the flows omitted from a truncated response; return all flows and the number still missing."""
+    """Query the router by client subnet for the flows that the truncated response `first` omits.
+
+    Return all fetched flows, and the number of flows that are still missing.
+    """
     total = len(first["Flows"]) + first["LeftOut"]
     found = {_key(flow): flow for flow in first["Flows"]}
     waiting: deque[IPNetwork] = deque([ip_network("0.0.0.0/0"), ip_network("::/0")])

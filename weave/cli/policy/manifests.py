@@ -18,7 +18,10 @@ STANDARD_INPUT = Path("-")
 
 
 def read_directory(directory: Path, namespace: str) -> "Cluster":
-    """Load the cluster state from a directory of manifests; if no pod has an IP, add the router's containers."""
+    """Load the pods and policies from a directory of manifests.
+
+    If no pod has an IP, the running containers may be added as pods (see `_with_containers`).
+    """
     if not directory.is_dir():
         raise LocalError(f"{directory} is not a directory; specify a directory of *.yaml, *.yml or *.json manifests")
     cluster = read_files([directory], namespace)
@@ -29,7 +32,7 @@ def read_directory(directory: Path, namespace: str) -> "Cluster":
 
 
 def warn_of_ineffective_peers(cluster: "Cluster") -> None:
-    """Warn on standard error about each node, service or CIDR selector in a policy rule that matches nothing."""
+    """Warn on standard error about each node, service or CIDR selector that matches nothing, in all policy rules."""
     from weave.npc.explain.unmatched import ineffective_peers
 
     for name, sentence in ineffective_peers(cluster):
@@ -62,7 +65,10 @@ def cluster_of(files: "Mapping[Path, FileContents]") -> "Cluster":
 
 
 def _compared(cluster: "Cluster", change: "Cluster", *, replace: bool) -> "tuple[Cluster, Cluster]":
-    """Return the cluster states before and after a policy change. Both include the change's pods and namespaces."""
+    """Return the pods and policies before and after a policy change.
+
+    Both results include the pods and namespaces that the manifests in `change` define.
+    """
     import dataclasses
 
     from weave.npc.policy.cilium import origin_of, without_objects
@@ -93,7 +99,10 @@ def before_and_after(cluster: "Cluster", change: "Cluster", *, replace: bool = F
 
 def changed(cluster: "Cluster", files: Sequence[Path], remove: Sequence[str], namespace: str, *,
             replace: bool) -> "tuple[Cluster, Cluster]":
-    """Return the cluster state before and after a policy change. Both states have the same pods."""
+    """Return the pods and policies before and after applying `files` and deleting the policies in `remove`.
+
+    Only the policies change: both results have the same pods.
+    """
     from weave.npc.explain.replay import unresolved, without
 
     change = read_files(files, namespace)
@@ -135,7 +144,10 @@ def read_data(paths: Sequence[Path]) -> dict[Path, bytes]:
 
 
 def parsed(path: Path, data: bytes, namespace: str) -> "FileContents":
-    """Parse the Kubernetes objects in a manifest file; raise `LocalError` if an unreadable part may be a policy."""
+    """Parse the Kubernetes objects in a manifest file.
+
+    Raise `LocalError` if a part of the file cannot be parsed and might be a policy.
+    """
     from weave.npc.policy.fields import ManifestError
     from weave.npc.source.files import read_objects
 
@@ -146,9 +158,9 @@ def parsed(path: Path, data: bytes, namespace: str) -> "FileContents":
 
 
 def _with_containers(cluster: "Cluster") -> "Cluster":
-    """Add the running containers to the cluster state as pods.
+    """Return `cluster` with the running containers added as pods.
 
-    Do so only if every pod in the manifests is a running container.
+    If `cluster` has a pod that is not a running container, return `cluster` unchanged.
     """
     from weave.npc.placement import Mode, Placement
 

@@ -38,7 +38,7 @@ class WatchedChange:
         return time.monotonic() - self._started
 
     def has_ended(self, wait_s: float) -> bool:
-        """Wait up to `wait_s`; return whether the router has rolled the change back."""
+        """Wait up to `wait_s` seconds; return whether the router has rolled back the policy change."""
         try:
             self._report = self._reports.get(timeout=wait_s)
         except Empty:
@@ -46,7 +46,10 @@ class WatchedChange:
         return True
 
     def end(self, *, keep: bool) -> PolicyChangeReport:
-        """Confirm or roll back the change, unless the router has already rolled it back; return the outcome."""
+        """Confirm the policy change if `keep` is true, otherwise roll it back; return the outcome.
+
+        If the router has already rolled the change back, only return that outcome.
+        """
         if self._report is not None:
             return self._report
         deadline = time.monotonic() + CONFIRM_S
@@ -60,7 +63,7 @@ class WatchedChange:
                 time.sleep(RETRY_S)
 
     def _poll(self) -> None:
-        """Poll until the change is confirmed or rolled back, also across a restart of the router."""
+        """Poll the router until the policy change is confirmed or rolled back. Keep polling if the router restarts."""
         while True:
             try:
                 report = self._request("GET")
@@ -83,7 +86,7 @@ class WatchedChange:
 
 def start_change(router: Client, contents: Mapping[str, bytes], access: Mapping[str, str] | None,
           watch_s: int) -> WatchedChange:
-    """Apply a change through the router, and start tracking it."""
+    """Ask the router to apply new policies; return the object that confirms or rolls back this change."""
     body = encode_change(PolicyChange(contents, watch_s + CONFIRM_S, access))
     response = cast(dict[str, str], router.value("PUT", "policy", "change", body=body, timeout_s=RESPONSE_TIMEOUT_S))
     return WatchedChange(router, response["Change"])

@@ -113,7 +113,7 @@ def report(path: str | None) -> None:
 
 
 def select(value: object, path: str) -> object:
-    """Return the value at a dotted path, which may be written like a Go template. `.` is the whole report."""
+    """Return the part of the report at a path such as `DNS.Domain` or `{{.DNS.Domain}}`. `.` is the whole report."""
     template = _TEMPLATE.fullmatch(path.strip())
     if template is None and "{{" in path:
         raise LocalError(f"{path!r} is not a simple path such as DNS.Domain; for templates, use `weave report | jq`")

@@ -16,7 +16,7 @@ HEADINGS = ("CONTAINER", "NAMES", "NETWORK", "INTERFACE", "MAC", "ADDRESSES")
 
 def render_containers(rows: Sequence[Mapping[str, Any]], report: "Report", networks: Sequence["NetworkReport"],
                       screen: Screen) -> list[str]:
-    """Return the lines of the table. `networks` are the Docker networks of all hosts."""
+    """Return the lines of the `weave ps` table. `networks` are the Docker networks of all hosts."""
     names = _local_names(report)
     local = [network for network in networks if report["Router"]["NickName"] in network["Hosts"]]
     cells = [(short_id(row["container"]), " ".join(sorted(names.get(row["container"], ()), key=_shortest_first)),
