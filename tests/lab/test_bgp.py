@@ -264,10 +264,9 @@ def test_a_failed_session_is_explained(rack: Rack) -> None:
         rack.until_reported("h3", "established")
         words = "the neighbour expects another AS number; compare --bgp-as with its configuration"
         rack.until_reported("h1", words)
-        findings = net.until(lambda: " ".join(net.lab.execute("h1", "weave", "check").stdout.split()),
-                             lambda seen: words in seen,
-                             "weave check does not report it")
-        assert "h3" not in findings
+        net.until(lambda: " ".join(net.lab.execute("h1", "weave", "check").stdout.split()),
+                  lambda seen: words in seen and "h3" not in seen and "does not work" not in seen,
+                  "weave check does not report the session of h1, or blames h3 or the service")
         rack.until_reported("h2", "that the passwords match")
 
 

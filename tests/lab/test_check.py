@@ -108,13 +108,13 @@ class Place:
 
     def check(self, *arguments: str, host: str = "h1") -> tuple[int, str]:
         """Return the status and the output of `weave check`."""
-        done = self.net.lab.execute(host, "weave", "check", *arguments, timeout=30)
+        done = self.net.lab.execute(host, "weave", "check", *arguments, timeout=60)
         return done.returncode, done.stdout + done.stderr
 
-    def sees(self, line: str, *arguments: str) -> None:
-        """Wait until the check reports a finding: updates from other hosts take a few seconds."""
-        self.net.until(lambda: self.check(*arguments)[1], lambda output: line in output,
-                       f"`weave check {' '.join(arguments)}` does not say: {line}", SILENCE_S)
+    def sees(self, line: str, *arguments: str) -> tuple[int, str]:
+        """Wait until the check reports a finding, and return that run: updates from other hosts take a few seconds."""
+        return self.net.until(lambda: self.check(*arguments), lambda found: line in found[1],
+                              f"`weave check {' '.join(arguments)}` does not say: {line}", SILENCE_S)
 
     def shell(self, where: str, text: str) -> None:
         self.net.inside(where, "sh", "-ec", text)
@@ -168,10 +168,9 @@ def _filled(text: str, place: Place) -> str:
 @pytest.mark.parametrize("what", BREAKS, ids=lambda what: what.title)
 def test_check_reports_the_root_cause(place: Place, what: Break) -> None:
     with broken(place, what):
-        arguments = what.arguments.split()
-        place.sees(_filled(what.expected, place), *arguments)
+        status, _ = place.sees(_filled(what.expected, place), *what.arguments.split())
         if what.expected.startswith("BROKEN"):
-            assert place.check(*arguments)[0] == 1
+            assert status == 1
 
 
 # -- policy -----------------------------------------------------------------------------------------------------------
@@ -207,8 +206,8 @@ def test_check_inspects_the_name_server_of_a_container(place: Place) -> None:
     before = conf.read_text()
     conf.write_text("nameserver 192.0.2.53\n")
     try:
-        place.sees("BROKEN names on h1: web cannot resolve db: its nameserver 192.0.2.53 does not respond", "web", "db")
-        assert "and it is not weave DNS" in place.check("web", "db")[1]
+        line = "BROKEN names on h1: web cannot resolve db: its nameserver 192.0.2.53 does not respond"
+        assert "and it is not weave DNS" in place.sees(line, "web", "db")[1]
     finally:
         conf.write_text(before)
 

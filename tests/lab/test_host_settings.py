@@ -31,7 +31,13 @@ def test_an_exposed_host_restores_forwarding_after_a_sysctl_reload(shared: World
         shared.inside("h1", "sysctl", "-qw", "net.ipv4.ip_forward=0")
         shared.until(lambda: shared.inside("h1", "sysctl", "-n", "net.ipv4.ip_forward"), lambda seen: seen == "1\n",
                      "the host does not forward", REPAIR_S)
-        assert "ip_forward" not in shared.weave("h1", "check"), "a repaired fault is reported as a finding"
+
+        def check() -> int:
+            done = shared.lab.execute("h1", "weave", "check", timeout=60.0)
+            assert "ip_forward" not in done.stdout, "a repaired fault is reported as a finding"
+            return done.returncode
+
+        shared.until(check, lambda status: status == 0, "weave check reports a fault")  # other hosts may lag behind
     finally:
         shared.weave("h1", "hide")
 

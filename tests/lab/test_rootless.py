@@ -52,16 +52,19 @@ def test_separate_commands_share_a_rootless_lab(name: str) -> None:
         assert done.returncode == 0, done.stderr
         return done.stdout
 
+    def until_ok(*ends: str) -> None:
+        wait_for(lambda: weave("lab", "--lab", name, "exec", "h1", "--", "weave", "check", *ends).returncode,
+                 lambda status: status == 0, "weave check reports a fault", 60)
+
     lab("up", "2", "--password=secret", *([] if has_tap() else [f"--trusted-subnets={UNDERLAY}"]))
     lab("run", "h1", "web")
     lab("run", "h2", "client")
     assert "1 received" in lab("exec", "client", "--", "ping", "-c1", "-w10", "web")
     assert weave("lab", "--lab", name, "exec", "h1", "--", "sh", "-c", "exit 7").returncode == 7
-    lab("exec", "h1", "--", "weave", "check", "web", "client")
+    until_ok("web", "client")  # h1 may not know the client yet
     lab("exec", "web", "--", "sh", "-c", '"$0" -IS -m http.server 80 </dev/null >/dev/null 2>&1 &', sys.executable)
     lab("exec", "h1", "--", "weave", "service", "add", "shop", "80", "--of=web", "--check=none")
-    wait_for(lambda: weave("lab", "--lab", name, "exec", "h1", "--", "weave", "check").returncode,
-             lambda status: status == 0, "weave check reports a fault", 60)
+    until_ok()
     added = weave("lab", "--lab", name, "exec", "h1", "--", "weave", "service", "add", "web", "80",
                   f"--external-ip={UNDERLAY[201]}")
     assert added.returncode == 0 or "run weave or the lab as root" in added.stderr  # depends on the kernel version

@@ -19,6 +19,7 @@ from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, TraceR
 from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
 from weave.errors import LocalError
 from weave.features.diagnosis.conclusion import is_answered
+from weave.features.diagnosis.findings.packets import NO_ROUTE
 from weave.features.diagnosis.path_check import TIMEOUT_S, Paths, is_denied, untraced
 from weave.features.diagnosis.prober import Prober
 from weave.features.diagnosis.trace import messages
@@ -62,13 +63,18 @@ class LanPaths:
                 return await self._explain(replace(src, address=sources[0]), src, dst, ingress, backends, flows, {
                     "Trace": untraced(replace(src, address=sources[0]), dst, peer.nickname), "Packets": [*packets],
                     "Names": [], "Services": [flow.title for flow in flows]})
-        local = bridge_of(report, owner or next((end.host for end in backends), report["Router"]["NickName"]), dst)
-        if local is None:
-            raise LocalError(f"no host can send probes to {dst.title} from the LAN; test from an external machine")
-        path = await self._paths.check(local, dst, flows, flows)
-        path["Names"].append(step("lan", WARNING, f"the LAN was not tested: no other host can send to {dst.address} "
-                                  f"from there, so {local.host} sent the probes", "test from an external machine"))
-        return path
+        return await self._from_bridge([owner] if owner else [*sorted(hosts), report["Router"]["NickName"]], dst, flows)
+
+    async def _from_bridge(self, hosts: Sequence[str], dst: End, flows: Sequence[Flow]) -> PathReport:
+        """Probe from the first of `hosts` that has a route. A host needs none to a VIP that BGP announces."""
+        for local in filter(None, (bridge_of(self._report(), host, dst) for host in hosts[:MAX_SENDERS])):
+            path = await self._paths.check(local, dst, flows, flows)
+            if all(item["Verdict"]["Step"] != NO_ROUTE for item in path["Packets"]):
+                path["Names"].append(step("lan", WARNING, f"the LAN was not tested: no other host can reach "
+                                          f"{dst.address} through the LAN, so {local.host} sent the probes itself",
+                                          "test from an external machine"))
+                return path
+        raise LocalError(f"no exposed host has a route to {dst.address}; test from an external machine")
 
     async def _explain(self, sender: End, client: End, dst: End, ingress: End, backends: Sequence[End],
                        flows: Sequence[Flow], path: PathReport) -> PathReport:

@@ -5,7 +5,7 @@ from ipaddress import ip_address
 import pytest
 
 from weave.api.check import HopReport, PacketsReport
-from weave.features.diagnosis.findings.packets import evaluate_probes, lan_fault
+from weave.features.diagnosis.findings.packets import NO_ROUTE, evaluate_probes, lan_fault
 from weave.features.diagnosis.gather.frames import ProbePacket, read_mark
 from weave.features.diagnosis.gather.probes import echo
 
@@ -82,6 +82,11 @@ def test_answers_and_errors_count(outcomes: list[str], state: str, error: str) -
 def test_a_packet_that_was_never_captured_was_rejected_by_the_sender() -> None:
     text = evaluate_probes("tcp/80", ENDS, ["No route to host"], None, hops(0, 0), "h2")["Text"]
     assert "the kernel refuses to send the packets from web (No route to host)" in text
+
+
+@pytest.mark.parametrize(("there", "name"), [(0, NO_ROUTE), (2, "packets")])
+def test_a_sender_without_a_route_is_distinguished_from_a_router_without_one(there: int, name: str) -> None:
+    assert evaluate_probes("tcp/80", ENDS, ["Network is unreachable"], None, hops(there, 0), "h2")["Step"] == name
 
 
 def test_a_refused_connection_proves_reachability_but_fails_a_served_port() -> None:

@@ -5,6 +5,7 @@
 """
 
 import errno
+import os
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
@@ -17,6 +18,8 @@ from weave.features.diagnosis.findings.quality import milliseconds
 
 ANSWERS = frozenset({"answered", "refused"})
 """The outcomes that prove that a probe reached the destination."""
+NO_ROUTE = "route"
+"""The name of the step which reports that the sender has no route, so that no probe was sent."""
 _CHECK = "check `nft list ruleset`, `ip rule` and `ip route` in"
 _step = partial(step, PACKETS)
 _NO_PORT = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
@@ -55,6 +58,8 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
                      f"{flow}: {sent - answered} of {sent} probes from {ends[0]} to {ends[1]} got no reply",
                      "to test all links and backends, run", "weave check")
     errors = Counter(outcome for outcome in outcomes if outcome)
+    if os.strerror(errno.ENETUNREACH) in errors and hops and not any(hop["There"] for hop in hops):
+        return step(NO_ROUTE, BROKEN, f"{flow}: {ends[0]} has no route to {ends[1]}", f"add a route in {ends[0]}")
     if errors:
         where, *fix = _rejected(errors.most_common(1)[0][0], ends, hops)
         return _step(BROKEN, f"{flow}: {where}", *fix)
