@@ -111,7 +111,7 @@ def _update_steps(table: str, frontend: Frontend, old: Assignment, new: Assignme
 
 
 def _elements(frontend: Frontend, assignment: Assignment) -> dict[tuple[str, bytes], bytes]:
-    """Return the value of each element by set name and key. Each part of a key is padded to four bytes."""
+    """Return a frontend's nftables map elements as {(map name, key): value}. Key fields are padded to four bytes."""
     slots = {number.to_bytes(4, sys.byteorder): slot for number, slot in enumerate(assignment.slots, assignment.first)}
     if frontend.last:
         name = range_map(frontend)

@@ -56,8 +56,9 @@ def range_map(frontend: Frontend) -> str:
 def describe(name: TableName, content: Assignments, *, is_filled: bool = True, is_rootless: bool = False) -> Table:
     """Return the nftables table that load-balances the frontends in `content`.
 
-    If `is_filled` is false, the table has its rules, but no elements. With `is_rootless`, a retry may pick the backend
-    that refused: skipping it needs a header rewrite, which recent kernels forbid in a user namespace.
+    If `is_filled` is false, the table has its rules, but no elements. With `is_rootless`, the retry of a refused
+    connection may pick the same backend again: skipping that backend needs a header rewrite, which recent kernels
+    forbid in a user namespace.
     """
     special = {frontend: item for frontend, item in content.items() if has_rules(frontend, item)}
     special = {frontend: special[frontend] for frontend in sorted(special, key=range_map)}

@@ -55,9 +55,10 @@ def assign_all(changes: PoolChanges) -> dict[Frontend, Assignment | None]:
 
 
 def keep_unreported(pool: Pool, client: IPAddress, before: Assignment, reported: Collection[bytes]) -> Assignment:
-    """Assign a pool's backends to hash slots after a router restart, while backend reports are still arriving.
+    """Assign a pool's backends to hash slots after a router restart, while hosts are still gossiping their backends.
 
-    A backend of the previous assignment `before` is kept unless its address is in `reported`.
+    `reported` has the backend addresses that have arrived so far. A backend of the previous assignment `before` is kept
+    unless its address is in `reported`.
     """
     return _assign({slot for slot in before.slots if slot[:-2] not in reported}, pool, client)
 

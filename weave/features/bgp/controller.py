@@ -126,7 +126,7 @@ class BgpSpeaker:
         await self._flush()
 
     async def _flush(self) -> None:
-        """Update the routes, and give the sessions time to send the changes."""
+        """Recompute the routes to advertise, and give the BGP sessions time to send any changes."""
         before = self._routes
         await self._update_routes()
         if self._routes != before and any(neighbour.session for neighbour in self._neighbours):

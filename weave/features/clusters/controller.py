@@ -121,7 +121,7 @@ class Clusters:
         return self.state.reports(self._inter.core.reachable())
 
     def endpoints(self) -> list[JoinedEndpointReport]:
-        """Return the interfaces of the joined clusters. An interface belongs to the cluster of its router."""
+        """Return the endpoints of the joined clusters. An endpoint's cluster is the cluster of its host's router."""
         table, peers = self._host.imports.endpoints, self.state.joined_peers()
         table.reachable(self._host.linked.reachable())
         return [{"cluster": peers[one.peer].name, "addresses": [str(address.ip) for address in one.addresses],
@@ -208,7 +208,11 @@ class Clusters:
         await self._registry.compact()
 
     def _update_targets(self) -> None:
-        """Dial the `--cluster-peer` addresses, and every named peer that the cluster's own mesh has dialled."""
+        """Set the addresses that the inter-cluster mesh dials.
+
+        They are the `--cluster-peer` addresses, and each peer with a cluster name that the cluster's own mesh has
+        dialled.
+        """
         neighbours = (view.address for view in self._host.mesh.core.connections()
                       if view.outbound and CLUSTER in view.features)
         targets = frozenset((*self._cluster_peers, *neighbours))
@@ -217,7 +221,7 @@ class Clusters:
             self._targets = targets
 
     def _update_routes(self) -> None:
-        """Route to the joined clusters, except to ranges in which this host has another network."""
+        """Route to the IP ranges of the joined clusters. Skip a range if another route of this host lies inside it."""
         overlaps = {(cluster.name, range_): [route for route in self._host.routes_into(range_)
                                              if is_inside(route, range_)]
                     for cluster in self.state.joined for range_ in cluster.ranges}
@@ -227,7 +231,7 @@ class Clusters:
             "move that network out of --network-range" for (name, range_), routes in overlaps.items() if routes]
 
     async def _clean_up(self) -> None:
-        """Close the connections to clusters that have left, `DISCONNECT_DELAY_S` after this router has noticed them."""
+        """Close each connection to a cluster that has left, `DISCONNECT_DELAY_S` after noticing the departure."""
         now = trio.current_time()
         self._closing = {view.peer: self._closing.get(view.peer, now + DISCONNECT_DELAY_S)
                          for view in self._inter.core.connections()

@@ -28,7 +28,7 @@ DEBOUNCE_S = 0.02
 
 
 class Exporter:
-    """Publishes this router's entries of the shared channels in the inter-cluster mesh."""
+    """Publishes this router's DNS names, endpoints and multicast groups in the inter-cluster mesh."""
 
     def __init__(self, me: PeerName, mesh: MeshService, inter_cluster: MeshService,
                  network_of: Callable[[IPAddress], str]) -> None:
@@ -38,7 +38,7 @@ class Exporter:
         self._stale = set(SHARED_CHANNELS)
 
     def channel_changed(self, channel: str) -> None:
-        """Export a channel again, because its local entries have changed."""
+        """Schedule the export of a gossip channel to other clusters, because this router's entries have changed."""
         if channel in SHARED_CHANNELS:
             self._stale.add(channel)
             self.reconciler.trigger()
@@ -54,7 +54,7 @@ class Exporter:
             self._stale.discard(channel)
 
     def _is_public(self, entry: ChannelChange) -> bool:
-        """Return whether a DNS entry is outside the isolated Docker networks, whose names stay in the cluster."""
+        """Return whether other clusters may receive a DNS entry. Names in isolated Docker networks are not exported."""
         try:
             return self._network_of(decode_name_entry(entry.key, entry.value or b"").address) == COMMON
         except WireError:  # the catalogue counts invalid entries
@@ -72,7 +72,7 @@ class Imports:
 
 
 class Importer:
-    """Passes the entries of joined clusters on, and withdraws the entries when their cluster is no longer joined."""
+    """Imports the DNS names, endpoints and multicast groups of other clusters, for as long as they are joined."""
 
     def __init__(self, inter_cluster: MeshService, imports: Imports) -> None:
         self.refused: Counter[str] = Counter()
@@ -93,7 +93,7 @@ class Importer:
         self._imports.links_changed()
 
     def entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
-        """Process changed entries of a shared channel. The own cluster's entries arrive through its own mesh."""
+        """Import the gossip changes of joined clusters. Changes of the local cluster arrive through its own mesh."""
         self._apply(channel, [change for change in changes if change.owner in self._peers])
 
     def _apply(self, channel: str, changes: Sequence[ChannelChange]) -> None:

@@ -46,12 +46,12 @@ def _parse(text: str) -> Cluster | None:
 
 
 def encode_entry(entry: Versioned[bool]) -> bytes:
-    """Encode a registry entry."""
+    """Encode whether a cluster has joined or left, for the gossip channel `clusters`."""
     return pack({"j": bool(entry.value), "v": entry.version})
 
 
 def decode_entry(_cluster: Cluster, value: bytes) -> Versioned[bool]:
-    """Decode a registry entry; raise `WireError` if it is invalid."""
+    """Decode whether a cluster has joined or left, from the channel `clusters`; raise `WireError` if invalid."""
     body = expect_map(unpack(value), "a cluster")
     return Versioned(expect_int(body.get("v"), "the version of a cluster", 1, MAX_VERSION),
                      expect_bool(body.get("j"), "the state of a cluster"))

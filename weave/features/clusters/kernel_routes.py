@@ -57,7 +57,7 @@ def interfaces_of(attachments: Iterable[ContainerAttachment]) -> list[Interface]
 
 def desired_routes(addresses: Iterable[IPInterface], default_subnets: Collection[IPNetwork],
                    ranges: Iterable[IPNetwork]) -> dict[IPNetwork, IPAddress]:
-    """Return the source address of the route to each range, for an interface with these addresses."""
+    """Map each range of the joined clusters to its route's source IP: the interface's address in a default subnet."""
     sources = {address.version: address.ip for address in sorted(addresses, key=int, reverse=True)
                if any(is_within(subnet, address.network) for subnet in default_subnets)}
     return {range_: sources[range_.version] for range_ in ranges if range_.version in sources}
@@ -140,7 +140,10 @@ def _write_routes(interface: Interface, desired: dict[IPNetwork, IPAddress]) -> 
 
 
 def _index_of(netlink: Netlink, interface: Interface) -> int:
-    """Find an interface by its MAC, which also detects a reused PID. A container may have renamed its interface."""
+    """Return the ifindex of an interface, found by its MAC because a container may have renamed the interface.
+
+    The MAC also detects a namespace path whose PID now belongs to another process.
+    """
     found = [link for link in inspection.links(netlink)
              if link.mac == interface.mac and (interface.owner or link.name == interface.name)]
     if not found:

@@ -21,7 +21,7 @@ from weave.names import PeerName
 
 
 class ClusterState:
-    """The registry of clusters, and the clusters and peers that this router therefore links to."""
+    """Holds the registry of clusters, and derives from it the clusters and peers that this router links to."""
 
     def __init__(self, local: Cluster, network_ranges: Sequence[IPNetwork]) -> None:
         self.local = local
@@ -62,7 +62,7 @@ class ClusterState:
         return {peer: cluster for peer, cluster in self.peers.items() if cluster in joined}
 
     def named(self, name: str) -> Cluster | None:
-        """Return the registered cluster of this name. If several have the name, a conflicting one is returned."""
+        """Return the cluster with this name, if any. Among several, prefer a cluster that is in `conflicts`."""
         found = (cluster for cluster in (*self.conflicts, *self.registered(), self.local) if cluster.name == name)
         return next(found, None)
 
@@ -75,7 +75,7 @@ class ClusterState:
         return Reason.OTHER_CLUSTER, f"{self.local}, and {remote}"
 
     def check_responder(self, remote: Cluster | None) -> Refusal | None:
-        """Check a peer that the inter-cluster mesh has dialled. That peer checks the ranges."""
+        """Check an outbound connection of the inter-cluster mesh. The remote peer checks for IP range conflicts."""
         if remote is None:
             return Reason.NO_CLUSTER, ""
         return (Reason.CLUSTER_LEFT, remote.name) if remote != self.local and self.has_left(remote) else None

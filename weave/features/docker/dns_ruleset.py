@@ -51,7 +51,7 @@ _BE32, _SIGNED, _PORT = Struct(">I"), Struct(">i"), Struct(">H")
 
 
 def interception(*, by_iptables: bool) -> Sequence[Message]:
-    """Return the transaction that creates the rules, replacing those of a previous router process.
+    """Return the nftables transaction that sends DNS queries to the NFQUEUE, replacing an earlier router's rules.
 
     Some kernels have only the NFQUEUE target of iptables. With `by_iptables`, the rules use that target.
     """

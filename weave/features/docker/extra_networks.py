@@ -62,7 +62,7 @@ class SecondaryNetworks:
             self._stored[record.key] = record.extra
 
     async def detached(self, container: str) -> None:
-        """Delete the stored interfaces that a container no longer has."""
+        """Remove from the state file the secondary interfaces that a container no longer has."""
         present = {record.key for record in self._extras.records()}
         for key in [key for key in self._stored if key[0] == container and key not in present]:
             await self._store.commit([Delete(TABLE, "\0".join(key).encode())])

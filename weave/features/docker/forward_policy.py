@@ -37,7 +37,7 @@ class ForwardPolicy:
             log.warning("cannot set the FORWARD policy before Docker starts", extra=fields(reason=exc))
 
     async def docker_started(self) -> None:
-        """Settle the FORWARD policy: DROP if Docker manages iptables; otherwise undo this router's earlier DROP.
+        """Set the FORWARD policy to DROP if Docker manages iptables; otherwise undo this router's earlier DROP.
 
         Raise `EnvironmentFailure` if iptables fails.
         """

@@ -26,7 +26,7 @@ def is_proxy_off(nat_output: str) -> bool:
 
 
 def rule_position(listing: str) -> int | None:
-    """Return the position at which to insert the rule, given the output of `iptables -S`; None if the rule exists."""
+    """Return where to insert the hairpin rule, given the output of `iptables -S`; None if the rule exists."""
     rules = [line for line in listing.splitlines() if line.startswith("-A ")]
     if f"-A {CHAIN} {RULE}" in rules:
         return None

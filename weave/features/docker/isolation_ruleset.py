@@ -51,7 +51,7 @@ def outermost(subnets: Iterable[IPNetwork]) -> list[IPNetwork]:
 
 
 def is_isolated(subnets: Iterable[IPNetwork], sources: Collection[IPAddress], destination: IPAddress) -> bool:
-    """Return whether the destination is in an isolated subnet in which a container has none of its `sources`."""
+    """Return whether `destination` is in an isolated subnet that contains none of the sender's IPs, `sources`."""
     return any(destination in subnet and not any(source in subnet for source in sources)
                for subnet in outermost(subnets))
 

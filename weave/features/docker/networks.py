@@ -88,7 +88,7 @@ class Networks:
         return self._gossip.refused
 
     async def recover(self) -> None:
-        """Publish the stored entries again after a restart."""
+        """Gossip this host's stored Docker networks again after a router restart."""
         for key, value in sorted((await self._store.read(TABLE)).items()):
             try:
                 self._gossip.publish(key.decode(), decode_network(value))
@@ -231,7 +231,7 @@ class Networks:
 
 
 def encode_network(network: DockerNetwork) -> bytes:
-    """Encode a network as the value of an entry."""
+    """Encode a Docker network for gossip and for the state file."""
     body: dict[str, Plain] = {"n": network.name, "s": _strings(network.subnets)}
     if network.static_ips:
         body["f"] = _strings(network.static_ips[:MAX_STATIC])
@@ -241,7 +241,7 @@ def encode_network(network: DockerNetwork) -> bytes:
 
 
 def decode_network(value: bytes) -> DockerNetwork:
-    """Decode the entry of a peer; raise `WireError` if it is invalid."""
+    """Decode a Docker network that a peer has gossiped; raise `WireError` if it is invalid."""
     body = expect_map(unpack(value), "a Docker network")
     try:
         return DockerNetwork(

@@ -137,7 +137,7 @@ def _any_like(request: AddressRequest) -> AddressRequest:
 
 
 def encode_spec(spec: AttachSpec) -> bytes:
-    """Encode a request with specific addresses for the state file."""
+    """Encode an attach request for the state file. Only explicitly specified IP addresses are stored."""
     body: dict[str, Plain] = {
         "container": spec.container, "interface": spec.interface, "fqdns": list(spec.fqdns),
         "labels": dict(spec.labels), "default_route": spec.default_route, "multicast_route": spec.multicast_route,
@@ -148,7 +148,7 @@ def encode_spec(spec: AttachSpec) -> bytes:
 
 
 def decode_spec(row: bytes) -> AttachSpec:
-    """Decode a stored request; raise `WeaveError` if it is invalid."""
+    """Decode an attach request from the state file; raise `WeaveError` if it is invalid."""
     body = expect_map(unpack(row), "an attachment")
     mac, mtu = body.get("mac"), body.get("mtu")
     addresses = [parse_interface(without_zone(expect_str(item, "address")))

@@ -24,13 +24,13 @@ class PortActivity:
 
     @property
     def selected(self) -> Collection[int]:
-        """Return the ports that should have the programs."""
+        """Return the container ports to which the eBPF programs should be attached."""
         return self._busy_at.keys()
 
     def update(self, packets: Mapping[int, int], now: float) -> None:
-        """Record the counters of all ports, and select the busy ports.
+        """Record the packet counters of all container ports, and select the busy ports, which run the eBPF programs.
 
-        For hysteresis, the packet rate of a port that already runs the programs is doubled in the ranking.
+        For hysteresis, the packet rate of a port that is already selected is doubled in the ranking.
         """
         elapsed_s = max(now - self._polled_at, 1.0)
         rates = {port: (count - self._packets.get(port, count)) / elapsed_s for port, count in packets.items()}

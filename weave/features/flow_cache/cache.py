@@ -32,10 +32,10 @@ _NO_ROUTE = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENODEV, errno.EINVAL, 
 
 
 class ActiveCache:
-    """Owns the entries of a loaded flow cache."""
+    """Adds flows to the flow cache and removes them, while the cache's eBPF programs are loaded."""
 
     def __init__(self, udp_port: int) -> None:
-        """Load the programs; raise `EnvironmentFailure` with the reason if this host cannot run them. Blocks."""
+        """Load the eBPF programs; raise `EnvironmentFailure` with the reason if this host cannot run them. Blocks."""
         with ExitStack() as stack:
             self._kernel = stack.enter_context(closing(KernelCache()))
             self._route = stack.enter_context(Netlink())
@@ -68,11 +68,11 @@ class ActiveCache:
             self._retire(list(self.entries))
 
     async def wait_for_proposal(self) -> None:
-        """Wait until the programs have proposed a flow."""
+        """Wait until the eBPF programs have proposed a busy flow for caching."""
         await trio.lowlevel.wait_readable(self._kernel.proposals_descriptor)
 
     async def reconcile(self, ports: BridgePorts, busy: Collection[int], now: float) -> None:
-        """Admit the proposed flows, sweep if a sweep is due, and attach the programs to the `busy` container ports."""
+        """Cache the proposed flows, periodically evict idle flows, and attach the eBPF programs to the `busy` ports."""
         proposals = self._kernel.take_proposals()
         if now >= self.sweep_at:
             self.sweep_at = round(now + 1)

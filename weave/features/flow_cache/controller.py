@@ -49,7 +49,7 @@ def reason_unsupported() -> str:
 
 
 class FlowCache:
-    """The flow cache as a part of the router."""
+    """Runs the flow cache if it is enabled and the host supports it, and reports the cache's state."""
 
     def __init__(self, ports: Callable[[], BridgePorts], udp_port: int, *, enabled: bool) -> None:
         """`ports` returns the current ports of the bridge. `udp_port` is the VXLAN port."""

@@ -53,7 +53,7 @@ class KernelCache:
     """Owns the kernel objects of the flow cache. The kernel removes them when this object or the process ends."""
 
     def __init__(self, bytecode: Path = BYTECODE) -> None:
-        """Load the programs; raise `EnvironmentFailure` with the reason if this host cannot run them."""
+        """Load the eBPF programs; raise `EnvironmentFailure` with the reason if this host cannot run them."""
         self._links: dict[tuple[int, str], int] = {}
         with ExitStack() as stack:
             try:
@@ -114,7 +114,7 @@ class KernelCache:
 
     @property
     def proposals_descriptor(self) -> int:
-        """Return a descriptor that is readable while proposals are waiting."""
+        """Return a file descriptor that is readable when the eBPF programs have proposed flows for caching."""
         return self._maps["proposals"].descriptor
 
     def take_proposals(self) -> list[tuple[bytes, int]]:
@@ -126,7 +126,7 @@ class KernelCache:
         return int(state.CHANGES.unpack(self._maps["changes"].get(_FIRST))[0])
 
     def admit(self, key: bytes, target: Target, qdisc_changes: int) -> None:
-        """Add a flow to the cache. It is served from the cache only after the bridge has forwarded one more frame."""
+        """Add a flow to the cache. The cache forwards the flow only after the bridge has forwarded one more frame."""
         self._maps["flows"].put(key, state.ADMISSION.pack(target.port, target.is_to_tunnel, target.vtep or b"",
                                                           qdisc_changes))
 

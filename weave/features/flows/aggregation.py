@@ -120,7 +120,7 @@ class FlowStore:
                 self._count("carried", key, now, byte_count, is_new=False)
 
     def forget(self, name: str, keys: Iterable[bytes]) -> None:
-        """Record that the kernel's counters for these flows were reset to zero."""
+        """Forget the last counter values of these flows, after the flows were deleted from the nftables set `name`."""
         deleted = set(keys)
         self.seen = {**self.seen, name: {key: total for key, total in self.seen[name].items() if key not in deleted}}
 

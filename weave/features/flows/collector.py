@@ -1,6 +1,6 @@
 """Poll the kernel's flow counters, and store the flows of this host.
 
-Readings run in a thread, one at a time, because 20,000 flows take a fifth of a second.
+Polls run in a thread, one at a time, because a poll of 20,000 flows takes a fifth of a second.
 """
 
 import logging
@@ -225,7 +225,7 @@ class FlowCollector:
         return FlowStore(self._names)
 
     def _read_counters(self, store: FlowStore, cached: Mapping[FiveTuple, int]) -> None:
-        """Read the counters, delete idle elements and save the flows."""
+        """Read the kernel's flow counters into `store`, evict idle flows from nearly full sets, and save when due."""
         started = time.thread_time()
         totals = read_counters()
         if totals is None:
@@ -265,7 +265,7 @@ def read_counters() -> Totals | None:
 
 
 def delete_elements(name: str, keys: Sequence[bytes]) -> None:
-    """Delete elements of a set that is nearly full."""
+    """Delete the counters of these flows from the nftables set `name`, to make room when the set is nearly full."""
     with Netlink(NETLINK_NETFILTER) as netlink:
         for start in range(0, len(keys), DELETE_BATCH):
             elements = [Element(NFPROTO_BRIDGE, FLOWS.name, name, key) for key in keys[start:start + DELETE_BATCH]]

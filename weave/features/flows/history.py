@@ -39,9 +39,9 @@ class FlowHistory:
         self.flows = {pair_key(flow.client, flow.server, flow.protocol, flow.port): flow for flow in flows}
 
     def update(self, counted: Iterable[CountedFlow], beyond: float, offset: float) -> None:
-        """Add to the history the flows that were active after the monotonic time `beyond`.
+        """Add a flow to the history if it was last active later than `beyond`, a monotonic time.
 
-        `offset` converts monotonic time to Unix time.
+        Adding `offset` to a monotonic time gives the Unix time.
         """
         for flow in counted:
             if flow.last > beyond:

@@ -62,7 +62,7 @@ class HistoryFile:
         self._merged_at = now
 
     def reports(self, since_s: float, counted: Sequence[FlowReport]) -> list[FlowReport]:
-        """Return the flows in the given period that are only in the history, not in the live counters."""
+        """Return the history's flows of the last `since_s` seconds, except the flows that `counted` already lists."""
         return list(self._history.reports(time.time(), since_s, self._nickname, counted))
 
     def save(self) -> None:

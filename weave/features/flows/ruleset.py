@@ -105,14 +105,14 @@ def read_totals(name: str, elements: Iterable[Counted]) -> dict[bytes, int]:
 
 
 def read_key(key: bytes) -> FlowKey:
-    """Decode the key of an element: two addresses, then protocol and port, each padded to four bytes."""
+    """Decode a flow's nftables set key: client IP and server IP, then protocol and port, each padded to four bytes."""
     size = (len(key) - 8) // 2
     return FlowKey(ip_address(key[:size]), ip_address(key[size:2 * size]), key[2 * size],
                    int.from_bytes(key[-4:-2]))
 
 
 def write_key(client: bytes, server: bytes, protocol: int, port: int) -> bytes:
-    """Encode the key of an element from packed addresses."""
+    """Encode a flow as a key of the nftables sets that count flows. `client` and `server` are packed addresses."""
     return client + server + bytes([protocol, 0, 0, 0]) + port.to_bytes(2) + bytes(2)
 
 

@@ -88,7 +88,7 @@ class HostDirectory:
         return rows
 
     def with_targets(self, targets: Iterable[str]) -> Mapping[str, Host]:
-        """Return the hosts by peer name. While no other host is known, add a host for each peer IP in `targets`."""
+        """Return the hosts by peer name. While only one host is known, also list each IP in `targets` as a host."""
         found: dict[str, Host] = {str(name): host for name, host in self.hosts.items()}
         if len(found) > 1:
             return found
@@ -97,7 +97,7 @@ class HostDirectory:
         return found | {str(address): Host(str(address), frozenset([address])) for address in unknown}
 
     def keep_only(self, peers: Collection[PeerName]) -> list[Change]:
-        """Forget the hosts that are not listed; return the database rows to delete."""
+        """Forget the hosts that are not in `peers`; return the database rows to delete."""
         removed = sorted(self.hosts.keys() - set(peers))
         for name in removed:
             del self.hosts[name]

@@ -192,7 +192,7 @@ class ExtraInterfaces:
     # -- one record -----------------------------------------------------------------------------------------------
 
     async def _remove(self, record: ExtraRecord) -> None:
-        """Call DEL on all plugins in reverse order, then delete the record.
+        """Delete a secondary interface: call CNI DEL on its plugins in reverse order, then delete its stored record.
 
         If DEL fails, the record is kept for a retry, unless ADD never succeeded: with an invalid configuration, DEL
         would fail forever and block the removal of the container.

@@ -52,7 +52,7 @@ class PodInterfaces:
     """Holds the network selections of the pods on this node."""
 
     def __init__(self, store: Store, node: str = "", *, expects_agent: bool = False) -> None:
-        """With `expects_agent`, CNI ADD waits for the pod's annotations, even if the agent has never connected."""
+        """With `expects_agent`, CNI ADD waits for the agent to report a pod, even if the agent has never connected."""
         self._store = store
         self._node = node
         self._expects_agent = expects_agent
@@ -70,7 +70,7 @@ class PodInterfaces:
         return Part(name="networks of pods", recover=self.recover)
 
     async def recover(self) -> None:
-        """Load the selections that the previous router process stored."""
+        """Load the pods' network selections that the previous router process stored."""
         rows = await self._store.read(TABLE)
         self._is_used = USED in rows
         for key in rows.keys() - {USED}:
@@ -152,7 +152,7 @@ class PodInterfaces:
         return self._expects_agent or self._is_used
 
     def _known(self, pod: str, uid: str) -> PodSelection | None:
-        """Return the selection of a pod. Ignore the selection of a previous pod with the same name."""
+        """Return the networks that a pod selects; None if unknown, or known only for an earlier pod of that name."""
         selection = self._pods.get(pod)
         return selection if selection is not None and uid in ("", selection.uid) else None
 

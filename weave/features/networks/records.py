@@ -75,7 +75,7 @@ class ExtraRecord:
 
 
 def record_key(record: ExtraRecord) -> bytes:
-    """Return the key of a record in the state file."""
+    """Return the key under which the state file stores a secondary interface."""
     return "\0".join(record.key).encode()
 
 
@@ -89,7 +89,7 @@ def encode_record(record: ExtraRecord) -> bytes:
 
 
 def decode_record(row: bytes) -> ExtraRecord:
-    """Decode a record from the state file. Raise `LocalError` if it is corrupt."""
+    """Decode a secondary interface from a row of the state file. Raise `LocalError` if the row is corrupt."""
     try:
         top = decode(row)
         place = Place(top.text("container"), top.text("netns"), top.text("owner"), top.text("owner_network"),

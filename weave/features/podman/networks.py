@@ -31,7 +31,7 @@ def networks_in_use(attachments: Iterable[ContainerAttachment], default_subnets:
 
 
 class PodmanNetworks:
-    """Reconciles the published Podman networks with the attached containers."""
+    """Keeps other hosts informed of the Podman networks that this host's attached containers use."""
 
     def __init__(self, containers: Containers, announcer: Announcer, default_subnets: Sequence[IPNetwork],
                  publish: Callable[[Subnets], Awaitable[None]]) -> None:

@@ -70,7 +70,7 @@ class PolicyFiles:
     """Stores policies in files, by absolute path. A write is atomic and preserves the file's owner and mode."""
 
     async def read(self, place: str) -> bytes | None:
-        """Return the content of a file."""
+        """Return the content of the policy file at the path `place`."""
         return await trio.to_thread.run_sync(read_file, Path(place))
 
     async def adapt(self, place: str, content: bytes) -> bytes:  # noqa: ARG002 - files are replaced as a whole

@@ -40,7 +40,7 @@ class PolicyObjects:
         return None if current is None else content_of(current)
 
     async def adapt(self, place: str, content: bytes) -> bytes:
-        """Return a manifest plus the labels and annotations of the current object."""
+        """Return the manifest `content`, plus the labels and annotations that other tools added to the object."""
         current = await self._current(place)
         return content if current is None else content_of(replacing(json.loads(content), current))
 

@@ -89,7 +89,7 @@ class Revocations:
         return tuple(secret.password for secret in self._gate.keyring.secrets)
 
     async def load(self) -> None:
-        """Load the stored record. Call this before the mesh accepts connections."""
+        """Load the revocation record from the state file. Call this before the mesh accepts connections."""
         rows = await self._store.read(TABLE) if self.passwords else {}
         if RECORD_KEY not in rows:
             return
@@ -107,7 +107,7 @@ class Revocations:
     # --- requests ------------------------------------------------------------------------------------------------
 
     def resolve(self, word: str) -> PeerName:
-        """Return the peer with this nickname, or this peer name. The peer of a peer name need not be known."""
+        """Resolve a nickname or a peer name to a peer name. A peer name is accepted even if the peer is unknown."""
         if word.count(":") > 1:
             return parse_peer_name(word)
         found = sorted(peer for peer, nickname in self._nicknames().items()
@@ -124,7 +124,10 @@ class Revocations:
         return self._report(peers, self._remaining(peers, keep))
 
     async def revoke(self, peers: Collection[PeerName], keep: Collection[PeerName] | None = None) -> RevocationReport:
-        """Revoke peers, and wait for the confirmations. With `keep`, only these peers may receive the new password."""
+        """Revoke `peers`, and wait at most `CONFIRM_S` for the remaining peers to confirm the new password.
+
+        If `keep` is given, only the peers in `keep` may receive the new password.
+        """
         secret = await _new_secret()
         remaining = self._remaining(peers, keep)
         report = self._report(peers, remaining)  # before the eviction removes the nicknames
@@ -160,7 +163,10 @@ class Revocations:
         return remaining
 
     def _publish_hidden_peer(self, _reachable: frozenset[PeerName]) -> None:
-        """Name a host of this cluster that a revocation in another cluster would shut out by mistake."""
+        """Publish the name of one reachable host of this cluster that does not run the inter-cluster mesh, if any.
+
+        Other clusters cannot see that host, so a revocation in another cluster would lock the host out by mistake.
+        """
         own, inter_cluster = self._meshes
         hidden = next((f"{view.nickname} ({view.name})" for view in own.core.peers()
                        if view.reachable and view.uid and INTER_CLUSTER not in view.features), "")
@@ -192,7 +198,10 @@ class Revocations:
     # --- reconciliation ------------------------------------------------------------------------------------------
 
     def _adopted(self) -> None:
-        """Apply a new record. Even a router that started with the new password may have tunnels to revoked hosts."""
+        """Pass the new keys to the tunnels after a revocation, and schedule the removal of tunnels to revoked hosts.
+
+        Even a router that started with the new password may have such tunnels.
+        """
         self._tunnels.set_psks(self._gate.keyring.psks)
         self._has_stale_tunnels = True
         self._reconciler.trigger()
@@ -202,7 +211,10 @@ class Revocations:
             self._gate.merge_concurrent(await _new_secret())
 
     async def _reconcile(self) -> None:
-        """Store the record, remove stale tunnels, and confirm. A full disk does not delay the removal."""
+        """Store the revocation record, remove the tunnels to evicted peers, and gossip the new password's ID.
+
+        The tunnels are removed even if the record cannot be stored, for example because the disk is full.
+        """
         keyring = self._gate.keyring
         if keyring.record is None:
             return

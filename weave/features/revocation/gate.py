@@ -62,26 +62,29 @@ class RevocationGate(Gate):
             mesh.gate = self
 
     def psks(self) -> tuple[bytes, ...]:
-        """Return the keys in use and the retired keys. `refusal` decides which peers may use a retired key."""
+        """Return the current and the retired pre-shared keys. `refusal` decides which peers may use a retired key."""
         record = self.keyring.record
         return self._psks if record is None else (*self.keyring.psks, *record.retired)
 
     def hello_features(self) -> Mapping[str, Plain]:
-        """Return the ID of the record's password, from which the initiator selects its key."""
+        """Return the hello field with the latest revocation's password ID, by which a dialling peer selects its key."""
         return {} if self.keyring.record is None else {PASSWORD_ID: self.keyring.password_id}
 
     def select_psk(self, responder: Hello, /) -> bytes:
-        """Return the pre-shared key for an outbound handshake with this responder."""
+        """Return the pre-shared key for an outbound handshake, given the hello of the dialled peer."""
         if self.keyring.record is None:
             return self._psks[0]
         return self.keyring.select_psk(responder.identity.encode(), responder.features.get(PASSWORD_ID))
 
     def refusal(self, remote: Hello, psk: bytes, /) -> Reason | None:
-        """Refuse revoked peers, and peers that use a retired key and are not members."""
+        """Return the reason to refuse a peer, if any: it is revoked, or it is a non-member that uses a retired key."""
         return self.keyring.refusal(remote.identity.name, remote.identity.encode(), psk)
 
     def opened(self, link: Link, established: Established, /) -> None:
-        """Send the record to a new neighbour. Check the peer again: the record may have changed in the handshake."""
+        """Send the revocation record to a new neighbour.
+
+        Check first whether to refuse the neighbour, because the record may have changed during the handshake.
+        """
         reason = self.refusal(established.hello, established.psk)
         if reason is not None:
             raise HandshakeRefused(reason)
@@ -94,7 +97,10 @@ class RevocationGate(Gate):
         self._neighbours.pop(link, None)
 
     def accepts(self, link: Link, message: Message, /) -> bool:
-        """Process a record, and drop the gossip of neighbours that do not have the current password yet."""
+        """Return whether the mesh should process a message. A revocation record is handled here instead.
+
+        Gossip and unicast messages are dropped if the neighbour does not have the current password yet.
+        """
         if isinstance(message, Unicast) and message.kind == KIND:
             self._receive(link, message)
             return False
@@ -106,7 +112,7 @@ class RevocationGate(Gate):
         return False
 
     def adopt(self, record: Record) -> None:
-        """Switch to the record's password, evict the peers that are not members, and send the record to neighbours."""
+        """Apply a revocation record: switch to its password, send the record to neighbours, and evict non-members."""
         before, self.keyring = self.keyring.psks, self.keyring.adopt(record)
         has_new_keys = self.keyring.psks != before
         if has_new_keys:
@@ -122,11 +128,14 @@ class RevocationGate(Gate):
         self.on_adopted()
 
     def has_concurrent(self) -> bool:
-        """Return whether a received record waits for `merge_concurrent`."""
+        """Return whether a neighbour has sent a concurrent revocation record that has not been merged yet."""
         return any(neighbour.concurrent is not None for neighbour in self._neighbours.values())
 
     def merge_concurrent(self, secret: Secret) -> None:
-        """Merge one waiting record under a new password, unless the local record has included it in the meantime."""
+        """Merge one concurrent revocation record into the local record, with `secret` as the new password.
+
+        Skip the received record if the local record has come to include it in the meantime.
+        """
         waiting = [neighbour for neighbour in self._neighbours.values() if neighbour.concurrent is not None]
         if not waiting:
             return
@@ -159,7 +168,7 @@ class RevocationGate(Gate):
             neighbour.psk = record.secret.psk
 
     def _send_record(self, links: Sequence[Link]) -> None:
-        """Send the active record on these connections, except to peers that must not learn the password."""
+        """Send the active revocation record on these connections, except to peers that must not learn its password."""
         record = self.keyring.active
         if record is None:
             return

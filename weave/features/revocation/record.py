@@ -35,7 +35,7 @@ class Secret:
 
     @property
     def id(self) -> bytes:
-        """Return the ID of the password. Publish it only for a generated password, which cannot be guessed."""
+        """Return a hash that identifies the password. Publish the hash only for a generated, unguessable password."""
         return hashlib.sha256(b"weave password id\0" + self.psk).digest()[:ID_BYTES]
 
 
@@ -60,7 +60,7 @@ class Record:
 
     @classmethod
     def decode(cls, data: bytes) -> "Record":
-        """Decode a record; raise `WireError` if it is invalid."""
+        """Decode a revocation record; raise `WireError` if it is invalid."""
         body = expect_map(unpack(data, max_bytes=MAX_PAYLOAD_BYTES), "a revocation record")
         secret = Secret(expect_str(body.get("p"), "a password"), expect_bytes(body.get("k"), "a key", size=PSK_BYTES))
         record = cls(
@@ -75,7 +75,7 @@ class Record:
         return record
 
     def has_room(self) -> bool:
-        """Return whether the record still fits into a message with the maximum number of retired keys."""
+        """Return whether this record would still fit into a mesh message if it had `MAX_RETIRED` retired keys."""
         return len(self.encode()) - len(self.retired) * PSK_BYTES < MAX_RECORD_BYTES - ID_BYTES
 
 
@@ -112,12 +112,12 @@ def merge(local: Record, received: Record, secret: Secret) -> Record:
 
 
 def retire(keys: Iterable[bytes], secret: Secret) -> tuple[bytes, ...]:
-    """Return the first `MAX_RETIRED` distinct keys, without the key of the current password."""
+    """Return the pre-shared keys to retire: the first `MAX_RETIRED` distinct `keys`, except the key of `secret`."""
     return tuple(key for key in dict.fromkeys(keys) if key != secret.psk)[:MAX_RETIRED]
 
 
 def check_size(record: Record) -> Record:
-    """Return the record; raise `LocalError` if it does not fit into a message."""
+    """Return a revocation record unchanged; raise `LocalError` if it does not fit into a mesh message."""
     if not record.has_room():
         raise LocalError(f"a revocation with {len(record.members)} remaining and {len(record.revoked)} revoked hosts "
                          "is too large; change the password with rolling restarts instead")
@@ -125,7 +125,10 @@ def check_size(record: Record) -> Record:
 
 
 def fingerprint(identity: bytes) -> bytes:
-    """Return the hash of an encoded identity. A peer name has only 48 bits, so another key can have the same name."""
+    """Return the hash of a peer's encoded public keys, by which a revocation record lists the peer as a member.
+
+    The peer name would not be enough: it has only 48 bits, so another key can have the same name.
+    """
     return hashlib.sha256(b"weave member\0" + identity).digest()[:ID_BYTES]
 
 

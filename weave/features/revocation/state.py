@@ -34,26 +34,26 @@ class Keyring:
 
     @property
     def psks(self) -> tuple[bytes, ...]:
-        """Return the keys of the passwords in use."""
+        """Return the pre-shared keys of the passwords in use."""
         return tuple(secret.psk for secret in self.secrets)
 
     @property
     def active(self) -> Record | None:
-        """Return the record if its password is in use."""
+        """Return the revocation record if this router uses the record's password; otherwise None."""
         return self.record if self.record is not None and self.record.secret.psk in self.psks else None
 
     @property
     def password_id(self) -> bytes:
-        """Return the ID of the record's password; empty without a record."""
+        """Return the ID of the password in the revocation record; empty if there is no record."""
         return b"" if self.record is None else self.record.secret.id
 
     @property
     def revoked(self) -> frozenset[PeerName]:
-        """Return the peers that the active record revokes."""
+        """Return the revoked peers; empty unless the password of the revocation record is in use."""
         return frozenset() if (record := self.active) is None else record.revoked
 
     def is_member(self, identity: bytes) -> bool:
-        """Return whether the active record lists this encoded identity."""
+        """Return whether the active revocation record lists a peer as a member, given the peer's public keys."""
         return (record := self.active) is not None and fingerprint(identity) in record.members
 
     def refusal(self, peer: PeerName, identity: bytes, psk: bytes) -> Reason | None:
@@ -65,13 +65,17 @@ class Keyring:
         return Reason.PASSWORD_REPLACED if psk in self.record.retired and not self.is_member(identity) else None
 
     def select_psk(self, identity: bytes, password_id: object) -> bytes:
-        """Return the key with which to dial a peer. A member that has another record gets the last common key."""
+        """Return the pre-shared key with which to dial a peer.
+
+        If the peer is a member of the revocation record but announces another `password_id`, return the key that the
+        members used before the revocation.
+        """
         if self.record is not None and password_id != self.password_id and self.is_member(identity):
             return self.record.retired[0]
         return self.psks[0]
 
     def order(self, received: Record) -> Order:
-        """Compare a received record with the local record. Any other record replaces an inactive record."""
+        """Compare a received revocation record with the local record. An inactive local record loses to any other."""
         if received.secret.id == self.password_id:
             return Order.NOT_NEWER
         record = self.active
@@ -80,11 +84,15 @@ class Keyring:
         return compare(received, record)
 
     def _is_retired_by(self, record: Record) -> bool:
-        """Return whether a record retires a password in use."""
+        """Return whether a revocation record retires a password that this router uses."""
         return not set(self.psks).isdisjoint(record.retired)
 
     def adopt(self, record: Record) -> "Keyring":
-        """Replace the record. If it retires one local password, it retires all: a revoked host may know all of them."""
+        """Return a keyring with this revocation record in place of the current record.
+
+        If the record retires one of this router's passwords, all of this router's passwords are retired, because a
+        revoked host may know them all.
+        """
         keys = [record.retired[0]]
         if self.active is not None or self._is_retired_by(record):
             keys += [*(secret.psk for secret in self.configured), *self.psks]
@@ -92,7 +100,10 @@ class Keyring:
         return replace(self, record=replace(record, retired=retire(keys, record.secret)))
 
     def revoke(self, peers: Collection[PeerName], remaining: Iterable[bytes], secret: Secret, id_: bytes) -> Record:
-        """Return the record of a new revocation. `remaining` are the encoded identities that receive the password."""
+        """Return the revocation record that revokes `peers` and replaces the current passwords with `secret`.
+
+        `remaining` has the encoded public keys of each peer that may receive the new password.
+        """
         ids = frozenset({id_, *(() if (last := self.active) is None else last.ids)})
         retired = retire([*self.psks, *(() if last is None else last.retired)], secret)
         return check_size(Record(ids, secret, frozenset(map(fingerprint, remaining)), self.revoked.union(peers),

@@ -14,7 +14,7 @@ Settings = dict[str, tuple[str, str]]
 
 
 def describe_changes(before: Service, after: Service) -> list[str]:
-    """Return one sentence for each setting that differs."""
+    """Return one sentence for each setting that differs between two definitions of a service."""
     new, changes = _settings(after), []
     for name, (value, options) in _settings(before).items():
         new_value, new_options = new[name]

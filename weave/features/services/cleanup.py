@@ -17,7 +17,10 @@ FAMILIES = {"inet": NFPROTO_INET, "ip": NFPROTO_IPV4}
 
 
 async def clear_containers(attachments: Sequence[ContainerAttachment]) -> None:
-    """Remove the tables. Call this before deleting the interfaces, which are needed to find the namespaces."""
+    """Remove weave's nftables tables from these containers.
+
+    Call this before deleting the containers' interfaces, which are needed to find the network namespaces.
+    """
     for client, result in (await in_each(clients_of(attachments), _clear)).items():
         if isinstance(result, WeaveError):
             log.info("cannot remove weave's nftables tables from a container", extra=fields(

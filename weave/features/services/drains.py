@@ -57,7 +57,7 @@ def find_container(service: str, word: str, containers: Mapping[str, Collection[
 
 
 class Drains:
-    """Owns this peer's entries in the gossip channel `drains`."""
+    """Drains and undrains the backends of services, and publishes each drain in the gossip channel `drains`."""
 
     def __init__(self, state: ServiceState, mesh: MeshService, me: PeerName, store: Store, naming: Naming,
                  endpoints: Callable[[], Iterable[Endpoint]], on_changed: Callable[[], None]) -> None:

@@ -31,7 +31,10 @@ def virtual_servers(services: Iterable[ServiceReport]) -> Iterator[VirtualServer
 
 def explain(services: Iterable[ServiceReport], outdated: Collection[str], client: EndpointReport | None,
             destination: IPAddress) -> Iterator[StepReport]:
-    """Yield why a client cannot use the service at an address. `outdated` are the peers that have no services."""
+    """Yield the reasons why a client cannot use the service at `destination`.
+
+    `outdated` are the peers whose router is too old to support services.
+    """
     for service in (row for row in services if str(destination) in _addresses(row)):
         name, healthy = service["Name"], _healthy(service, destination.version)
         if not healthy:
@@ -49,7 +52,7 @@ def explain(services: Iterable[ServiceReport], outdated: Collection[str], client
 
 def _other_subnet(service: ServiceReport, client: EndpointReport,
                   healthy: Collection[IPAddress]) -> Iterator[StepReport]:
-    """Yield a step unless one subnet of the client has both a service IP and a healthy backend."""
+    """Yield a failed trace step unless one of the client's subnets has both a service IP and a healthy backend."""
     subnets = [ip_interface(text).network for text in client["Addresses"]]
     served = [subnet for subnet in subnets if any(ip_address(text) in subnet for text in service["Addresses"])]
     if not any(address in subnet for subnet in served for address in healthy):

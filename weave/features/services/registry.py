@@ -156,7 +156,7 @@ def _further_subnets(service: Service, spec: ServiceSpec, requests: Sequence[Add
 
 
 def _check_same_addresses(service: Service, requests: Sequence[AddressRequest]) -> None:
-    """Raise `Conflict` if a request does not match the IPs that the service already has."""
+    """Raise `Conflict` if a requested address or subnet does not match the IPs that the service already has."""
     for request in requests:
         match request:
             case SpecificAddress(interface):

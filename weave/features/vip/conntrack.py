@@ -37,9 +37,9 @@ class StaleConnections:
         return self._with_last_owner(owners) == self._owners
 
     async def update(self, owners: Owners) -> None:
-        """Record the conntrack entries of each VIP that has moved to another host.
+        """Remember this host's conntrack entries for each VIP that has moved to another host.
 
-        The recorded entries are deleted when the VIP changes its owner again.
+        Those entries are deleted from conntrack when the VIP changes its owner again.
         """
         before, self._owners = self._owners, self._with_last_owner(owners)
         moved = {address for address, owner in self._owners.items() if owner != before.get(address)}

@@ -113,7 +113,7 @@ class VipController:
             self._election.trigger()
 
     def require(self, source: str, tables: Reconciler) -> None:
-        """Make this host ineligible for the VIPs that `source` requests whenever the reconciler `tables` fails."""
+        """Make this host ineligible for the VIPs of the feature `source` while the reconciler `tables` is failing."""
         self._required[source] = tables
 
     def drain(self, is_drained: bool) -> None:
@@ -122,7 +122,10 @@ class VipController:
         self._publish_host()
 
     def keep_at_shutdown(self, vips: Collection[IPAddress]) -> None:
-        """Keep those of these VIPs that this host owns while the router restarts. In IPVS mode, the kernel cannot."""
+        """Mark VIPs that this host owns to stay on this host while the router restarts.
+
+        VIPs on kube-proxy's `kube-ipvs0` cannot stay, because only a running router answers ARP for them.
+        """
         self._kept = self.owned().intersection(vips) - self._interfaces.lan.on_ipvs
 
     def subscribe(self, on_changed: Callable[[], None]) -> None:
@@ -323,7 +326,10 @@ class VipController:
                 await trio.sleep_forever()
 
     async def shut_down(self) -> None:
-        """Withdraw all claims, so that the standbys take over without a timeout, except for `keep_at_shutdown`."""
+        """Withdraw this host's VIP claims, so that the standbys take over without a timeout.
+
+        The VIPs that were passed to `keep_at_shutdown` stay on this host.
+        """
         self._is_stopping = True
         self._kept &= self.owned()
         try:

@@ -99,7 +99,7 @@ class DnatController:
             self.reconciler.trigger()
 
     def containers_changed(self) -> None:
-        """Trigger a reconcile if removed backends may have open connections: their containers may be gone now."""
+        """Trigger a reconcile after a container change, if a removed backend may still have open connections."""
         if self._backends.former:
             self.reconciler.trigger()
 

@@ -92,7 +92,7 @@ class Lan:
         return reason
 
     def reserved_role(self, address: IPAddress) -> str:
-        """Describe a network or broadcast address of a connected subnet; return an empty string for other addresses."""
+        """Return text such as "the broadcast address of SUBNET" if a connected subnet reserves the address, or ""."""
         for network in (item.interface.network for item in self._connected):
             if network.num_addresses <= 2:  # a point-to-point link reserves no address (RFC 3021, RFC 6164)
                 continue

@@ -71,7 +71,7 @@ def is_confirmed(witnesses: Collection[str], results: Mapping[str, bool]) -> boo
 
 
 class FailureDetector:
-    """Monitors the owners of the VIPs for which this host is the standby, and runs probes for other peers."""
+    """Monitors the owners of the VIPs for which this host is the standby. Also probes a VIP when another peer asks."""
 
     def __init__(self, mesh: MeshService, me: PeerName, interfaces: Interfaces,
                  is_answered: Callable[[IPAddress], Awaitable[bool]], on_failed: Callable[[Watched], None]) -> None:
@@ -139,7 +139,10 @@ class FailureDetector:
             self._on_failed(group)
 
     async def _is_only_slow(self, group: Watched, probes: _Probes) -> bool:
-        """Return whether a VIP's owner is slow rather than dead: it answers for its own IP, within the VIP lease."""
+        """Return whether a VIP's owner is slow rather than dead.
+
+        The owner is only slow if it answers a probe for its own IP, and the VIP has been silent for at most `LEASE_S`.
+        """
         if probes.source is None or probes.source == group.vips[0] or probes.missed * RETRY_INTERVAL_S > LEASE_S:
             return False
         try:

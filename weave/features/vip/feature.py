@@ -37,7 +37,7 @@ class Vips:
     def prepare_restart(self) -> None:
         """Keep the VIPs of LoadBalancer services after the shutdown, because Kubernetes restarts the router.
 
-        A failover would reset the connections that this host masquerades, and those to its own pods.
+        A failover would reset the connections that this host masquerades, and the connections to this host's pods.
         """
         self.controller.keep_at_shutdown(self.load_balancers.vips)
 

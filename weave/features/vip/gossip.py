@@ -81,7 +81,7 @@ def decode_host(value: bytes) -> HostEntry:
 
 
 def encode_owners(policy: OwnerPolicy) -> dict[str, Plain]:
-    """Return the map keys for the owner policy of a service or an egress rule; none for the default policy."""
+    """Encode the preferred and excluded VIP owners as the gossip fields "hp" and "hx", omitting an empty list."""
     return {key: [*names] for key, names in (("hp", policy.preferred), ("hx", policy.excluded)) if names}
 
 

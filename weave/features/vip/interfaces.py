@@ -62,7 +62,7 @@ class Interfaces:
 
     @contextmanager
     def running(self, nursery: trio.Nursery) -> Iterator[None]:
-        """Keep the sockets open. The responder and the repeated announcements run in the nursery."""
+        """Keep the netlink and packet sockets open. The ARP and NDP responder and announcements run in `nursery`."""
         self._nursery, self._responder = nursery, Responder(nursery, self._should_answer)
         with ExitStack() as self._cleanup, Netlink() as self._netlink:
             self._cleanup.callback(self.prober.retain, ())
@@ -176,7 +176,7 @@ class Interfaces:
         self._listen()
 
     async def keep_for_restart(self) -> None:
-        """Leave all owned VIPs to the kernel, which answers for them until the next router process adopts them."""
+        """Let the kernel answer ARP and NDP for this host's VIPs until the next router process adopts the VIPs."""
         kept, self._owned = self._owned, {}
         pending = {vip: nic for vip, nic in kept.items() if vip.version == 6}
         try:

@@ -48,7 +48,7 @@ class Uplink:
 
     @property
     def routers(self) -> str:
-        """Return the name of the set in which the kernel records the MACs of the uplink's routers."""
+        """Return the name of the nftables set that records the MACs of the routers on this uplink's LAN."""
         return f"routers{self.version}_{self.index}"
 
 

@@ -217,7 +217,7 @@ class NetworkProvisioner:
 
 
 def _pool(subnet: IPNetwork, configured: Mapping[str, Any]) -> dict[str, object]:
-    """Return a subnet in Docker's format, with the options that the user configured."""
+    """Return Docker's IPAM configuration for a subnet, with the user's IP range, gateway and auxiliary addresses."""
     return {"Subnet": str(subnet), **{key: configured[key] for key in ("IPRange", "Gateway", "AuxiliaryAddresses")
                                       if configured.get(key)}}
 
