@@ -137,6 +137,8 @@ ROUTES = [
     (routed("eth1"), "c2", "broken", "10.40.0.1 is not in the subnet of 10.32.0.9 (10.32.0.0/16)"),
     (NO_ROUTE, "c2", "broken", "attach both containers to one subnet"),
     (gateway(routes_subnets=True), "c2", "ok", "via the gateway 10.32.0.1 (this host)"),
+    (gateway(), "c2", "broken", "start the router on each container's gateway host with --route-subnets"),
+    (gateway("10.32.0.66"), "c2", "doubt", "10.40.0.1 is routed via the gateway 10.32.0.66"),
     (gateway("10.32.0.66"), "192.0.2.1", "doubt", "via the gateway 10.32.0.66, which is not this host"),
     (gateway(), "192.0.2.1", "ok", "192.0.2.1 is routed via the gateway 10.32.0.1"),
     (KERNEL, "c2", "ok", "10.40.0.1 is on-link"),

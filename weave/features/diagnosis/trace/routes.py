@@ -33,12 +33,14 @@ def _route(path: TracePath, lookup: RouteLookup) -> StepReport:
     is_on_link = address in (path.end.network or ())
     if lookup.device == path.interface and lookup.gateway is None:
         return step("route", "ok", f"{address} is on-link" + (f" in {path.end.network}" if is_on_link else ""))
-    is_routed = path.kernel.routes_subnets and lookup.device == path.interface
+    # Only the gateway's host needs --route-subnets, and this host does not know the options of another gateway.
+    has_other_gateway = lookup.gateway not in path.bridge_addresses
+    is_routed = lookup.device == path.interface and (path.kernel.routes_subnets or has_other_gateway)
     if not (is_on_link or is_routed or is_external(path.report, path.other)):
         return step("route", BROKEN, f"{address} is not in the subnet of {title} ({path.end.network}), and subnets "
                     "are isolated by default", "add an address in that subnet: `weave expose net:SUBNET`"
-                    if path.end.is_host else "attach both containers to one subnet, or start all routers with "
-                    "--route-subnets")
+                    if path.end.is_host else "attach both containers to one subnet, or start the router on each "
+                    "container's gateway host with --route-subnets")
     match = f" ipproto {flow.protocol} dport {flow.port}" if flow.port and not flow.is_back else ""
     command = path.inside(f"ip route get {address}{match}")
     if not lookup.device and not (is_on_link or path.end.is_host) and lookup.error == NO_ROUTE:
@@ -56,7 +58,7 @@ def _route(path: TracePath, lookup: RouteLookup) -> StepReport:
                     f"remove the conflicting {'rule' if rule else 'route'}. To show the route, run", command)
     if lookup.device != path.interface:
         return step("route", "ok", f"{title} routes {address} via {lookup.device}, outside the weave network")
-    if lookup.gateway not in path.bridge_addresses:
+    if has_other_gateway:
         return step("route", WARNING, f"{address} is routed via the gateway {lookup.gateway}, which is not this host")
     return step("route", "ok", f"{address} is routed via the gateway {lookup.gateway} (this host)")
 
