@@ -6,7 +6,7 @@
  *
  * A lane is one session and the address of its peer. Everything else is passed to the slow path: the functions return
  * what it is (enum left), and fast_path.py handles it with the code that also runs where this library is not built.
- * docs/sleeve.md describes the protocol. Both sides count the units of a session in the same memory (struct counters),
+ * protocol/wire.py defines the format. Both sides count the units of a session in the same memory (struct counters),
  * so no counter is used twice.
  */
 #define _GNU_SOURCE
