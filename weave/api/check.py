@@ -76,7 +76,7 @@ class PathReport(TypedDict):
 
 
 class VerdictReport(TypedDict):
-    """The overall result in one line, shared by the CLI, the web UI and API clients."""
+    """The overall result of `weave check` in one line, shared by the CLI, the web UI and API clients."""
 
     State: VerdictState
     Text: str
@@ -98,7 +98,7 @@ class CheckReport(TypedDict):
 
 def finding(state: FindingState, subject: str, host: str, cause: str, remedy: str = "", command: str = "", *,
             seen: str = "", other: str = "", safe: bool = False) -> FindingReport:
-    """Build a finding, including its combined `Text`."""
+    """Build a finding of `weave check`. Its `Text` joins the cause and the fix."""
     return {"State": state, "Subject": subject, "Host": host, "Text": sentence(cause, remedy, command), "Cause": cause,
             "Remedy": remedy, "Command": command, "Seen": seen, "Other": other, "Safe": safe}
 
@@ -111,7 +111,7 @@ def read_finding(state: FindingState, subject: str, host: str, text: str) -> Fin
 
 
 def _split_cause(text: str) -> tuple[str, str]:
-    """Split a text into cause and fix, at the first semicolon outside parentheses."""
+    """Split a finding's text into cause and fix, at the first semicolon outside parentheses."""
     depth = 0
     for mark in re.finditer(r"[()]|; ", text):
         if mark[0] == "; " and not depth:
@@ -122,7 +122,7 @@ def _split_cause(text: str) -> tuple[str, str]:
 
 def conclude(findings: Sequence[FindingReport], *, hosts: Sequence[str], silent: Sequence[str], summary: str,
              paths: Sequence[PathReport] = ()) -> CheckReport:
-    """Build a report with its verdict. The verdict is `ok` only if all hosts answered without error or warning."""
+    """Build the report of `weave check`. Its verdict is `ok` only if all hosts answered without error or warning."""
     broken = sum(item["State"] == BROKEN for item in findings)
     warnings = sum(item["State"] == WARNING for item in findings)
     verdict: VerdictReport = {"State": "ok", "Text": summary}

@@ -78,7 +78,7 @@ class Client:
         accept: str = "text/plain",
         timeout_s: float = DEFAULT_TIMEOUT_S,
     ) -> HttpResponse:
-        """Send a request and return the response with any status; raise `Unreachable` if no router responds."""
+        """Send a request and return the response, even an HTTP error; raise `Unreachable` if no router responds."""
         payload = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body).encode()
         content_type = None if body is None else _BYTES if isinstance(body, bytes) else "application/json"
         path = request_path(*words, query=query)

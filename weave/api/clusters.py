@@ -34,7 +34,7 @@ class LocalCluster(TypedDict):
 
 
 class JoinedEndpointReport(TypedDict):
-    """An interface of another cluster in the response to `GET /endpoints`."""
+    """A container or host interface in another cluster, as listed in the response to `GET /endpoints`."""
 
     cluster: str
     """The cluster of the router that announces the interface."""

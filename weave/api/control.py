@@ -148,10 +148,10 @@ class Allocator(Protocol):
         """Return the address of `ident` in a subnet (None: the default subnet), and allocate one if it has none."""
 
     def lookup(self, ident: str, subnet: IPNetwork | None) -> Sequence[IPInterface]:
-        """Return the addresses allocated to `ident`, optionally only in one subnet."""
+        """Return the IPs allocated to a container id or reserved id, optionally only those in one subnet."""
 
     def owned(self) -> Mapping[str, Sequence[IPInterface]]:
-        """Return the addresses allocated on this host, by owner."""
+        """Return the IPs allocated on this host, keyed by container id or reserved id."""
 
 
 class Addressing(Protocol):
@@ -197,7 +197,7 @@ class HostExposure(Protocol):
         """Assign overlay addresses to the host; return the requested addresses, including those already assigned."""
 
     async def hide(self, requests: Sequence[AddressRequest]) -> Sequence[IPInterface]:
-        """Remove the requested exposed addresses (all if none is requested); return the removed addresses."""
+        """Remove container-network IPs from the host (all if `requests` is empty); return the removed IPs."""
 
 
 class CniServer(Protocol):
@@ -206,7 +206,7 @@ class CniServer(Protocol):
     async def answer(self, plugin: str, body: bytes) -> tuple[int, str]:
         """Handle a request to a CNI plugin; return the exit status and the output of its executable.
 
-        `weave.cni.request` describes the formats. Errors are returned too, not raised.
+        `weave.cni.request` describes the formats. A CNI error is returned as output, not raised.
         """
 
 
@@ -235,7 +235,7 @@ class Bundles(Protocol):
 
 
 class Diagnosis(Protocol):
-    """Runs checks and traces. A source or destination is an address, host, pod, container or DNS name."""
+    """Runs `weave check` and `weave trace`. A source or destination is an address, host, pod, container or DNS name."""
 
     @property
     def bundles(self) -> Bundles:
@@ -307,7 +307,7 @@ class ApiParts(Protocol):
 
     @property
     def diagnosis(self) -> Diagnosis:
-        """Return the controller that runs checks and traces."""
+        """Return the controller behind `weave check` and `weave trace`."""
 
     @property
     def flows(self) -> Flows:
@@ -344,7 +344,7 @@ class Control(Protocol):
         """Remove peer addresses from the list to connect to; ignore addresses that are not listed."""
 
     def invite(self) -> Invitation:
-        """Create a one-time invitation, valid for a few minutes."""
+        """Create a one-time invitation with which a new host can join the network. It expires after a few minutes."""
 
     async def takeover(self, peer: str) -> int:
         """Take over the IPAM ranges of a dead peer, given by name or nickname; return the number of addresses."""
@@ -353,7 +353,7 @@ class Control(Protocol):
         """Hand the local address space over to another peer, before this host leaves the network permanently."""
 
     async def stop(self, *, wipe: bool) -> None:
-        """Start the shutdown without waiting. With `wipe`, also remove the state and weave's kernel objects."""
+        """Start the router's shutdown and return. With `wipe`, also remove the router's state and kernel objects."""
 
     # Containers, their addresses and names
 
@@ -379,10 +379,10 @@ class Control(Protocol):
         """
 
     def cluster(self) -> LocalCluster | None:
-        """Return the name and the ranges of the local cluster; None without `--cluster-name`."""
+        """Return the name and the IPAM ranges of the local cluster; None without `--cluster-name`."""
 
     async def joined_generation(self, after: int | None) -> int:
-        """Return the generation of the endpoints of other clusters, as soon as it differs from `after` (long poll)."""
+        """Wait until the generation number of other clusters' endpoints differs from `after`; return that number."""
 
     def joined_endpoints(self) -> Sequence[JoinedEndpointReport]:
         """Return the container interfaces in the other clusters of the network."""

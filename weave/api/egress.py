@@ -95,7 +95,7 @@ def check_egress_ip(address: IPAddress) -> IPAddress:
 
 
 def label_value(annotation: str) -> str:
-    """Convert comma-separated egress IPs to a label value, which may contain neither ',' nor ':'."""
+    """Encode comma-separated egress IPs as a label value, with '_' and '-' in place of the forbidden ',' and ':'."""
     addresses = [check_egress_ip(parse_address(word)) for word in annotation.split(",") if word.strip()]
     if len({address.version for address in addresses}) < len(addresses):
         raise LocalError("a container can have only one IPv4 and one IPv6 egress IP")

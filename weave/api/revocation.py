@@ -1,4 +1,4 @@
-"""The result of a revocation and the list of open invitations, as JSON and as text."""
+"""The result of `weave revoke` and the list of unused, unexpired invitations, as JSON and as text."""
 
 from collections.abc import Sequence
 from typing import TypedDict
@@ -43,7 +43,7 @@ def render_revocation(report: RevocationReport) -> str:
 
 
 def render_invitations(invitations: Sequence[OpenInvitation]) -> str:
-    """Render the open invitations as a table."""
+    """Render the unused, unexpired invitations as a table."""
     if not invitations:
         return "this host has no open invitations\n"
     rows = [("ID", "EXPIRES IN"), *((row["id"], f"{row['valid_s']} s") for row in invitations)]

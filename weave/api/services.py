@@ -103,7 +103,7 @@ class HealthCheck:
     timeout_s: int = CHECK_TIMEOUT_S
 
     def __post_init__(self) -> None:
-        """Raise `LocalError` if the host, the interval or the timeout is invalid."""
+        """Raise `LocalError` if the health check's Host header, interval or timeout is invalid."""
         if self.host and self.kind not in ("http", "https"):
             raise LocalError("--check-host needs an HTTP or HTTPS health check; add --check http:/health")
         if self.host and _HOST.fullmatch(self.host) is None:

@@ -1,4 +1,4 @@
-"""The report of `weave trace`, as the JSON of `GET /trace`: each setting on the path between two interfaces.
+"""The report of `weave trace`, as the JSON of `GET /trace`: the routes, devices and rules between two interfaces.
 
 A trace has two directions. The source's host checks the forward path, and the destination's host checks the return
 path.
@@ -41,7 +41,7 @@ class StepReport(TypedDict):
 
 
 class DirectionReport(TypedDict):
-    """The checked steps for one direction of a trace, as reported by the host that sends in that direction."""
+    """The results for the forward or the return path of a trace, as reported by the host at the start of that path."""
 
     Peer: str
     NickName: str
@@ -72,7 +72,7 @@ class TraceReport(TypedDict):
 
 def step(name: str, state: State, cause: str, remedy: str = "", command: str = "", *, seen: str = "",
          safe: bool = False) -> StepReport:
-    """Build the result of one check in a trace. If there is a fix, also set `Cause`, `Remedy` and `Command`."""
+    """Build the result of one check in a trace. The fields for a fix are set only if `remedy` or `command` is given."""
     found: StepReport = {"Step": name, "State": state, "Text": sentence(cause, remedy, command)}
     if remedy or command:
         found |= {"Cause": cause, "Remedy": remedy, "Command": command, "Seen": seen, "Safe": safe}
@@ -80,7 +80,7 @@ def step(name: str, state: State, cause: str, remedy: str = "", command: str = "
 
 
 def sentence(cause: str, remedy: str, command: str) -> str:
-    """Join the cause, the remedy and the fix command into one string."""
+    """Join a problem's cause, the instruction for fixing it (`remedy`) and the fix command into one string."""
     quoted = f"`{command}`" if command and f"`{command}`" not in remedy else ""
     return "; ".join(filter(None, (cause, ": ".join(filter(None, (remedy, quoted))))))
 

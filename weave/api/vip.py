@@ -98,7 +98,7 @@ def invalid_vip(address: IPAddress) -> LocalError:
 
 
 def host_reasons(report: VipReport) -> str:
-    """Summarise each host's election state or reason for ineligibility, in one line."""
+    """Return one line that gives, for each host, why it cannot own the VIP, or else its state in the VIP's election."""
     return "; ".join(f"{host['NickName']}: {host['Reason'] or host['State']}" for host in report["Hosts"])
 
 

@@ -57,7 +57,7 @@ def _compose_service(names: Sequence[str], labels: Labels) -> tuple[str, str] | 
 
 
 def _without_suffix(name: str) -> str:
-    """Remove the suffix that Kubernetes generates for a pod, or else the trailing number."""
+    """Strip the suffix that Kubernetes generates from a pod name. If the name has none, strip a trailing number."""
     owner = workload_of(name)
     return owner if owner != name else _NUMBER.sub("", name)
 

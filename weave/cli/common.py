@@ -125,7 +125,7 @@ def print_json(value: object) -> None:
 
 
 def print_addresses(value: object, *, as_json: bool) -> None:
-    """Print a response as JSON, or its addresses on one line without prefix lengths, like Weave Net."""
+    """Print an API response as JSON, or print its IPs as Weave Net does: on one line, without prefix lengths."""
     if as_json:
         print_json(value)
         return

@@ -104,7 +104,7 @@ _OUTPUT_FOR_SHELL: dict[tuple[str, ...], str] = {
 
 
 def output_for_shell(words: Sequence[str]) -> str:
-    """Return the text that a removed Weave Net command prints to make a calling shell script fail; may be empty."""
+    """Return output that makes `eval $(weave env)` or `docker $(weave config)` fail; empty for other commands."""
     return _OUTPUT_FOR_SHELL.get(tuple(words), "")
 
 
@@ -117,7 +117,8 @@ def advice_for_command(name: str) -> str | None:
 def advice_for_option(words: Sequence[str], known: Sequence[str]) -> str | None:
     """Return the error message for the first removed option among unrecognised arguments.
 
-    `-option` also matches, as in Weave Net. The message omits the value, which may be a password.
+    An option is also recognised with a single dash, as in Weave Net. The message omits the option's value, which may
+    be a password.
     """
     for word in words:
         option = word.partition("=")[0]

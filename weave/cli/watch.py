@@ -13,7 +13,7 @@ INTERVAL_S = 2.0
 
 
 def watch(title: str, page: Callable[[], str], console: "Console | None" = None) -> None:
-    """Show a page every `INTERVAL_S`: full-screen on a terminal, otherwise appended to the output.
+    """Show the text from `page` every `INTERVAL_S`: full-screen on a terminal, otherwise appended to the output.
 
     If the router does not respond, show the error and retry.
     """

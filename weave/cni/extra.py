@@ -68,7 +68,7 @@ def read_extra(top: Fields) -> ExtraInterface:
 
 
 def read_gateways(texts: tuple[str, ...]) -> tuple[IPAddress, ...]:
-    """Return the gateways, at most one of each family; raise `CniError` if one is invalid."""
+    """Parse default gateway IPs; raise `CniError` if an IP is invalid, or if two are of the same address family."""
     try:
         found = tuple(map(parse_address, texts))
     except LocalError as exc:

@@ -124,7 +124,7 @@ def read_version(data: bytes) -> str:
 
 
 def read_netconf(data: bytes) -> NetConf:
-    """Return the configuration; raise `CniError` if it is invalid."""
+    """Parse a CNI network configuration; raise `CniError` if it is invalid."""
     return _read_netconf(data) if len(data) <= _MAX_KEPT_BYTES else _read_netconf.__wrapped__(data)
 
 

@@ -12,7 +12,7 @@ MAX_FILES = 256
 
 
 def read_configurations(directory: Path) -> Iterator[Fields]:
-    """Yield the configurations; skip files that are unreadable, too long or not JSON."""
+    """Yield the CNI configurations in a directory; skip files that are unreadable, too long or not JSON."""
     try:
         paths = sorted(path for path in directory.iterdir() if path.suffix in SUFFIXES)
     except OSError:

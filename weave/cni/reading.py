@@ -95,7 +95,7 @@ class Fields:
         return tuple(found)
 
     def objects(self, key: str, most: int = MAX_ITEMS) -> list["Fields"]:
-        """Return a list of up to `most` objects, empty if the key is absent."""
+        """Return the JSON objects listed under a key; empty if the key is absent. More than `most` is an error."""
         found = []
         for number, item in enumerate(self._list(key, most)):
             if not isinstance(item, dict):

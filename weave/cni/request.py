@@ -72,7 +72,7 @@ class CniCall:
 
 
 def decode_request(body: bytes) -> Request:
-    """Return the request that an executable sent; raise `LocalError` if it is malformed."""
+    """Decode the request that a CNI plugin executable sent; raise `LocalError` if it is malformed."""
     environment: dict[str, str] = {}
     offset = 0
     while True:
@@ -134,7 +134,7 @@ def _read_verb(environment: Mapping[str, str]) -> Verb:
 
 
 def _check_environment(verb: Verb, environment: Mapping[str, str]) -> None:
-    """Report all missing variables in one error, then malformed values."""
+    """Raise one `CniError` that lists all missing CNI environment variables, or else names a malformed variable."""
     missing = [name for name in _NEEDS[verb] if not environment.get(name)]
     if missing:
         raise CniError(Code.INVALID_ENVIRONMENT, f"the environment lacks {', '.join(missing)}")

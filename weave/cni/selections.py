@@ -64,7 +64,7 @@ def read_selections(text: str, namespace: str) -> tuple[Selection, ...]:
 
 
 def interface_names(selections: Sequence[Selection]) -> list[str]:
-    """Return the name of each interface; unnamed interfaces are numbered by their position in the list."""
+    """Return the interface name for each network that a pod selects. The default for the Nth network is `netN`."""
     names: list[str] = []
     for number, selection in enumerate(selections, 1):
         name = selection.interface or f"net{number}"
@@ -117,7 +117,10 @@ def _from_fields(item: Fields, namespace: str) -> Selection:
 
 
 def _check_addresses(item: Fields) -> None:
-    """Validate the requested IPs, MAC and capabilities early, because the plugins' error messages are unclear."""
+    """Validate the IPs, MAC, port mappings and bandwidth in a pod's network selection.
+
+    The CNI plugins would reject invalid values later, but with unclear error messages.
+    """
     for text in item.texts("ips"):
         try:
             parse_interface(text) if "/" in text else parse_address(text)

@@ -1,7 +1,7 @@
 """The settings of a router: the options of `weave router` and `weave launch`, validated and typed.
 
-This module only parses. Before anything starts, it detects all errors that need no inspection of the host. Each
-message is one line.
+This module does not inspect the host. It finds every error that is visible in the options alone, before the router
+starts. Each error message is one line.
 """
 
 import argparse
@@ -148,7 +148,7 @@ class Settings:
 
     @property
     def sleeve_socket(self) -> Path:
-        """Return the path of the socket between the sleeve process and the router."""
+        """Return the path of the socket between the router and the process that runs sleeve, the user-space tunnel."""
         return self.socket.with_name(f"{self.socket.stem}-sleeve.sock")
 
 
@@ -245,7 +245,7 @@ def _direct_subnets(text: str, ranges: Sequence[IPNetwork]) -> tuple[IPNetwork, 
 
 
 def _docker(text: str, environ: Mapping[str, str]) -> Path | None:
-    """Return the socket of Docker's API: from the option, from DOCKER_HOST, or the default."""
+    """Return the path of Docker's API socket: from `--docker`, from DOCKER_HOST, or the default. None if `off`."""
     if text == "off":
         return None
     place = environ.get("DOCKER_HOST", DOCKER_SOCKET) if text == "auto" else text
@@ -322,7 +322,7 @@ def _ui_token(path: str | None) -> str:
 
 
 def _ipalloc_init(text: str | None, targets: int) -> InitMode:
-    """Parse `--ipalloc-init`. The default initial host count is the number of peer arguments plus this host."""
+    """Parse `--ipalloc-init`. By default, the IPAM consensus expects this host plus one host per peer argument."""
     mode, _, argument = (text or "consensus").partition("=")
     if mode == "observer" and not argument:
         return Observer()
@@ -349,7 +349,7 @@ def _networks(text: str) -> list[IPNetwork]:
 
 
 def _ranges(text: str, option: str = "--ipalloc-range") -> tuple[IPNetwork, ...]:
-    """Parse the value of an option into at most one range per address family, IPv4 first."""
+    """Parse the CIDR ranges in an option such as `--ipalloc-range`: at most one per address family, IPv4 first."""
     ranges = [] if text == "none" else _networks(text)
     if not ranges and text != "none":
         raise LocalError(f"{option} {text!r} contains no CIDR range; write one like {DEFAULT_RANGE}, or 'none'")
@@ -385,7 +385,7 @@ def _port(number: int, option: str, most: int = MAX_PORT) -> int:
 
 
 def _vxlan_port(number: int, control: int) -> int:
-    """Validate `--vxlan-port`. `--port` must differ from it and from the WireGuard and probe ports that follow it."""
+    """Validate `--vxlan-port`. Raise `LocalError` if `--port` collides with the VXLAN, WireGuard or probe port."""
     last = _port(number, "--vxlan-port", MAX_PORT - PROBE_PORT_OFFSET) + PROBE_PORT_OFFSET
     if number <= control <= last:
         raise LocalError(f"--port {control} is one of the UDP ports {number} to {last} that --vxlan-port {number} "

@@ -39,7 +39,10 @@ class JoinRequest:
 
 
 def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, report: Report | None) -> JoinRequest:
-    """Build the request from the arguments and from the report of the running router; raise `LocalError` if invalid."""
+    """Build the request to join a network from the command's arguments and the running router's report.
+
+    Raise `LocalError` if the arguments are invalid, incomplete, or contradict the report.
+    """
     given = None if ranges is None else parse_settings([f"--ipalloc-range={ranges}"], {}).ipalloc_range
     local = next(iter(report.get("Clusters", ())), None) if report is not None else None
     if local is not None and name not in (None, local["Name"]):
@@ -79,7 +82,10 @@ def _require_cluster(hello: Hello) -> Reason | None:
 
 
 def cluster_options(request: JoinRequest, network: JoinSettings) -> dict[str, str]:
-    """Return the options that every router of the joining cluster needs; raise `LocalError` if one is missing."""
+    """Return the options that every router of the joining cluster needs.
+
+    Raise `LocalError` if the inviting host sent no `--network-range`.
+    """
     if "--network-range" not in network.options:
         raise LocalError(f"{request.hosts[0]} sent no --network-range; restart its router with that option")
     return {"--cluster-name": request.cluster.name, "--network-range": network.options["--network-range"],

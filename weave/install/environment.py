@@ -83,7 +83,10 @@ def with_option(text: str, word: str) -> str:
 
 
 def option_values(text: str, names: Container[str]) -> dict[str, str]:
-    """Return the values of these options. Repeating a list option extends the list; otherwise the last value wins."""
+    """Return the values that the options file sets for the router options in `names`.
+
+    Repeating a list option extends the list. For any other option, the last value wins.
+    """
     found: dict[str, list[str]] = {}
     words = iter(words_of(text, OPTIONS))
     for word in words:
@@ -106,7 +109,7 @@ def _without(words: Iterable[str], names: Container[str]) -> Iterator[str]:
 
 
 def options_for_reset(text: str) -> dict[str, str]:
-    """Return the router options in the options file that `weave reset --force` needs; empty on a parse error."""
+    """Read the options file, and return the router options that `weave reset --force` needs; empty on a parse error."""
     try:
         return option_values(text, RESET_OPTIONS)
     except LocalError:

@@ -76,7 +76,7 @@ def install(package: Package, root: Path, peers: Sequence[str], network: "JoinSe
 
 
 def _replaced_cluster_password(root: Path, network: "JoinSettings | None") -> str:
-    """Return the current password if a joined cluster's password replaces it, otherwise an empty string."""
+    """Return this host's current password if joining a cluster would overwrite it; otherwise an empty string."""
     path = _below(root, PASSWORD)
     if network is None or not network.password or "--cluster-name" not in network.options or not path.exists():
         return ""
@@ -85,7 +85,7 @@ def _replaced_cluster_password(root: Path, network: "JoinSettings | None") -> st
 
 
 def shared_options(root: Path) -> dict[str, str]:
-    """Return the service's values of the options that are the same on all hosts of a cluster."""
+    """Return the router options in the options file that are the same on all hosts of a cluster, with their values."""
     return environment.option_values(_options(root), SHARED_OPTIONS)
 
 

@@ -14,7 +14,7 @@ READY_DEADLINE_S = 30.0
 
 
 def start_controllers(lab: Lab, policies: Path) -> list[str]:
-    """Start `weave-npc` on each host where it is not running, and wait until policy is enforced; return these hosts."""
+    """Start `weave-npc` on the hosts where it is not running, and return their names once policy is enforced."""
     if not policies.is_dir():
         raise LocalError(f"{policies} is not a directory; create it, or pass another directory to --policy-dir")
     stopped = [host.name for host in lab.hosts() if not _is_running(lab, host.name)]
@@ -41,7 +41,7 @@ def _start(lab: Lab, hosts: list[str], policy_dir: str) -> None:
 
 
 def log_file(lab: Lab, host: str) -> Path:
-    """Return the log of a host's policy controller."""
+    """Return the path of the log file of a host's policy controller."""
     return lab.log_file(host).with_name("npc.log")
 
 

@@ -262,7 +262,7 @@ class Lab:
         return directory(self.name) / host / "state"
 
     def log_file(self, host: str) -> Path:
-        """Return the log of a host's router."""
+        """Return the path of the log file of a host's router."""
         return directory(self.name) / host / "router.log"
 
     # -- the underlay -------------------------------------------------------------------------------------------
@@ -325,7 +325,7 @@ class Lab:
         state.hosts[name] = HostState(number, options)
 
     def _start(self, state: LabState, name: str, *, initial_peers: int) -> None:
-        """Start a host's router. `initial_peers` is the peer count for the initial IPAM consensus, or 0."""
+        """Start a host's router. `initial_peers` is the peer count for the first IPAM consensus; 0 for the default."""
         host = state.hosts[name]
         if host.router is not None and host.router.alive:
             raise LocalError(f"the router of {name} is already running (pid {host.router.pid})")
@@ -372,7 +372,7 @@ class Lab:
         return lines[-1] if lines else "(the log is empty)"
 
     def _write_resolver(self, netns: str, report: dict[str, object]) -> None:
-        """Configure the resolver of a container for weave DNS, like a container runtime."""
+        """Write a container's resolv.conf so that it uses weave DNS, as a container runtime would."""
         dns = report.get("DNS")
         if not isinstance(dns, dict):
             return

@@ -84,7 +84,10 @@ while True:
 
 
 def wait_for(poll: Callable[[], Result], accept: Callable[[Result], bool], otherwise: str, deadline_s: float) -> Result:
-    """Call `poll` until `accept` approves a result; return that result, or raise `EnvironmentFailure` on timeout."""
+    """Call `poll` until `accept` approves a result, and return that result.
+
+    After `deadline_s`, raise `EnvironmentFailure` with a message that starts with `otherwise`.
+    """
     started = time.monotonic()
     while True:
         failure = ""
@@ -151,7 +154,7 @@ class Capture:
 
 @contextmanager
 def capture(lab: Lab, place: str, device: str, expression: str) -> Iterator[Capture]:
-    """Capture matching packets on a device as text, including the payload of VXLAN, until the block ends."""
+    """Run tcpdump on a device during the `with` block, with the filter `expression`. VXLAN payloads are decoded."""
     seen = Capture()
     path = Path(f"/run/weave-lab/{lab.name}/capture-{place}-{device}")
     words = ["tcpdump", "-n", "-l", "--immediate-mode", "-T", "vxlan", "-i", device, expression]

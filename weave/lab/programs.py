@@ -12,7 +12,7 @@ DEMO_PROGRAMS = {**LAB_PROGRAMS, "dig": "bind9-dnsutils"}
 
 
 def add_sbin_to_path() -> None:
-    """Append the directories of `nft` and `sysctl` to PATH, because Debian omits them for non-root users."""
+    """Append /usr/sbin and /sbin to PATH to find `nft` and `sysctl`. On Debian, only root's PATH includes them."""
     if shutil.which("nft") is None or shutil.which("sysctl") is None:
         os.environ["PATH"] = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
 

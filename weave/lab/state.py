@@ -34,7 +34,7 @@ class LabProcess:
 
     @property
     def has_exited(self) -> bool:
-        """Return whether all threads have exited. Until then, the sockets of a zombie stay open."""
+        """Return whether all threads of the process have exited. Even a zombie keeps its sockets open until then."""
         try:
             return not self.alive and len(os.listdir(f"/proc/{self.pid}/task")) <= 1
         except OSError:

@@ -44,16 +44,16 @@ def is_privileged() -> bool:
 
 
 def enter_temporary() -> None:
-    """If this process is unprivileged, continue in new namespaces that are removed when the process exits."""
+    """If this process is unprivileged, run the rest of the program in new namespaces, which are removed at exit."""
     if not is_privileged():
         _fork_into(_create(""), lambda: False)
 
 
 def enter(lab: str, *, keep: Callable[[], bool] | None = None) -> None:
-    """If this process is unprivileged, continue in the namespaces of a rootless lab.
+    """If this process is unprivileged, run the rest of the program in the namespaces of a rootless lab.
 
-    Missing namespaces are created only if `keep` is given. `keep` is called at exit; if it returns false, the
-    namespaces are removed.
+    If the lab has no namespaces yet, they are created only if the callback `keep` is given. `keep` is called when the
+    program exits; if it returns false, the namespaces are removed.
     """
     if is_privileged():
         return

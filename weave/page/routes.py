@@ -1,7 +1,7 @@
 """Serve the web UI and its stream of updates.
 
-The document contains no data, so everyone may load it. `weave.page.access` decides who may see the events. Browsers run
-only the document's own script: names of containers and hosts are always shown as text.
+The HTML document contains no data, so any client may load it. `weave.page.access` decides who may read the updates.
+Browsers run only the document's own script: names of containers and hosts are always shown as text.
 """
 
 from collections.abc import Sequence

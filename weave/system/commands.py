@@ -1,6 +1,6 @@
 """Run an external command, such as `nft`, with a deadline.
 
-In a network namespace other than the process's own, it is started there by `nsenter`.
+To run the command in another network namespace, this module uses `nsenter`.
 """
 
 from collections.abc import Callable, Sequence

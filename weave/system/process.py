@@ -36,7 +36,7 @@ def run(program: str, body: Callable[[], None]) -> NoReturn:
 
 
 def complaint(text: str) -> str:
-    """Return a fatal error message for standard error; if that is the systemd journal, add the error priority."""
+    """Format a fatal error for standard error. If standard error is the systemd journal, prefix the syslog priority."""
     return with_priority(text, logging.ERROR) if is_journal(sys.stderr) else text
 
 

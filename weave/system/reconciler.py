@@ -65,13 +65,13 @@ class Reconciler:
         self._lock = trio.Lock()
 
     def trigger(self) -> None:
-        """Request a pass, because the desired or the actual state has changed. This also ends a backoff."""
+        """Request a call of `reconcile`, because the desired or the actual state has changed. This ends any backoff."""
         self.trigger_at(trio.current_time() + self._debounce_s)
 
     def trigger_at(self, deadline: float) -> None:
-        """Request a pass no later than `deadline` on trio's clock.
+        """Request a call of `reconcile` no later than `deadline` on trio's clock.
 
-        Every pass clears the request. So a `reconcile` function that needs a timer must call this method in every pass.
+        Each call of `reconcile` clears the request. So if `reconcile` needs a timer, it must set the timer every time.
         """
         if deadline < self._due:
             self._due = deadline

@@ -21,7 +21,7 @@ ALIVE = "WATCHDOG=1"
 
 
 def notify(state: str) -> bool:
-    """Send one state, like `READY=1`; return whether it was sent."""
+    """Send systemd one state notification, such as `READY=1`; return whether it was sent."""
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address:
         return False

@@ -1,4 +1,4 @@
-"""Operations that attach and detach containers, directly or through CNI, and that expose the host."""
+"""API operations that attach and detach containers, directly or through CNI, and that implement `weave expose`."""
 
 import re
 from collections.abc import Sequence
@@ -171,8 +171,8 @@ async def _cancel_on_joined_change(call: ApiCall, joined_after: int, waiting: tr
 async def _clusters_value(call: ApiCall, after: int | None, joined_after: int | None) -> dict[str, object]:
     """Return the fields about joined clusters in the response to `GET /endpoints`.
 
-    A long poll (`after` is set) gets the other clusters' endpoints only if it sends a `joined_after` that differs from
-    their current generation number.
+    In a long poll (`after` is set), the endpoints of other clusters are included only if the client's copy is outdated:
+    `joined_after` is given, and differs from the current generation number of those endpoints.
     """
     cluster = call.control.cluster()
     if cluster is None:

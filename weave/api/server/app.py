@@ -81,7 +81,7 @@ class _Resource:
         await response(scope, receive, send)
 
     async def _answer(self, operation: Operation, request: Request) -> Response | None:
-        """Return the response, or None if the client has disconnected."""
+        """Validate a request and run its handler; return the HTTP response, or None if the client has disconnected."""
         deadline_s = operation.deadline_s
         try:
             body: bytes = request.scope[_BODY]

@@ -27,7 +27,7 @@ Answer = Callable[[Scope, Receive, Send, bytes], Awaitable[None]]
 
 @dataclass(slots=True)
 class BodyLimit:
-    """The outermost ASGI application. It passes each request with its body to the inner application."""
+    """The outermost ASGI application. It limits the size, upload time and number of concurrent requests."""
 
     answer: Answer
     active_requests: int = 0
@@ -74,7 +74,7 @@ class _Upload:
     async def read(self, receive: Receive) -> None:
         """Read the request body until it is complete or the client disconnects.
 
-        Stop early if the received bytes plus an overhead for each chunk exceed `MAX_COST`.
+        Each chunk counts as its length plus `CHUNK_COST` bytes. Stop early if the total exceeds `MAX_COST`.
         """
         while not self.is_whole and self.cost <= MAX_COST:
             message = await receive()

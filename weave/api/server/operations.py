@@ -103,25 +103,25 @@ class ApiCall:
         return self.control.parts
 
     def text(self, name: str) -> str | None:
-        """Return a text field, None if it was not given."""
+        """Return a text argument of the request; None if it was not given."""
         value = self.values.get(name)
         assert value is None or isinstance(value, str)
         return value
 
     def texts(self, name: str) -> tuple[str, ...]:
-        """Return a list field, empty if it was not given."""
+        """Return a list argument of the request; empty if it was not given."""
         value = self.values.get(name, ())
         assert isinstance(value, tuple)
         return value
 
     def flag(self, name: str, *, default: bool = False) -> bool:
-        """Return a boolean field, or `default` if the field was not given."""
+        """Return a boolean argument of the request; `default` if it was not given."""
         value = self.values.get(name, default)
         assert isinstance(value, bool)
         return value
 
     def number(self, name: str) -> int | None:
-        """Return a numeric field, or None if the field was not given."""
+        """Return an integer argument of the request; None if it was not given."""
         value = self.values.get(name)
         assert value is None or isinstance(value, int)
         return value

@@ -30,7 +30,7 @@ def is_own_name(host: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class LocalOnly:
-    """ASGI middleware for a loopback port that rejects requests with an untrusted `Host` header."""
+    """ASGI middleware that protects a loopback port by rejecting requests with an untrusted `Host` header."""
 
     app: ASGIApp
 

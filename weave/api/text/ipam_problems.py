@@ -1,4 +1,4 @@
-"""Describe the problems in the IPAM report, for `weave status`, `weave check` and waiting commands. No I/O."""
+"""Describe the problems in the IPAM report, for `weave status`, `weave check` and commands blocked on IPAM. No I/O."""
 
 from collections.abc import Iterator
 

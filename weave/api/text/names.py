@@ -56,7 +56,7 @@ def diagnose_name(report: "Report", word: str, addresses: Sequence[str] = ()) ->
 
 
 def full_name(dns: "DnsReport", word: str) -> str:
-    """Return a name with its final dot; a single label gets the weave domain."""
+    """Return a name as an FQDN with a trailing dot. Append the weave domain to a single-label name."""
     name = word.strip().lower().rstrip(".") + "."
     return name if "." in name[:-1] else name + dns["Domain"]
 

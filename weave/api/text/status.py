@@ -142,7 +142,7 @@ def _connection_order(connection: ConnectionReport) -> tuple[object, ...]:
 
 
 def _about(connection: ConnectionReport) -> str:
-    """Format the details of a connection: encryption, link mode, peer, reason and attributes."""
+    """Format the details of a mesh connection: encryption, link mode, peer, any failure reason, and attributes."""
     attributes = dict(connection["Attrs"])
     mode = attributes.pop("mode", None)
     words = []

@@ -1,9 +1,9 @@
 """Resolve a command-line argument to a container.
 
 The argument is the path of a network namespace, a process (`pid:4711` or `4711`), a namespace of `ip netns`, or the
-name or ID of a container. Docker and Podman are queried through their sockets. Runtime files are read for
-containerd and nerdctl, and if Podman has no socket. The router identifies a container by its full runtime ID, by its
-namespace name, or by `pid:4711`.
+name or ID of a container. Docker and Podman are queried through their sockets. The containers of containerd, of
+nerdctl, and of a Podman without a socket are found in the runtime's state files. The router identifies a container by
+its full runtime ID, by its namespace name, or by `pid:4711`.
 """
 
 import contextlib

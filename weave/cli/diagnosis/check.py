@@ -26,7 +26,7 @@ DEADLINE_S = 30.0
 
 
 def write_archive(path: Path, report: CheckReport, hosts: Mapping[str, Mapping[str, str]]) -> int:
-    """Write a compressed archive that only root can read; return the number of files."""
+    """Write the check report and the hosts' files to a tar.gz that only its owner can read; return the file count."""
     files = {"check.txt": render_check(report), "check.json": json.dumps(report, indent=1)}
     files |= {f"{host.replace('/', '-')}/{name}": text for host, found in hosts.items() for name, text in found.items()}
     now = int(time.time())
@@ -140,7 +140,7 @@ def _run_check(source: str | None, destination: str | None, port: str | None) ->
 
 
 def _save(path: Path, report: CheckReport) -> None:
-    """Write the support bundle. If the router does not respond, the bundle has only this host's files."""
+    """Write a support bundle with the files of all hosts, or only of this host if the router does not respond."""
     if report["Hosts"]:
         hosts = cast("dict[str, dict[str, str]]", client().value("GET", "bundle"))
     else:

@@ -111,7 +111,7 @@ def _join(host: str, peers: Sequence[str], root: Path) -> None:
 
 
 def check_peers(peers: Sequence[str], invite: str = "weave invite") -> None:
-    """Raise `LocalError` if a peer argument is an invalid address or an invitation token.
+    """Raise `LocalError` if a peer argument is an invitation token, or is not a valid address.
 
     Tokens must stay out of the shell history.
     """
@@ -125,7 +125,7 @@ def check_peers(peers: Sequence[str], invite: str = "weave invite") -> None:
 
 
 def read_token(host: str, invite: str = "weave invite") -> str:
-    """Read an invitation token from standard input. The input may be the whole line that contains the token."""
+    """Read an invitation token from standard input. Any text around the token is ignored."""
     from weave.install import joining
 
     if sys.stdin.isatty():

@@ -57,7 +57,7 @@ class _WithRouterOptions(click.Command):
                     formatter.write_dl(rows)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> "list[CompletionItem]":
-        """Complete the options of the command and of the router."""
+        """Offer the options of this command and of `weave router` as shell completions."""
         from click.shell_completion import CompletionItem
 
         found = super().shell_complete(ctx, incomplete)
@@ -271,7 +271,7 @@ def reset(force: bool, **options: str | None) -> None:
 
 
 def _raise_reset_error() -> None:
-    """Raise `LocalError` if the router has reported that its cleanup is incomplete."""
+    """Raise `LocalError` if the router has reported that it could not remove everything during `weave reset`."""
     path = Path(client().socket_path).with_name(RESET_ERROR_NAME)
     if path.exists():
         reason = path.read_text(encoding="utf-8")
@@ -280,7 +280,7 @@ def _raise_reset_error() -> None:
 
 
 def _remove_docker_networks(*, force: bool) -> None:
-    """Ask the router to remove the weave networks from Docker. This needs a running network driver."""
+    """Ask the router to remove the weave networks from Docker, which works only while weave's Docker driver runs."""
     from weave.api.networks import REMOVAL_DEADLINE_S
 
     try:
@@ -322,7 +322,7 @@ def _remove_directories(settings: Settings) -> None:
 
 
 def _wipe_stopped(words: Sequence[str]) -> None:
-    """Clean up after a stopped router by running `weave router --wipe`, and print what was removed."""
+    """Run `weave router --wipe` to remove a stopped router's devices, rules and state, and print what was removed."""
     environment = _environment(None)
     settings = parse_settings(words, environment)
     done = subprocess.run(_command(["--wipe", *words]), env=environment, stdin=subprocess.DEVNULL,

@@ -1,4 +1,4 @@
-"""Commands that remove access to the network: revoke, invitations, and password, which prints the new password."""
+"""Commands that revoke hosts and invitations, or print the router's password: revoke, invitations, password."""
 
 import sys
 from collections.abc import Mapping, Sequence
@@ -63,7 +63,7 @@ def _request(body: Mapping[str, list[str] | str | bool]) -> "RevocationReport":
 
 
 def _names(hosts: Sequence["RevocationHost"]) -> list[str]:
-    """Join the hosts' peer names into comma-separated strings, because the API limits the length of a list."""
+    """Pack the hosts' peer names into a few comma-separated strings, because the API limits the items in a list."""
     return [",".join(host["Name"] for host in hosts[start:start + NAMES_PER_ITEM])
             for start in range(0, len(hosts), NAMES_PER_ITEM)]
 

@@ -96,7 +96,10 @@ def apply(files: Sequence[Path], watch: str, deny: Sequence[str], policy_dir: Pa
 
 def _destinations(policy_dir: Path | None, kubeconfig: Path | None, data: Mapping[Path, bytes],
             changes: "Mapping[Path, FileContents]") -> tuple[dict[str, bytes], dict[str, str] | None]:
-    """Return the new policies keyed by file path or Kubernetes API path, and any Kubernetes credentials."""
+    """Return the new policies, keyed by where to write them, and the Kubernetes credentials.
+
+    If weave-npc reads Kubernetes, the keys are API paths. Otherwise they are file paths, and the credentials are None.
+    """
     from weave.cli.policy.destinations import access_to_kubernetes, in_directory, in_kubernetes
 
     report = query_controller(controller_socket(), "status")
@@ -156,7 +159,7 @@ def _denied(since_s: float) -> "list[FlowReport]":
 
 def _print_outcome(report: "PolicyChangeReport", denied_flows: "Sequence[FlowReport]",
                    opened: Sequence[Mapping[str, str]], age_s: float, watch: str, *, as_json: bool) -> None:
-    """Print the outcome of the change; raise `LocalError` if the change was rolled back."""
+    """Print the outcome of a policy change; raise `LocalError` if the change was rolled back."""
     from weave.api.flows import port_words
 
     lines = [f"{flow['From']['Name']} → {flow['To']['Name']} {port_words(flow['Protocol'], flow['Port'])} was denied "

@@ -47,7 +47,7 @@ def read_flow_history(since: str) -> FlowHistory:
 
 def _complete(first: "FlowsReport", since_s: int,
               owners: "Collection[IPAddress]") -> "tuple[Sequence[FlowReport], int]":
-    """Query the router by client subnet for the flows that the truncated response `first` omits.
+    """Fetch the flows that are missing from the truncated response `first`, with one query per client subnet.
 
     Return all fetched flows, and the number of flows that are still missing.
     """

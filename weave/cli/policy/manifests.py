@@ -20,7 +20,7 @@ STANDARD_INPUT = Path("-")
 def read_directory(directory: Path, namespace: str) -> "Cluster":
     """Load the pods and policies from a directory of manifests.
 
-    If no pod has an IP, the running containers may be added as pods (see `_with_containers`).
+    If no pod has an IP and every pod is a running container, all running containers are used as the pods.
     """
     if not directory.is_dir():
         raise LocalError(f"{directory} is not a directory; specify a directory of *.yaml, *.yml or *.json manifests")
@@ -133,7 +133,7 @@ def _expanded(paths: Iterable[Path]) -> Iterable[Path]:
 
 
 def read_data(paths: Sequence[Path]) -> dict[Path, bytes]:
-    """Read files, the manifests in directories, and standard input; return the bytes by path."""
+    """Return the content of each manifest file, by path. An argument may be a file, a directory or standard input."""
     found = {}
     for path in _expanded(paths):
         try:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 
 def sentences(report: Mapping[str, object]) -> Iterator[str]:
-    """Yield the status as sentences, the most important first, then one line for each policy warning."""
+    """Yield the policy controller's status as sentences, the most important first, then a line per policy warning."""
     problems = _errors(report)
     yield "Policy is enforced." if report.get("ready") else "Policy is not enforced as it should be."
     for problem in problems:

@@ -105,7 +105,7 @@ def _reasons(report: Report, screen: Screen, omit: re.Pattern[str] | None = None
 
 
 def _clauses(link: LinkReport) -> Iterable[str]:
-    """Split the explanation of a link's mode into clauses. Omit the peer's IP, so that equal clauses can be grouped."""
+    """Split the reason for a link's mode into clauses. Omit the peer's IP, so that equal clauses can be grouped."""
     address = host_of(link["Address"])
     reason = link["Reason"] if address is None else link["Reason"].replace(str(address), "its address")
     return reason.split("; ")
