@@ -33,7 +33,7 @@ class Persister:
                                      max_backoff_s=MAX_BACKOFF_S)
 
     def enqueue(self, changes: Sequence[Change]) -> None:
-        """Queue rows for the next batch."""
+        """Queue rows for the next background write to the state file."""
         self._queue.update(((change.table, change.key), change) for change in changes)
         self.reconciler.trigger()
 

@@ -86,7 +86,7 @@ class LwwMap(PeerTable[K, Versioned[V]]):
     """A map that any peer may change. Peers with the same entries compute the same values."""
 
     def __init__(self, is_conflict: Callable[[V, V], bool] = lambda _winner, _loser: False) -> None:
-        """Create the map. `is_conflict` decides whether a value that lost a concurrent write is reported."""
+        """`is_conflict(winner, loser)` decides whether `conflicts` returns a value that lost a concurrent write."""
         super().__init__()
         self._is_conflict = is_conflict
 
@@ -131,7 +131,8 @@ class LwwMap(PeerTable[K, Versioned[V]]):
     def ties_with_tombstone(self, key: K, peer: PeerName) -> bool:
         """Return whether a peer's value was written concurrently with a deletion, and won the tie-break.
 
-        The peer must then republish the value with a higher version: on older routers, a deleted egress rule wins.
+        The peer must then republish the value with a higher version, because older routers break the tie differently
+        for egress rules: they let the deletion win.
         """
         winner = self.winner(key)
         return (winner is not None and winner[0] == peer and winner[1].value is not None

@@ -81,7 +81,7 @@ class GossipTable(Generic[K, V]):
 
 
 class ReplicatedMap(GossipTable[K, Versioned[V]]):
-    """Writes to a last-writer-wins map in a durable channel. Read the values from the `LwwMap`."""
+    """Writes to a last-writer-wins map in a persisted gossip channel. Callers read from the `LwwMap` they pass in."""
 
     _IS_DURABLE = True
 
@@ -102,7 +102,11 @@ class ReplicatedMap(GossipTable[K, Versioned[V]]):
             await self._write(key, value, above)
 
     async def compact(self) -> None:
-        """Withdraw this peer's obsolete entries. Republish its values that won a version tie against a deletion."""
+        """Withdraw this peer's superseded entries and unneeded tombstones.
+
+        If a value of this peer has the same version as another peer's tombstone, republish the value with a higher
+        version, because older routers may let the tombstone win.
+        """
         async with self._lock:
             for key in self._values.published_by(self._me):
                 if self._values.is_obsolete(key, self._me):

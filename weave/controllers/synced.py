@@ -19,7 +19,7 @@ class Synced:
     """An event that is set `CATCH_UP_S` after the first peer is reachable, or `SYNC_TIMEOUT_S` after start-up."""
 
     def __init__(self, me: PeerName, *, expects_peers: bool) -> None:
-        """Create the event. On a host without configured peers (`expects_peers` is false), it is set immediately."""
+        """A host without configured peers (`expects_peers` is false) counts as synced immediately."""
         self._me = me
         self._has_peer = trio.Event()
         self._event = trio.Event()
@@ -45,7 +45,7 @@ class Synced:
             self._has_peer.set()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Set the event once this router has had time to receive its peers' state after start-up, then return."""
+        """Wait until this router has had time to receive its peers' state after start-up, then mark it as synced."""
         task_status.started()
         with trio.move_on_after(SYNC_TIMEOUT_S):
             await self._has_peer.wait()

@@ -59,7 +59,11 @@ class Clones:
             self._dial_due = max(now, self._dialled_at + limits.CLONE_DIAL_MIN_INTERVAL_S)
 
     def add_own(self, now: float, *, has_handshake: bool = False, has_witness: bool = False) -> None:
-        """Record evidence of a clone of this peer: a handshake, another peer's report, or by default gossip entries."""
+        """Record evidence that a clone of this peer is running.
+
+        The evidence is a handshake (`has_handshake`) or another peer's report (`has_witness`). With neither flag, it
+        is gossip entries that another process signed with this peer's key.
+        """
         self._has_handshake |= has_handshake
         self._seen_at = now
         indirect_s = limits.CLONE_WITNESSED_S if has_witness else limits.CLONE_HIDDEN_S

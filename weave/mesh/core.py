@@ -90,7 +90,7 @@ class MeshCore(MeshStatus):
     # --- start and time --------------------------------------------------------------------------------------
 
     def start(self, now: float) -> list[Effect]:
-        """Publish this peer's record, and notify listeners of the stored entries. Call this once, at start-up."""
+        """Publish this peer's description, and pass the stored gossip entries to listeners. Call once, at start-up."""
         self._now = now
         self._gossip.cover(self._network.reachable)
         restored = ((name, tuple(channel.changes())) for name, channel in self._gossip.channels())
@@ -247,7 +247,7 @@ class MeshCore(MeshStatus):
         return self._finish()
 
     def evict(self, is_kept: Callable[[PeerName, bytes], bool], reason: str, now: float) -> list[Effect]:
-        """Disconnect and forget every peer for whose name and encoded identity `is_kept` returns False."""
+        """Disconnect and forget every peer for which `is_kept(name, encoded_identity)` returns False."""
         self._now = now
         identities = self._gossip.identities
         evicted = {name for name in identities.names() - {self._me.name}
@@ -318,7 +318,7 @@ class MeshCore(MeshStatus):
         return self._finish()
 
     def retire(self, now: float) -> list[Effect]:
-        """Withdraw this peer's non-durable gossip entries, because this peer is leaving the mesh permanently."""
+        """Withdraw this peer's gossip entries, except in persisted channels, because it leaves the mesh permanently."""
         self._now = now
         self._gossip.withdraw(self._relays.next_hops, now)
         return self._finish()
@@ -415,7 +415,7 @@ class MeshCore(MeshStatus):
     # --- the end of every event ------------------------------------------------------------------------------
 
     def _finish(self) -> list[Effect]:
-        """Finish an event: update the topology graph and the dial plan if they are due, and return the I/O actions."""
+        """Update the topology graph and the dial plan if they are due; return and clear the pending I/O actions."""
         if self._membership.graph_due <= self._now:
             self._refresh_graph()
         if self._is_planning_due:

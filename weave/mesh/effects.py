@@ -51,7 +51,7 @@ class Deliver:
 
 @dataclass(frozen=True, slots=True)
 class PeersChanged:
-    """Report a change in the reachability, membership or gossip records of peers."""
+    """Report that peers became reachable or unreachable, were forgotten, or published new topology entries."""
 
     appeared: tuple[PeerName, ...] = ()
     vanished: tuple[PeerName, ...] = ()

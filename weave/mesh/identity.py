@@ -59,7 +59,7 @@ class PublicIdentity:
         return peer_name_from_bytes(bytes(raw))
 
     def verify(self, signature: bytes, data: bytes, context: bytes = RECORD_CONTEXT) -> bool:
-        """Return whether this peer signed `data` with this domain separation context; never raises."""
+        """Return whether the owner of this identity signed `data` with this domain separation context; never raises."""
         try:
             Ed25519PublicKey.from_public_bytes(self.signing_key).verify(signature, _in_context(context, data))
         except (InvalidSignature, ValueError):

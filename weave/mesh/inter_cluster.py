@@ -27,7 +27,7 @@ TABLE_PREFIX = "inter_cluster."
 
 
 class InterClusterService(MeshService):
-    """Runs the inter-cluster mesh. The cluster's own mesh accepts the inbound connections, and hands them over."""
+    """Runs the inter-cluster mesh. It has no listener: the local cluster's mesh passes inbound connections to it."""
 
     def __init__(self, local: MeshService, core: MeshCore) -> None:
         super().__init__(local._identity, core, local._config)

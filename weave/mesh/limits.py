@@ -1,6 +1,6 @@
 """All limits, intervals and sizes of the mesh, each with its unit and its reason.
 
-Limits on data of other peers are enforced where the data enters: in `messages`, `channel` and `identities`.
+Limits on data received from other peers are enforced in `messages`, `gossip.channel` and `gossip.replication`.
 """
 
 # --- liveness ---------------------------------------------------------------------------------------------------

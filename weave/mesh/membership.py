@@ -1,6 +1,6 @@
 """Tracks which peers are in the mesh and how they are connected.
 
-`MeshMembership` publishes the record and the links of this peer, and applies those of other peers. It recomputes the
+`MeshMembership` publishes this peer's description and links, and applies those of other peers. It recomputes the
 graph when links change, and forgets peers that have been unreachable for a long time. Each step is debounced: its
 `*_due` attribute is the time at which it runs, or infinity if it is not scheduled.
 """
@@ -54,7 +54,7 @@ class MeshMembership:
     # --- this peer -------------------------------------------------------------------------------------------
 
     def publish_peer(self, me: LocalPeer, now: float) -> None:
-        """Publish the record of this peer."""
+        """Publish this peer's description (nickname, addresses, capabilities) in the topology channel."""
         value = topology.peer_record_of(me)
         self._gossip.publish(topology.CHANNEL, topology.PEER_KEY, value, self._relays.next_hops, now)
         self._network.apply([ChannelChange(me.name, topology.PEER_KEY, value)])
@@ -116,7 +116,7 @@ class MeshMembership:
         self.forget(self._unreachable.pop_expired(now), now)
 
     def forget(self, names: Sequence[PeerName], now: float) -> None:
-        """Remove the non-durable gossip entries of these peers."""
+        """Remove the gossip entries of these peers from all channels that are not persisted."""
         for name in names:
             for channel, changes in self._gossip.forget(name):
                 self.entries_changed(channel, changes, now)
@@ -145,7 +145,7 @@ class UnreachablePeers:
             self._since.setdefault(name, now)
 
     def remove(self, names: Iterable[PeerName]) -> None:
-        """Remove peers that are reachable again."""
+        """Stop marking these peers as unreachable."""
         for name in names:
             self._since.pop(name, None)
 

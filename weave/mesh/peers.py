@@ -12,7 +12,7 @@ PROTOCOL_VERSION = 3
 
 @dataclass(frozen=True, slots=True)
 class LocalPeer:
-    """The description that this peer sends to other peers."""
+    """The local peer's name, identity, addresses and capabilities, as sent to other peers."""
 
     name: PeerName
     identity: bytes

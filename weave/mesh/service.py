@@ -96,7 +96,7 @@ class InboundRefusal:
 
 
 def _refuse_inter_cluster(hello: Hello) -> Refusal | None:
-    """Check a peer on a router that has no inter-cluster mesh."""
+    """Refuse a peer that asks for the inter-cluster mesh, which this router does not run; None for other peers."""
     return (Reason.NO_CLUSTER, "") if INTER_CLUSTER in hello.features else None
 
 
@@ -186,7 +186,7 @@ class MeshService:
         self._apply(self.core.advertise(tuple(addresses), trio.current_time()))
 
     def set_feature(self, name: str, value: Plain) -> None:
-        """Change one feature attribute in this peer's gossip record, and publish the change."""
+        """Set one of the capabilities that this peer advertises, and gossip the change."""
         self._apply(self.core.set_feature(name, value, trio.current_time()))
 
     async def retire(self) -> None:
@@ -197,7 +197,7 @@ class MeshService:
         await trio.sleep(WITHDRAWAL_S)
 
     def evict(self, is_kept: Callable[[PeerName, bytes], bool], reason: str) -> None:
-        """Disconnect and forget every peer for whose name and encoded identity `is_kept` returns False."""
+        """Disconnect and forget every peer for which `is_kept(name, encoded_identity)` returns False."""
         self._apply(self.core.evict(is_kept, reason, trio.current_time()))
 
     def link(self, conn: int) -> Link | None:

@@ -57,11 +57,11 @@ class MeshStatus:
         return self._gossip.identities.of(peer)
 
     def entries(self, channel: str) -> list[ChannelChange]:
-        """Return all live entries of a channel; raise `LocalError` if there is no such channel."""
+        """Return a gossip channel's entries, without tombstones; raise `LocalError` if the channel does not exist."""
         return list(self._gossip.channel(channel).changes())
 
     def entries_of(self, channel: str, owner: PeerName) -> list[ChannelChange]:
-        """Return the live entries of one peer in a channel, sorted by key."""
+        """Return one peer's entries in a gossip channel, without tombstones, sorted by key."""
         held = self._gossip.channel(channel).held(owner)
         return [] if held is None else [ChannelChange(owner, key, held.entries[key].value)
                                         for key in sorted(live_keys(held))]

@@ -1,4 +1,4 @@
-"""X25519 key pairs, and the error of the Noise modules.
+"""X25519 key pairs, and the exception `NoiseError`.
 
 A `KeyPair` keeps the key object, not only the bytes, because creating the object costs as much as a key exchange.
 """

@@ -58,7 +58,7 @@ class SymmetricState:
         return self._cipher_state is not None
 
     def split(self) -> tuple[CipherState, CipherState]:
-        """Return the states for messages from initiator to responder, and from responder to initiator."""
+        """Return the two cipher states: initiator to responder, and responder to initiator."""
         first, second = self.split_keys()
         return CipherState(self._protocol.cipher, first), CipherState(self._protocol.cipher, second)
 

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 class JoinedClusters:
     """Holds the router's components for joined clusters.
 
-    With `--cluster-name`, these are the parts of the clusters controller. Without the option, there is only a cleanup
-    task, and only if the state file still has rows of the inter-cluster mesh.
+    With `--cluster-name`, the router runs the clusters controller. Without the option, the router runs only a task
+    that cleans up, and only if the state file still has rows of the inter-cluster mesh.
     """
 
     def __init__(self, router: Controllers, state: SelfState, networks: Networks) -> None:

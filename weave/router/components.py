@@ -126,8 +126,8 @@ class RouterComponents(Controllers):
     def prepare_restart(self) -> None:
         """Prepare to keep this host's VIPs while the router restarts.
 
-        Do nothing if a link uses the sleeve and the sleeve process stops with the router's pod, because backends
-        behind that link would be unreachable.
+        Do nothing if a link uses the sleeve, unless the sleeve runs as a standalone process. The sleeve would stop
+        with the router's pod, and backends behind that link would be unreachable.
         """
         if self.settings.sleeve_apart or all(link.mode != MODE_SLEEVE for link in self.link_manager.links):
             self.vips.prepare_restart()
@@ -183,7 +183,7 @@ class RouterComponents(Controllers):
                         policy_socket=settings.socket.with_name(NPC_SOCKET_NAME), cached=self.flow_cache.take_bytes)
 
     def _other_parts(self) -> Sequence[Part]:
-        """Return the components that start after those of `_base_parts`, in the order of their recovery and start."""
+        """Return the components that start after `_base_parts`. They recover their state and start in list order."""
         return [
             self.synced.part,
             self.hosts.part,

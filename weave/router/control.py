@@ -51,7 +51,7 @@ class RouterControl:
         return self.parts.report()
 
     def metrics(self) -> Sequence[Metric]:
-        """Return the metrics that are not derived from the report."""
+        """Return the metrics that are not derived from the status report."""
         return self.parts.all_parts.metrics()
 
     # -- mesh -----------------------------------------------------------------------------------------------------
@@ -138,12 +138,12 @@ class RouterControl:
         return [*removed, *(ip_interface(address) for record in extras for address in record.addresses)]
 
     async def endpoints(self, after: int | None) -> tuple[int, Sequence[EndpointReport]]:
-        """Long poll: return all endpoints of the network as soon as the generation differs from `after`."""
+        """Long poll: return the endpoints' change counter and all endpoints, once the counter differs from `after`."""
         generation = await self.parts.endpoint_watch.beyond(after)
         return generation, self.parts.all_endpoints()
 
     def hosts(self) -> tuple[Sequence[HostAddresses], bool]:
-        """Return the addresses of all hosts, and whether that list is complete (restored from disk, or synced)."""
+        """Return the addresses of all hosts, and whether the list is complete (read from disk or synced with peers)."""
         return self.parts.hosts.report()
 
     def cluster(self) -> LocalCluster | None:

@@ -183,7 +183,7 @@ class Controllers:
         """Set at start-up."""
 
     def all_endpoints(self) -> list[EndpointReport]:
-        """Return every interface on the network."""
+        """Return the status report's rows for the container interfaces of all hosts."""
         return self._endpoint_rows.rows(self.announcer.local(), self.link_manager.endpoints(),
                                         self.mesh.core.nicknames())
 
@@ -235,14 +235,14 @@ class Controllers:
         ]
 
     def _direct_part(self) -> Part:
-        """Return the direct links component. If direct links are disabled, it only removes stale rules."""
+        """Return the component for unencapsulated forwarding. If that is disabled, it only removes stale rules."""
         direct = self.link_manager.direct
         return direct.part if direct is not None else Part(
             name="direct links",
             tasks=(self.datapath.remove_direct_links,))
 
     def _connect(self) -> None:
-        """Connect the callbacks of the components, before the first task starts."""
+        """Register the handlers for events of the mesh, the tunnels and the controllers, before any task starts."""
         self.mesh.core.add_features(self.all_parts.features())
         self.mesh.on_changed = self.all_parts.entries_changed
         self.mesh.on_deliver = self.all_parts.message

@@ -86,7 +86,7 @@ def refuse_network_range(networks: Sequence[IPNetwork], own: Mapping[IPAddress, 
 
 
 def count_hosts(settings: Settings, own: Mapping[IPAddress, str], found: Found) -> Settings:
-    """Default the number of hosts in the initial IPAM consensus to the configured peers plus this host."""
+    """Set the host count of the initial IPAM consensus, unless the user set it: configured peers plus this host."""
     if not settings.counts_peers:
         return settings
     other_targets = [target for target in settings.peers if not _is_self(target, settings.port, own, found)]

@@ -1,4 +1,4 @@
-"""The metrics of router components that are not derived from the status report."""
+"""The router's metrics that are read from its components, rather than derived from the status report."""
 
 from collections.abc import Iterator
 

@@ -55,7 +55,7 @@ class NameRows:
         self._rows: list[NameReport] = []
 
     def rows(self, catalogue: Catalogue) -> list[NameReport]:
-        """Return the registered names of all hosts."""
+        """Return the status report's rows for the DNS records of all hosts."""
         if catalogue.generation != self._generation:
             self._generation = catalogue.generation
             self._rows = [

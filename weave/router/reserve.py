@@ -23,7 +23,7 @@ def release(database: Path) -> None:
 
 
 def fill(database: Path) -> None:
-    """Allocate the full disk space reserve, or as much of it as is available."""
+    """Grow the placeholder file, which reserves disk space for the state file, to `MAX_BYTES` if the disk has room."""
     try:
         with _path(database).open("ab") as file:
             os.posix_fallocate(file.fileno(), 0, MAX_BYTES)

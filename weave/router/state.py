@@ -1,6 +1,6 @@
 """The router's persistent state: the private key, the incarnation number, and the peer addresses to dial.
 
-`weave.ipam` stores the rows of the ring, and `weave.controllers.containers.records` stores the containers.
+`weave.ipam` stores the IPAM ring, and `weave.controllers.containers.records` stores the containers.
 """
 
 import logging
@@ -58,7 +58,10 @@ def read_note(database: Path) -> StartNote | None:
 
 
 def write_note(database: Path, peer: PeerName, incarnation: int) -> bool:
-    """Record this router start in the marker file, with fsync. Return False on failure, which is not fatal."""
+    """Record this router start in a marker file beside the state file, with fsync; return False if that fails.
+
+    A failure is not fatal.
+    """
     try:
         replace_file(_path(database), [f"{peer} {incarnation}\n"], 0o644, sync=True)
         sync_directory(database.parent)
@@ -69,7 +72,11 @@ def write_note(database: Path, peer: PeerName, incarnation: int) -> bool:
 
 
 def is_copied(note: StartNote | None, peer: PeerName, incarnation: int) -> bool:
-    """Return whether the state file is a backup or a copy: the start marker is missing, newer or another peer's."""
+    """Return whether the state file is a restored backup or was copied from another host.
+
+    That is the case if `note`, the marker file of the latest router start, is missing, names another peer, or has a
+    higher incarnation number than the state file.
+    """
     return note is None or note.peer != peer or note.incarnation > incarnation
 
 
@@ -96,7 +103,8 @@ class SelfState:
 async def load_self(store: Store, database: Path | None = None) -> SelfState:
     """Load or create the local identity, increment the incarnation number, and store both.
 
-    If `database` is given, also detect whether that file was copied, and record this start in a marker file.
+    `database` is the path of the state file. If it is given, also detect whether the state file is a backup or a copy,
+    and record this start in a marker file beside the state file.
     """
     rows = await store.read(SELF_TABLE)
     seed = rows.get(SEED_KEY) or secrets.token_bytes(SEED_BYTES)

@@ -1,4 +1,4 @@
-"""Remove weave's rules from the host's firewall, and the external IPs, after the router has stopped.
+"""Remove weave's host firewall rules, and stop serving external IPs, after the router has stopped.
 
 The bridge, the tunnels and the policy rules stay, so running containers keep their connections. `weave-kube
 uninstall-node` runs this module, which fails while a router runs.

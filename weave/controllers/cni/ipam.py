@@ -38,7 +38,7 @@ class IpamPlugin:
                       routes=conf.ipam.routes or (), dns=conf.dns)
 
     async def delete(self, call: CniCall) -> None:
-        """Release the addresses, if there are any."""
+        """Handle CNI DEL: release the addresses of the container interface, if it has any."""
         await self._leases.release(call.container, call.interface)
 
     async def check(self, call: CniCall) -> None:

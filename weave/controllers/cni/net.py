@@ -145,7 +145,10 @@ class NetPlugin:
 
     async def _gateways(self, call: CniCall, requests: Sequence[AddressRequest],
                         delegated: Result | None) -> dict[int, IPAddress]:
-        """Return the gateway of each address family. If the host is the gateway, assign it an address in the subnet."""
+        """Return the container's gateway for each address family.
+
+        If the host is the gateway of a container subnet, give the host an address in that subnet.
+        """
         conf = call.conf
         if delegated is not None:
             return {item.gateway.version: item.gateway for item in reversed(delegated.addresses) if item.gateway}

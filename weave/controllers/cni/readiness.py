@@ -28,8 +28,8 @@ class Readiness:
     def check_policy(self, code: Code) -> None:
         """Raise `CniError` with `code` if network policy is expected but not yet loaded in the kernel.
 
-        Delaying the installation of weave's CNI configuration cannot replace this check: a configuration from before
-        a reboot may still call weave.
+        It is not enough to install weave's CNI configuration file only after the policy is loaded: after a reboot, the
+        file already exists, so the runtime calls weave immediately.
         """
         if not self._is_guarded():
             raise CniError(code, "the router runs with --expect-npc, but the policy controller has no rules in the "

@@ -74,7 +74,7 @@ class Addressing:
         return list(dict.fromkeys(found))
 
     def reserve(self, ident: str, request: AddressRequest) -> Reservation:
-        """Reserve an IP address for a request. The caller may configure the address before it is stored on disk."""
+        """Reserve an IP address for a request. The caller may configure the IP before the allocation is persisted."""
         match request:
             case AnyInSubnet(subnet):
                 return self.ipam.reserve(ident, subnet)

@@ -29,7 +29,7 @@ class Admission:
         self._datapath = datapath
 
     async def wait(self, container: str, addresses: Sequence[IPAddress]) -> None:
-        """Wait up to `DEADLINE_S` until all addresses are admitted. Return at once if no policy controller runs."""
+        """Wait up to `DEADLINE_S` until network policy is programmed for all addresses, if a policy controller runs."""
         started = trio.current_time()
         try:
             while not self._datapath.are_admitted(addresses):

@@ -100,7 +100,10 @@ class EndpointTable:
         return {item.packed for mac in macs for claim in self._claims.get(mac, ()) for item in claim.addresses}
 
     def _choose(self, macs: Collection[str], touched: set[bytes]) -> None:
-        """Reselect the winning endpoint for these MACs, and for every MAC whose IPs are affected."""
+        """Choose again which peer's announcement to use for each of these MACs.
+
+        Also resolve the IP conflicts of every MAC that shares an IP with these MACs, or that has an IP in `touched`.
+        """
         for mac in macs:
             claims = self._claims.get(mac)
             if claims is None:
@@ -121,7 +124,7 @@ class EndpointTable:
         return claim.peer not in self._reachable, str(claim.peer)
 
     def _without_taken_addresses(self, endpoint: Endpoint) -> Endpoint:
-        """If the endpoint's host is unreachable, strip the IPs that a reachable host announces for another MAC."""
+        """Return the endpoint; if its host is unreachable, omit IPs that a reachable host announces for another MAC."""
         if endpoint.peer in self._reachable:
             return endpoint
         left = tuple(item for item in endpoint.addresses if not self._is_taken(item.packed, endpoint.mac))

@@ -70,17 +70,17 @@ class HostExposure:
 
     @property
     def subnets(self) -> frozenset[IPNetwork]:
-        """Return the container subnets in which the bridge has an address, exposed or not."""
+        """Return the subnets of all the bridge's addresses, including addresses that `weave expose` did not add."""
         return frozenset(address.network for address in self._datapath.bridge_addresses())
 
     @property
     def exposed_subnets(self) -> frozenset[IPNetwork]:
-        """Return the subnets in which this host has an exposed address."""
+        """Return the subnets in which `weave expose` has given this host an address."""
         return frozenset(address.network for address in self._exposed)
 
     @property
     def gateways(self) -> list[IPInterface]:
-        """Return the exposed addresses whose subnets this host masquerades."""
+        """Return the addresses from `weave expose` whose subnets this host masquerades."""
         return [exposed.address for exposed in self._exposed.values() if exposed.masquerade]
 
     @property
@@ -89,7 +89,7 @@ class HostExposure:
         return bool(self.gateways)
 
     async def recover(self) -> None:
-        """Restore the exposed addresses and the bridge's own address after a restart."""
+        """Restore the addresses from `weave expose` and the bridge's own address after a restart."""
         for key, value in sorted((await self._store.read(TABLE)).items()):
             row = expect_map(unpack(value), "an exposed address")
             address = parse_interface(without_zone(key.decode()))

@@ -110,8 +110,8 @@ class Containers:
     async def attach(self, spec: AttachSpec) -> ContainerAttachment:
         """Attach a container to the network; undo all steps if one fails or the request is cancelled.
 
-        The address and the record are written to disk while the kernel creates the interface. The container is
-        announced, and its runtime gets the result, only after both steps have finished.
+        The IP allocation and the attachment are written to disk while the kernel creates the interface. The container
+        is announced, and its runtime gets the result, only after the writes have finished and the interface exists.
         """
         self._addressing.refuse_reserved(spec.container)
         async with self._container_locks.hold(spec.container), rollback_on_error() as undo:
@@ -156,8 +156,8 @@ class Containers:
     async def _existing(self, spec: AttachSpec) -> ContainerAttachment | None:
         """Return the requested interface's attachment, or None if it is not attached.
 
-        With `spec.must_be_new`, raise `Conflict` if the interface still exists in the kernel. Otherwise delete the
-        stale attachment and return None.
+        With `spec.must_be_new`, an attachment is never returned: raise `Conflict` if its interface still exists in the
+        kernel, and delete the attachment if its interface is gone.
         """
         before = self._attached.get((spec.container, spec.interface))
         if before is None or not spec.must_be_new:
@@ -221,7 +221,7 @@ class Containers:
 
     async def _delete_record(self, planned: ContainerAttachment, before: ContainerAttachment | None,
                              names: Sequence[Change]) -> None:
-        """Undo `_save_record`."""
+        """Roll back a failed attach in the state file: restore or delete the attachment; delete its new DNS names."""
         record = removal_of(planned) if before is None else row_of(before)
         await self._store.commit([record, *self._naming.withdrawal(names)])
 
@@ -332,7 +332,7 @@ class Containers:
             self._attached.pop((container, interface), None)
 
     async def _remove_leftovers(self, container: str, interface: str | None) -> None:
-        """Clean up an orphaned attachment that has no record, such as an interface left by a failed rollback."""
+        """Remove a container's interfaces and IPs that the state file does not list, as after a failed rollback."""
         with shielded(f"the removal of container {short_id(container)}"):
             # runtimes repeat DEL, and listing all devices takes long
             may_exist = interface is None or self._datapath.has_host_end(container, interface)

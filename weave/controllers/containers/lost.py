@@ -14,7 +14,7 @@ MAX_LOST = 32
 
 
 class LostInterfaces:
-    """Tracks lost interfaces until their container exits, is detached, or is attached again."""
+    """Tracks interfaces that vanished from running containers, until the container exits, detaches or reattaches."""
 
     def __init__(self) -> None:
         self._lost: dict[ContainerAttachment, str] = {}
@@ -26,7 +26,7 @@ class LostInterfaces:
         self._lost = dict([*rows, (attachment, namespace_at(str(attachment.netns)))][-MAX_LOST:])
 
     def forget(self, *, container: str = "", network: str = "") -> None:
-        """Forget the lost interfaces of a container, or of a network, because their removal was requested."""
+        """Stop reporting the missing interfaces of a container or network, after a request to detach them."""
         self._lost = {item: identity for item, identity in self._lost.items()
                       if item.container != container and item.network != network}
 
@@ -44,12 +44,18 @@ class LostInterfaces:
 
 
 def _places(item: ContainerAttachment) -> list[object]:
-    """Return an interface's name and subnets. A new interface with any of these replaces a lost interface."""
+    """Return an interface's name and subnets.
+
+    A missing interface is no longer reported once its container has an interface with the same name or subnet.
+    """
     return [item.interface, *(address.network for address in item.addresses)]
 
 
 def _is_running(item: ContainerAttachment, identity: str) -> bool:
-    """Return whether the container's network namespace exists. A path with a PID may now belong to another process."""
+    """Return whether the container's network namespace still exists.
+
+    A path under /proc must still refer to the namespace `identity`, because the PID may have been reused.
+    """
     found = "" if item.netns is None else namespace_at(str(item.netns))
     return bool(found) and (found == identity or not str(item.netns).startswith("/proc/"))
 

@@ -98,7 +98,7 @@ class Naming:
         return [Delete(TABLE, key) for keys in found for key in keys]
 
     def withdrawal(self, registered: Sequence[Change]) -> list[Change]:
-        """Return the state file changes that undo `registration`. The caller stores them, then calls `publish`."""
+        """Return the state file changes that delete these DNS names. The caller stores them, then calls `publish`."""
         return [Delete(row.table, row.key) for row in registered]
 
     def publish(self, changes: Sequence[Change]) -> None:

@@ -17,7 +17,7 @@ INTERVAL_S = 30.0
 
 
 class RangeWatch:
-    """Polls the routing table and keeps one warning for each overlapping route."""
+    """Polls the routing table and keeps one warning for each route that overlaps a container range."""
 
     def __init__(self, datapath: Datapath, ranges: Sequence[IPNetwork],
                  held: Callable[[], Collection[IPAddress]]) -> None:

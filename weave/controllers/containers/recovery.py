@@ -43,7 +43,10 @@ class Recovery:
         self._orphans: list[ContainerAttachment] = []
 
     async def recover(self) -> None:
-        """At start-up, announce or adopt the running containers, and release the IPs of exited containers."""
+        """At start-up, announce the running containers, and release the IPs of exited containers.
+
+        A running container that the state file lacks is added to the state file.
+        """
         remembered = await self._records.stored()
         alive = {(found.container, found.interface): found for found in await self._datapath.attachments()}
         self._records.attached.update(remembered)
@@ -66,7 +69,7 @@ class Recovery:
                 container=row.container, interface=row.interface, reason=exc))
 
     async def _adopt(self, found: ContainerAttachment) -> None:
-        """Create the record of a running container that is missing from a lost or replaced state file."""
+        """Add a running container to the state file, which lacks the container after being lost or replaced."""
         stolen = [address for address in found.addresses if self._is_held_by_another(found, address)]
         if stolen:
             await self._remove_addresses(found, stolen, "the address is in use by this host or a local container")
@@ -96,7 +99,7 @@ class Recovery:
                 container=found.container, reason=exc))
 
     async def claim_orphans(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Claim in IPAM the addresses of containers found without a record. This may wait for IPAM to initialise.
+        """Claim in IPAM the IPs of running containers that the state file lacked. May wait for IPAM to initialise.
 
         If another container already has one of the addresses, the unrecorded container loses that address, because
         there is no proof that weave ever assigned it.

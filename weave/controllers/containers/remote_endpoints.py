@@ -25,7 +25,7 @@ class RemoteEndpoints:
 
     def __init__(self, endpoints: Callable[[], Iterable[Endpoint]],
                  nicknames: Callable[[], Mapping[PeerName, str]] = dict) -> None:
-        """Create the conflict check; the callback `endpoints` returns the endpoints of all reachable peers."""
+        """The callback `endpoints` returns the endpoints of all reachable peers, which are checked for conflicts."""
         self._endpoints = endpoints
         self._nicknames = nicknames
 

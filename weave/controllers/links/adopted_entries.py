@@ -35,7 +35,7 @@ class AdoptedEntries:
         self._known: set[Destination] = set()
 
     def __bool__(self) -> bool:
-        """Return whether any entries of the previous router process remain."""
+        """Return whether any forwarding entries of the previous router process remain."""
         return bool(self._entries)
 
     def reconcile(self, links: Iterable[LinkDecision], now: float) -> None:
@@ -49,21 +49,21 @@ class AdoptedEntries:
             del self._entries[destination]
 
     def drop(self, destinations: Iterable[Destination | None]) -> None:
-        """Drop the inherited forwarding entries for destinations that must no longer receive traffic."""
+        """Drop the previous router process's forwarding entries for these destinations."""
         for destination in destinations:
             if destination is not None:
                 self._entries.pop(destination, None)
 
     def keep_only(self, links: Iterable[LinkDecision]) -> None:
-        """Drop the inherited forwarding entries whose destination is not the peer, address or VTEP of any link."""
+        """Drop the previous router process's forwarding entries that point to no link's peer, address or VTEP."""
         self.drop(self._entries.keys() - {end for link in links for end in (link.address, link.vtep, link.peer)})
 
     def deadline(self) -> float:
-        """Return the time at which the next inherited forwarding entries expire."""
+        """Return the time at which the next forwarding entries of the previous router process expire."""
         return min((self._until[destination] for destination in self._entries), default=float("inf"))
 
     def remotes(self, named: Iterable[Remote]) -> list[Remote]:
-        """Return `named`, plus a `Remote` for each other VTEP or sleeve peer that an inherited FDB entry points to."""
+        """Return the hosts in `named`, plus all other destinations of the previous router process's FDB entries."""
         result = list(named)
         known_vteps = {remote.vtep for remote in result}
         peers = {remote.peer for remote in result}
@@ -71,7 +71,10 @@ class AdoptedEntries:
                 + [Remote(peer, None) for peer in self.sleeve_peers() if peer not in peers])
 
     def endpoints(self, named: Iterable[Remote], is_announced: Callable[[Endpoint], bool]) -> list[Endpoint]:
-        """Return the previous router process's FDB entries as endpoints, unless a peer announces their MAC or IP."""
+        """Return the previous router process's FDB entries as endpoints; drop those whose MAC or IP a peer announces.
+
+        An entry is attributed to the peer in `named` that has the entry's VTEP, or else to a placeholder peer.
+        """
         owners = {remote.vtep: remote.peer for remote in named if remote.vtep is not None}
         destinations: list[tuple[Destination, PeerName]] = [
             (vtep, owners.get(vtep, _placeholder(vtep))) for vtep in self.vteps()]
@@ -82,12 +85,12 @@ class AdoptedEntries:
         return [endpoint for destination, _ in destinations for endpoint in self._entries[destination]]
 
     def vteps(self) -> list[IPAddress]:
-        """Return the VTEP addresses of the inherited FDB entries, sorted numerically, IPv4 first."""
+        """Return the VTEP addresses in the previous router process's FDB entries, sorted numerically, IPv4 first."""
         return sorted((destination for destination in self._entries if not isinstance(destination, str)),
                       key=lambda vtep: (vtep.version, int(vtep)))
 
     def sleeve_peers(self) -> list[PeerName]:
-        """Return the sorted destination peers of the adopted sleeve forwarding entries."""
+        """Return the peers that the previous router process's sleeve forwarding entries point to, sorted."""
         return sorted(destination for destination in self._entries if isinstance(destination, str))
 
 

@@ -71,7 +71,7 @@ class DirectPaths:
 
     def decide(self, peers: Sequence[PeerView], links: Sequence[LinkDecision], endpoints: Sequence[Endpoint],
                mtu: int) -> None:
-        """Reselect the peers eligible for direct links, after a change of peers, links or containers."""
+        """Choose again the peers to reach without encapsulation, after a change of peers, links or containers."""
         views = {peer.name: peer for peer in peers}
         found = {link.peer: candidate(views[link.peer], link, self._subnets, self._ranges)
                  for link in links if link.peer in views}

@@ -181,7 +181,7 @@ class LinkManager:
         self._reconciler.trigger()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Program the kernel after each change, until cancelled."""
+        """Program the kernel after each change of peers, links or remote endpoints, until cancelled."""
         await self._adopt()
         self._decide()
         task_status.started()
@@ -264,7 +264,7 @@ class LinkManager:
             raise EnvironmentFailure(self._datapath.device_error)
 
     def _with_joined(self, endpoints: Sequence[Endpoint]) -> Sequence[Endpoint]:
-        """Add the endpoints of joined clusters. If a MAC or an address is in use in both, the local cluster wins."""
+        """Add the endpoints of joined clusters, except those with a MAC or an IP of another host in this cluster."""
         self.joined_table.reachable(self._mesh.reachable())
         joined = [endpoint for endpoint in self.joined_table.endpoints() if not self.table.overlaps(endpoint)]
         return (*endpoints, *joined) if joined else endpoints
@@ -274,7 +274,7 @@ class LinkManager:
         return self.table.overlaps(endpoint) or self.joined_table.overlaps(endpoint)
 
     async def _update_mtu(self) -> None:
-        """Set the MTU to the largest value that every reachable host supports."""
+        """Set the overlay network's MTU to the largest value that every reachable host supports."""
         claims = {peer.name: read_claim(peer.features.get(CARRIES)) for peer in self._mesh.peers()
                 if peer.reachable and not peer.is_self}
         mtu = self.mtu.update({peer: claim for peer, claim in claims.items() if claim is not None}, trio.current_time())
@@ -303,7 +303,10 @@ class LinkManager:
         self._sleeve.configure(desired, macs)
 
     def _standby_peers(self) -> frozenset[PeerName]:
-        """Ask the chosen relay hosts for standby sleeve sessions; return all peers that need such a session."""
+        """Ask the chosen relay hosts to keep a sleeve session open, in case this host needs a relay.
+
+        Return those relay hosts, and the peers that have asked the same of this host.
+        """
         now = trio.current_time()
         by_sleeve = {link.peer for link in self.links
                      if link.mode == MODE_SLEEVE and self._mesh.is_reachable(link.peer)}

@@ -1,6 +1,6 @@
 """The peers to which this host has data links: the peers of its own cluster, and the peers of joined clusters.
 
-Only the links use this combined view. All other controllers and features see the mesh of their own cluster.
+This combined view is used only to set up data links. Everything else sees only the mesh of the local cluster.
 """
 
 from collections.abc import Sequence
@@ -54,7 +54,7 @@ class LinkedPeers:
         return self._mesh.core.addresses()
 
     def advertise(self, addresses: Sequence[str]) -> None:
-        """Publish the underlay addresses of this peer in both meshes."""
+        """Publish this peer's underlay addresses in the local cluster's mesh and in the inter-cluster mesh, if any."""
         self._mesh.advertise(addresses)
         if self._mesh.inter_cluster is not None:
             self._mesh.inter_cluster.advertise(addresses)

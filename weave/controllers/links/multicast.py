@@ -10,6 +10,8 @@ All other multicast goes to all hosts. When this router stops, every group is fl
 
 The reachable host with the lowest peer name is the IGMP/MLD querier.
 
+A host publishes one gossip entry for each group:
+
 key    the six bytes of a group's MAC, or one zero byte: this host wants all multicast
 value  an empty map; unknown keys are skipped
 """
@@ -76,7 +78,7 @@ class GroupDirectory:
         self._claims = {peer: keys for peer, keys in self._claims.items() if keys}
 
     def receivers(self, remotes: Collection[PeerName], now: float) -> Receivers:
-        """Map each pruned multicast group to the peers in `remotes` that must receive the group's traffic."""
+        """Map each multicast group that is not flooded to the peers in `remotes` that must receive its traffic."""
         peers = frozenset(remotes)
         reporting = {peer for peer in peers if self._reporting_since.get(peer, now) + SETTLE_S <= now}
         unfiltered = {peer for peer in peers if peer not in reporting or ALL_GROUPS in self._claims.get(peer, ())}
@@ -89,7 +91,7 @@ class GroupDirectory:
         return {mac: chosen for mac, chosen in found.items() if chosen != peers}
 
     def deadline(self) -> float:
-        """Return the time at which the next multicast pruning delay expires."""
+        """Return the next time at which flooding may stop, because a group or peer has been known for `SETTLE_S`."""
         return self._deadline
 
 
@@ -120,14 +122,14 @@ class Multicast:
         self.on_changed()
 
     def receivers(self, remotes: Collection[PeerName], peers: Sequence[PeerView]) -> Receivers:
-        """Map each pruned multicast group to the peers that must receive the group's traffic."""
+        """Map each multicast group that is not flooded to all hosts to the peers that must receive its traffic."""
         now = trio.current_time()
         self.groups.set_reporting([peer.name for peer in peers
                                    if peer.reachable and peer.features.get(PUBLISHES_GROUPS) is True], now)
         return self.groups.receivers(remotes, now)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Publish local multicast memberships until cancelled. On shutdown, disable pruning on this host."""
+        """Publish local multicast memberships until cancelled. On shutdown, flood every group to all hosts again."""
         task_status.started()
         try:
             async with trio.open_nursery() as nursery:

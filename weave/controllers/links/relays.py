@@ -22,7 +22,7 @@ REQUEST_TTL_S = 60.0
 
 
 class Standby:
-    """Tracks the standby sleeve sessions that this host requests from relays, and that peers request from it."""
+    """Tracks the sleeve sessions that stay open in case a relay is needed: requested by this host, or by its peers."""
 
     def __init__(self) -> None:
         self._clients: dict[PeerName, float] = {}
@@ -36,7 +36,7 @@ class Standby:
 
     def choose(self, cut_off: Mapping[PeerName, frozenset[PeerName]], able: Collection[PeerName],
                now: float) -> list[PeerName]:
-        """Choose standby relays for the peers in `cut_off`; return the relays that are due to be sent a request.
+        """Choose relays for the peers in `cut_off`; return the relays to ask now to keep a sleeve session open.
 
         `cut_off` maps each peer that may need a relay to the hosts that are connected to both that peer and this host.
         Those hosts are preferred among `able`, the hosts that can relay.
@@ -53,7 +53,7 @@ class Standby:
         return sorted(fresh)
 
     def peers(self, now: float) -> frozenset[PeerName]:
-        """Return all peers that need a standby session with this host, in either direction."""
+        """Return the relays that this host has chosen, and the peers that have asked this host to be their relay."""
         self._clients = {client: until for client, until in self._clients.items() if until > now}
         return self._relays | self._clients.keys()
 

@@ -17,7 +17,7 @@ from weave.net import SecureLink
 
 @dataclass(frozen=True, slots=True)
 class PeerUnderlay:
-    """A peer's underlay addresses, trust and capabilities: the input for choosing the link mode."""
+    """A peer's underlay addresses, trusted subnets and capabilities: the input for choosing the link mode."""
 
     name: PeerName
     nickname: str
@@ -63,7 +63,10 @@ class LinkDecision:
 
 def decide_link(peer: PeerUnderlay, *, encrypts: bool, trusted_subnets: Sequence[IPNetwork],
                 own_addresses: Sequence[IPAddress], ability: Ability) -> LinkDecision:
-    """Choose VXLAN, the sleeve or no link to `peer`, from both hosts' passwords, trusted subnets and capabilities."""
+    """Choose the link mode for `peer`: VXLAN, the sleeve or none.
+
+    The choice depends on the passwords, trusted subnets and capabilities of both hosts.
+    """
     address = peer.connected_from or _same_family(peer.advertised, own_addresses)
     plain = "no password is set"
     if encrypts or peer.encrypts:
@@ -90,7 +93,7 @@ def wants_tunnel(peer: PeerUnderlay, decision: LinkDecision, *, encrypts: bool, 
 
 
 def is_translated(peer: PeerUnderlay, own_addresses: Sequence[IPAddress]) -> bool:
-    """Return whether there is NAT between the hosts: either host sees the other at an IP that the other lacks."""
+    """Return whether there is NAT between the hosts: one host's observed source IP is not among its own IPs."""
     return _is_foreign(peer.connected_from, peer.advertised) or _is_foreign(peer.sees_us, own_addresses)
 
 
@@ -99,7 +102,7 @@ def _is_foreign(seen: IPAddress | None, own: Sequence[IPAddress]) -> bool:
 
 
 def improve(decision: LinkDecision, secure: SecureLink) -> LinkDecision:
-    """Switch a link to its encrypted kernel tunnel, if available; add the tunnel status to `decision.reason`."""
+    """Switch a link to its encrypted kernel tunnel, if available; add the tunnel status to the link's explanation."""
     reason = "; ".join(filter(None, (decision.reason, secure.describe())))
     if secure.mode is None:
         return replace(decision, reason=reason)

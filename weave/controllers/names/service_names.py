@@ -23,7 +23,7 @@ TABLE = "router.services"
 
 
 class ServiceNames:
-    """Stores the services and keeps the cluster's DNS zone up to date."""
+    """Stores the Kubernetes services and keeps the cluster's DNS zone up to date."""
 
     def __init__(self, store: Store, catalogue: Catalogue | None, zone: ClusterZone | None) -> None:
         """`zone` is None if this router does not serve a Kubernetes cluster domain."""

@@ -53,7 +53,7 @@ class TargetView:
     """The peer that last answered at the address, or that is expected there."""
 
     def describe(self, now: float) -> str:
-        """Return the reason for the dial state, and the time of the next attempt, as text."""
+        """Return the dial status as text: the latest detail, such as an error, and the delay until the next dial."""
         if self.state == "failed" and self.next_retry is None:
             return f"{self.info}; not retried until you run `weave connect`"
         if self.next_retry is None:
@@ -172,7 +172,10 @@ class Candidate(DialAttempt):
         self.next_index = 0
 
     def usable(self) -> tuple[str, ...]:
-        """Return the neighbour's addresses, the last connected IP first. Omit addresses where another peer answered."""
+        """Return the neighbour's addresses, except those at which a different peer answered.
+
+        The IP of the most recent connection comes first.
+        """
         keys = [key for key in self.addresses if key not in self.wrong_addresses]
         if self.last_host and len(keys) > 1:
             keys.sort(key=lambda key: key_host(key) != self.last_host)

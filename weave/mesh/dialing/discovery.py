@@ -80,7 +80,7 @@ class Discovery:
         return True
 
     def find(self, name: PeerName) -> Candidate | None:
-        """Return the dial state of a current or lost neighbour, or None."""
+        """Return the dial state of a neighbour, or of a former neighbour that has left the mesh; otherwise None."""
         return self.candidates.get(name) or self.lost.get(name)
 
     def is_known(self, name: PeerName) -> bool:

@@ -91,7 +91,10 @@ class AntiEntropy:
         return started
 
     def start_first(self, connection: Connection, now: float) -> list[Message]:
-        """Start a new connection's first anti-entropy exchange if the root hashes differ; queue it if too many run."""
+        """Start a new connection's first anti-entropy exchange if the root hashes differ.
+
+        At the limit of concurrent exchanges, queue the exchange instead.
+        """
         if connection.roots.get(self._channel.name, 0) == self._channel.root:
             return []
         started = self._start(connection, now)
@@ -105,7 +108,7 @@ class AntiEntropy:
             memory.pop(conn, None)
 
     def on_message(self, connection: Connection, message: Digest | SummaryList | Want, now: float) -> list[Message]:
-        """Process a message of an exchange and return the replies."""
+        """Process a message of an anti-entropy exchange and return the replies."""
         match message:
             case Digest():
                 return self._on_digest(connection, message, now)
@@ -185,7 +188,10 @@ class AntiEntropy:
         return [Digest(self._channel.name, tuple(self._channel.buckets))]
 
     def _compare_summaries(self, connection: Connection, message: SummaryList) -> tuple[Wants, bool]:
-        """Compare summaries and queue the entries that the remote peer lacks; return the entries to request."""
+        """Compare the local and remote summaries of each peer's gossip entries; queue what the remote peer lacks.
+
+        Return the entries to request, and whether the remote peer lacks any entries.
+        """
         wants: Wants = []
         missing_remotely: list[tuple[PeerName, int]] = []
         for row in message.rows:

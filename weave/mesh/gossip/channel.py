@@ -1,4 +1,4 @@
-"""One replica of a gossip channel: the entries of all owners, with hashes for comparing two replicas.
+"""One replica of a gossip channel: the entries of all peers, with hashes for comparing two replicas.
 
 `put` merges a verified entry, updates the hashes, and returns only what was new. Merging is commutative, associative
 and idempotent. In a durable (persisted) channel, the hashes cover all entries; in other channels, only the entries of
@@ -71,12 +71,12 @@ _CONFLICT = "two contents of one version"
 
 
 def bucket_of(owner: PeerName) -> int:
-    """Return an owner's hash bucket, chosen by the last byte of the peer name, which is evenly distributed."""
+    """Return the anti-entropy hash bucket of a peer, chosen by the evenly distributed last byte of the peer name."""
     return int(owner[-2:], 16) % limits.DIGEST_BUCKETS
 
 
 class Channel:
-    """A replica of one channel."""
+    """The local replica of one gossip channel."""
 
     def __init__(self, name: str, *, durable: bool = False) -> None:
         self.name = name
@@ -92,7 +92,7 @@ class Channel:
         return self.durable or owner in self._covered
 
     def cover(self, owners: frozenset[PeerName]) -> None:
-        """Set the reachable peers. A non-durable channel gossips and hashes only the entries of those peers."""
+        """Set the reachable peers. Unless it is persisted, the channel gossips and hashes only those peers' entries."""
         changed = self._covered ^ owners
         self._covered = owners
         if self.durable:
@@ -176,7 +176,7 @@ class Channel:
         return fresh
 
     def changes(self) -> Iterable[ChannelChange]:
-        """Yield every live entry as a change, to give a new listener the initial state."""
+        """Yield every entry that is not a tombstone as a change, to give a new listener the initial state."""
         for owner in sorted(self.owners):
             held = self.owners[owner]
             for key in sorted(live_keys(held)):

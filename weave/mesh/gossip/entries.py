@@ -97,5 +97,5 @@ def write_entry(
 
 
 def _rank(entry: Entry) -> tuple[bool, bytes]:
-    """Return the key that breaks a tie between gossip entries with the same version. Equal keys mean equal values."""
+    """Return the sort key that breaks a tie between entries of the same version. Only equal values sort equal."""
     return entry.value is not None, entry.value or b""

@@ -38,7 +38,7 @@ class OwnVersions:
 
     @property
     def first(self) -> int:
-        """Return the first version of this process; lower versions belong to previous processes."""
+        """Return this process's first gossip version; lower versions belong to this peer's previous processes."""
         return self.incarnation << INCARNATION_SHIFT
 
     def is_foreign(self, version: int) -> bool:

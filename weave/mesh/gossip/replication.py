@@ -133,18 +133,21 @@ class Gossip:
         self.authors[name].check(key, value)
 
     def publish(self, name: str, key: bytes, value: bytes | None, next_hops: NextHops, now: float) -> list[Change]:
-        """Write an entry of this peer and queue it; return the rows to store."""
+        """Write a gossip entry of this peer and queue it for the neighbours; return the state file rows to store."""
         self.channel(name)
         return self._own(name, self.authors[name].write(key, value), next_hops, now)
 
     def sweep(self, next_hops: NextHops, now: float) -> None:
-        """Delete the gossip entries of this peer's previous processes, except in durable channels and the topology."""
+        """Delete the entries of this peer's previous processes, except in persisted channels and the topology."""
         for name, replica in self.replicas.items():
             if not replica.channel.durable and name != topology.CHANNEL:
                 self._own(name, self.authors[name].sweep(), next_hops, now)
 
     def bump_incarnation(self, next_hops: NextHops, now: float) -> bool:
-        """Republish the local entries with a higher incarnation number; return False if that is not necessary."""
+        """Raise the incarnation number and republish this peer's entries, to supersede those of another process.
+
+        Do nothing and return False if no other process has used a higher version with this peer's key.
+        """
         if not self.own_versions.bump(now):
             return False
         for name, author in self.authors.items():
@@ -154,7 +157,7 @@ class Gossip:
         return True
 
     def withdraw(self, next_hops: NextHops, now: float) -> None:
-        """Withdraw this peer's non-durable entries. Keep its topology links, which gossip needs for routing."""
+        """Withdraw this peer's entries from channels that are not persisted. Keep its links, which routing needs."""
         for name, replica in self.replicas.items():
             held = replica.channel.held(self._me)
             if replica.channel.durable or held is None:
@@ -216,7 +219,7 @@ class Gossip:
         ]
 
     def forget(self, owner: PeerName) -> list[tuple[str, tuple[ChannelChange, ...]]]:
-        """Remove a peer's entries from all non-durable channels; return the removed entries by channel."""
+        """Remove a peer's entries from all channels that are not persisted; return the removed entries by channel."""
         removed = []
         has_durable_entries = False
         for name, replica in self.replicas.items():
@@ -231,12 +234,15 @@ class Gossip:
         return removed
 
     def cover(self, owners: frozenset[PeerName]) -> None:
-        """Set the reachable peers. Non-durable channels gossip and hash only the entries of those peers."""
+        """Set the reachable peers. Channels that are not persisted gossip and hash only the entries of those peers."""
         for replica in self.replicas.values():
             replica.channel.cover(owners)
 
     def forgettable(self) -> set[PeerName]:
-        """Return the peers that have non-durable state to expire: gossip entries or a pinned identity."""
+        """Return the peers whose state can expire: entries in channels that are not persisted, or a pinned public key.
+
+        A pinned key does not expire while its peer has entries in a persisted channel.
+        """
         owners: dict[bool, set[PeerName]] = {True: set(), False: set()}
         for replica in self.replicas.values():
             owners[replica.channel.durable].update(replica.channel.owners)

@@ -71,7 +71,7 @@ class GossipSender:
         self.flush_due = now + limits.FLUSH_DELAY_S if self._waiting else inf
 
     def flush_now(self, connection: Connection, now: float) -> None:
-        """Send a batch on this connection immediately; schedule the next flush if more is queued."""
+        """Send a batch of queued gossip on this connection immediately; schedule the next flush if more is queued."""
         if connection.outbox and self._flush(connection):
             self.await_flush([connection], now)
 

@@ -86,7 +86,7 @@ class Established:
 
 
 class Handshake:
-    """The handshake state machine of one endpoint: takes received bytes, and returns the bytes to send."""
+    """The handshake state machine of one end of a connection: takes received bytes, returns the bytes to send."""
 
     def __init__(
         self,

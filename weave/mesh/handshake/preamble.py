@@ -1,10 +1,11 @@
 """The preamble: the first eight bytes of a control connection, in plain text.
 
-    | w e a v e | lowest version | highest version | flags |        flags: 1 password accepted, 2 open accepted
+    | w e a v e | lowest version | highest version | flags |
+    flag bits: 1 = accepts peers with a password, 2 = accepts peers without a password
 
 It selects the protocol version, and whether a password is used, before any secret is involved. The original Weave Net
-(versions 1 to 2) lays out its first seven bytes alike, so both ends report a version mismatch. Later both ends
-compare the preamble with an encrypted copy. So an attacker cannot make them use an older version.
+(versions 1 to 2) uses the same layout for its first seven bytes, so a connection to it fails with a version mismatch on
+both ends. Later in the handshake, both ends compare the preamble with an encrypted copy, to detect downgrade attacks.
 """
 
 from collections.abc import Sequence
@@ -27,7 +28,7 @@ _SHOWN_BYTES = 24
 
 @dataclass(frozen=True, slots=True)
 class Preamble:
-    """The preamble of one endpoint; `raw` is its wire encoding."""
+    """The preamble that one end of a control connection sends; `raw` is its wire encoding."""
 
     protocol_min: int
     protocol_max: int

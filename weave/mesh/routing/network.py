@@ -76,7 +76,7 @@ class Network:
 
     @property
     def is_stale(self) -> bool:
-        """Return whether anything changed since the last refresh."""
+        """Return whether a peer's description or the established links have changed since the last `refresh`."""
         return self._has_new_records or self._graph_key != self._topology.fingerprint
 
     def apply(self, changes: Iterable[ChannelChange]) -> list[str]:
@@ -91,7 +91,7 @@ class Network:
         return refused
 
     def set_own_links(self, links: tuple[LinkRecord, ...]) -> None:
-        """Replace the local links."""
+        """Replace this peer's own links in the topology."""
         self._views = None
         self._set_links(self._me, topology.links_record(self._me, links))
 
@@ -112,7 +112,10 @@ class Network:
         return Reach(tuple(appeared), tuple(vanished), has_new_records, is_rewired, is_mass_change)
 
     def below(self, owner: PeerName, neighbours: Iterable[PeerName]) -> list[PeerName]:
-        """Return the next hops for `owner`'s gossip: broadcast tree children, and neighbours not yet in the graph."""
+        """Return the neighbours to which this peer forwards the gossip that `owner` wrote.
+
+        They are this peer's children in `owner`'s broadcast tree, and neighbours whose link is not yet in the graph.
+        """
         local = self.graph.neighbours.get(self._me, ())
         children = self.graph.children(owner, self._me)
         return [name for name in neighbours if name in children or name not in local]
@@ -123,7 +126,7 @@ class Network:
         return [name for name in neighbours if name not in beside]
 
     def record(self, name: PeerName) -> PeerRecord | None:
-        """Return the record that a peer published of itself, or None."""
+        """Return the description that a peer has published of itself (nickname, addresses, capabilities), or None."""
         return self._topology.peers.get(name)
 
     def addresses(self, root: int) -> Addresses:

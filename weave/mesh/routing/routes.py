@@ -34,7 +34,7 @@ _NO_PEERS: frozenset[PeerName] = frozenset()
 
 
 class Graph:
-    """An immutable graph; it computes trees and components on first use."""
+    """An immutable graph of peers; it computes shortest-path trees and connected components on first use."""
 
     def __init__(self, neighbours: dict[PeerName, tuple[PeerName, ...]]) -> None:
         self.neighbours = neighbours

@@ -65,7 +65,7 @@ NO_FEATURES: Mapping[str, object] = {}
 
 
 def peer_record_of(me: LocalPeer) -> bytes:
-    """Encode the description of this peer."""
+    """Encode this peer's description for the topology channel: nickname, versions, addresses and capabilities."""
     return wire.pack(
         {
             "nick": me.nickname,
@@ -100,9 +100,9 @@ def decode_peer(value: bytes) -> PeerRecord:
 
 
 def other_addresses(value: bytes | None, me: LocalPeer) -> tuple[str, ...]:
-    """Return the addresses of a clone, from a received peer record that is signed with this peer's key.
+    """Return a clone's addresses from `value`, a received peer description that is signed with this peer's key.
 
-    This host's own addresses are omitted, so the record of a previous process on this host normally yields none.
+    This host's own addresses are omitted, so the description of a previous process on this host normally yields none.
     """
     try:
         record = None if value is None else decode_peer(value)
@@ -156,7 +156,7 @@ def links_record(owner: PeerName, links: tuple[LinkRecord, ...]) -> LinksRecord:
 
 
 class Topology:
-    """The records of all known peers."""
+    """The description and the links that each known peer has published."""
 
     def __init__(self) -> None:
         self.peers: dict[PeerName, PeerRecord] = {}
