@@ -54,7 +54,7 @@ def invite(as_json: bool) -> None:
 def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_password: Path | None, root: Path) -> None:
     """Join this cluster to the network of HOST, and restart the service. Run this on one host of the cluster.
 
-    Reads the token that `weave cluster invite` prints on the first HOST from the terminal or from standard input. All
+    First run `weave cluster invite` on the first HOST. Enter its token at the prompt, or pipe it to this command. All
     HOSTs become --cluster-peer addresses, so every host of this cluster should be able to reach them.
     """
     from weave.cli.host.install import check_peers, read_token

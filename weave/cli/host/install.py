@@ -23,8 +23,8 @@ MAX_LINE = 4096
 
 @click.command(epilog="Example: weave install && systemctl enable --now weave   (then: weave install --join HOST)")
 @click.argument("peers", nargs=-1, metavar="[PEER]...")
-@click.option("--join", "host", metavar="HOST", help="Join the network of HOST, and start the service. Reads the "
-              "token that `weave invite` prints on HOST from the terminal or from standard input.")
+@click.option("--join", "host", metavar="HOST", help="Join the network of HOST, and start the service. First run "
+              "`weave invite` on HOST. Enter its token at the prompt, or pipe it to this command.")
 @click.option("--undo", is_flag=True, help="Stop the service, and remove the installed files that you have not edited.")
 @click.option("--root", type=click.Path(file_okay=False, exists=True, path_type=Path), default="/", metavar="DIR",
               help="Install below DIR, to build a machine image (/).")

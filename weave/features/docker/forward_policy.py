@@ -56,4 +56,5 @@ class ForwardPolicy:
 
     async def _set(self, policy: str) -> None:
         await self._iptables(f"-P FORWARD {policy}")
-        log.info("changed the iptables FORWARD policy, as Docker would have", extra=fields(policy=policy))
+        log.info("set the iptables FORWARD policy, because Docker does not set it when IP forwarding is already on",
+                 extra=fields(policy=policy))
