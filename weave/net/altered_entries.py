@@ -37,15 +37,15 @@ class AlteredEntries:
         self._found: set[tuple[int, bytes, bytes]] = set()
 
     def __bool__(self) -> bool:
-        """Return whether any entry has drifted. The caller must first pass all pending notifications to `process`."""
+        """Return whether an FDB or neighbour entry has drifted. First pass all pending notifications to `process`."""
         return bool(self._found)
 
     def clear(self) -> None:
-        """Clear the recorded drift, because the caller is about to resync all entries."""
+        """Clear the recorded drift, because the caller is about to resync all FDB and neighbour entries."""
         self._found = set()
 
     def process(self, notification: KernelReply, bridge: int, ports: frozenset[int]) -> None:
-        """Process a notification of the neighbour tables. `ports` holds the indexes of the bridge's tunnel devices."""
+        """Record whether an FDB or neighbour notification shows drift. `ports` are the tunnel devices' ifindexes."""
         family, device, *_ = read_fixed(NEIGHBOUR, notification.body)
         if family != AF_BRIDGE and device != bridge:
             return

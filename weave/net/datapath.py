@@ -1,8 +1,8 @@
 """The facade for everything that weave configures in the kernel of one host.
 
 This module holds the desired state, and the kernel holds the actual state. Every call applies the difference, so calls
-are idempotent. Closing changes nothing in the kernel: containers keep their connections while no router runs, and the
-next router process adopts the state.
+are idempotent. Closing the `Datapath` changes nothing in the kernel: containers keep their connections while no router
+runs, and the next router process adopts the state.
 
 Containers are attached concurrently, each by a thread in the container's network namespace. The caller must not run two
 calls for the same interface of a container at the same time.
@@ -183,7 +183,7 @@ class Datapath:
         await self._update_local()
 
     async def links_changed(self) -> None:
-        """Wait until a container interface may have been removed or resized since the last call.
+        """Wait until a container interface may have been removed or had its MTU changed since the last call.
 
         The kernel's notifications are read only while `wait_for_drift` runs.
         """
@@ -241,14 +241,14 @@ class Datapath:
         return self._overlay.adopted()
 
     def adopted_sleeve(self) -> list[Endpoint]:
-        """Return the sleeve endpoints of the previous router process. Call this before `set_remotes`."""
+        """Return the remote endpoints whose FDB entries point to the sleeve. Call this before `set_remotes`."""
         return self._overlay.adopted_sleeve()
 
     def underlay_addresses(self, confirmed: frozenset[IPAddress] = frozenset()) -> tuple[IPAddress, ...]:
         """Return this host's underlay addresses in order of preference. The result is cached briefly.
 
-        `confirmed` holds the source addresses that peers see on connections from this host. Addresses that this host
-        does not have, such as the address of a NAT gateway, are ignored.
+        `confirmed` holds the source addresses that peers see on connections from this host; these addresses come first.
+        A confirmed address that this host does not have, such as a NAT gateway's, is ignored.
         """
         now = trio.current_time()
         if self._underlay is None or self._underlay[0] < now or self._underlay[1] != confirmed:
@@ -261,7 +261,7 @@ class Datapath:
         return inspection.host_addresses(self._netlink, self._config.devices)
 
     def addresses_by_stability(self) -> Mapping[IPAddress, str]:
-        """Return the usable addresses among `host_addresses`, the most stable address first."""
+        """Return the `host_addresses` that have passed duplicate address detection, the most stable address first."""
         return inspection.addresses_by_stability(self._netlink, self._config.devices)
 
     def routes_into(self, network: IPNetwork) -> list[ForeignRoute]:
@@ -285,9 +285,9 @@ class Datapath:
     # Containers
 
     async def attach(self, request: AttachRequest) -> Attachment:
-        """Connect a container to the bridge, or add missing addresses and routes to it. Roll back on failure.
+        """Connect a container to the bridge, or add the container's missing IPs and routes. Roll back on failure.
 
-        Once started, the call ignores cancellation, so that the caller gets the result and can roll it back.
+        Once started, the call ignores cancellation, so that the caller always learns what was attached and can undo it.
         """
         attachment = await self._veth_pairs.attach(request, self._overlay.bridge)
         if self._is_running:
@@ -391,10 +391,10 @@ class Datapath:
         self.repairs.is_started = True
 
     async def expose(self, interface: IPInterface, *, masquerade: bool = True) -> None:
-        """Give the host an address in the overlay network, and route between its subnet and external hosts.
+        """Give the host an IP in the overlay network, and route between external hosts and that IP's subnet.
 
-        With `masquerade`, that traffic is SNATed to an address of the host. The subnet stays masqueraded while any
-        of the host's addresses in it has `masquerade` set.
+        With `masquerade`, that traffic is SNATed to an address of the host. The subnet stays masqueraded while any of
+        the host's IPs in that subnet has `masquerade` set.
         """
         await self.add_bridge_address(interface)
         await self._exposure.expose(interface, masquerade=masquerade)

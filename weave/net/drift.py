@@ -88,7 +88,10 @@ class DriftMonitor:
         return has_changed
 
     async def ports_changed(self) -> None:
-        """Wait until a container's bridge port may have been removed since the last call. `wait` must be running."""
+        """Wait until a container's bridge port may have been removed or had its MTU changed since the last call.
+
+        The kernel's notifications are read only while another task runs `DriftMonitor.wait`.
+        """
         await self._ports_changed.wait()
         self._ports_changed = trio.Event()
 
@@ -181,7 +184,7 @@ async def _cancel_after(wait: Callable[[], Awaitable[None]], scope: trio.CancelS
 
 
 def _classified(classify: Callable[[KernelReply], bool], notification: KernelReply) -> bool:
-    """Classify a notification. If decoding fails, as it may with a newer kernel, trigger a resync."""
+    """Return `classify(notification)`. Return True, to cause a resync, if decoding fails (as on a newer kernel)."""
     try:
         return classify(notification)
     except EnvironmentFailure as exc:

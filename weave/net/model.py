@@ -179,7 +179,7 @@ class Attachment:
 
 
 def in_order(addresses: Iterable[IPInterface]) -> tuple[IPInterface, ...]:
-    """Deduplicate addresses, and put them in the order used by `Attachment`."""
+    """Deduplicate addresses, and sort them in ascending order, IPv4 before IPv6."""
     return tuple(sorted(set(addresses), key=lambda item: (item.version, int(item))))
 
 

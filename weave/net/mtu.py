@@ -16,7 +16,7 @@ class SegmentMtu:
     """Selects this host's overlay MTU from the MTUs that the peers support."""
 
     def __init__(self, own: int, *, present: int, floor: int) -> None:
-        """Start at the bridge's current MTU (`present`). The MTU never drops below `floor`."""
+        """Set the overlay MTU to the bridge's MTU (`present`), capped at `own`. Peers cannot lower it below `floor`."""
         self.own = own
         self.value = min(own, present)
         self.weakest: PeerName | None = None
@@ -70,7 +70,7 @@ def read_claim(value: object) -> int | None:
 def adjusted(has: int, before: int, after: int) -> int | None:
     """Return the new MTU of a container's interface after the overlay MTU has changed; None if unchanged.
 
-    `has` is the interface's current MTU. It is changed if it equals the old overlay MTU (`before`), or exceeds the new
-    overlay MTU (`after`).
+    `has` is the interface's current MTU. The interface gets the new overlay MTU (`after`) if `has` exceeds that MTU, or
+    if `has` equals the old overlay MTU (`before`).
     """
     return after if has > after or has == before != after else None

@@ -1,8 +1,8 @@
 """Manage the devices, forwarding entries and firewall tables of one host.
 
-Until the router has set both the peers and their endpoints, the kernel's entries are kept, so that the entries of the
-previous router process still forward traffic. If a change fails or is cancelled, the cached entries become stale, and
-the next change reads the kernel's entries first.
+The FDB and neighbour entries of the previous router process keep forwarding traffic until the router has called both
+`set_remotes` and `set_endpoints`. If a change fails or is cancelled, the cached entries become stale, and the next
+change reads the kernel's entries first.
 """
 
 import logging
@@ -210,7 +210,7 @@ class Overlay:
             await self._program()
 
     async def set_endpoints(self, endpoints: Sequence[Endpoint]) -> None:
-        """Replace the set of interfaces on other hosts."""
+        """Replace the set of remote endpoints (overlay interfaces on other hosts), and update the kernel's entries."""
         async with self._lock:
             for _ in self._desired.set_endpoints(endpoints):
                 await trio.lowlevel.checkpoint()

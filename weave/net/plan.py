@@ -65,7 +65,7 @@ class Create:
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """Remove a device whose fixed options differ from the desired options."""
+    """Remove a device whose immutable options differ from the desired options."""
 
     name: str
     index: int

@@ -21,7 +21,7 @@ class Repair:
 
 
 class Repairs:
-    """Holds the latest repairs. Changes during the router's startup do not count."""
+    """Holds the latest repairs of kernel state that other programs changed. Repairs during startup are ignored."""
 
     def __init__(self) -> None:
         self.is_started = False
@@ -29,11 +29,11 @@ class Repairs:
         self._last: deque[Repair] = deque(maxlen=MAX_REPAIRS)
 
     def note(self, subject: str, text: str, now: float) -> None:
-        """Record a repair, replacing any older repair with the same text."""
+        """Record a repair of kernel state, replacing any older repair with the same text."""
         if self.is_started:
             self._last = deque((item for item in self._last if item.text != text), maxlen=MAX_REPAIRS)
             self._last.append(Repair(now, subject, text))
 
     def recent(self, now: float) -> list[Repair]:
-        """Return the repairs of the last ten minutes, newest first."""
+        """Return the repairs of kernel state from the last ten minutes, newest first."""
         return [item for item in reversed(self._last) if now - item.at <= RECENT_S]

@@ -3,8 +3,8 @@
 Each change marks the MACs and addresses that it affects as dirty. Only marked entries are compared with the kernel's
 entries, in batches. So the cost of a change does not depend on the number of endpoints.
 
-If two endpoints have the same MAC or the same address, every host uses the endpoint with the lowest (peer, MAC).
-Until both the peers and the endpoints have been set, the kernel's entries are kept.
+If two endpoints have the same MAC or the same address, every host uses the endpoint with the lowest (peer, MAC). The
+kernel's entries are kept until both `set_vteps` and `set_endpoints` have been called.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -78,7 +78,7 @@ class DesiredForwarding:
             self._mark(mac)
 
     def mark_all(self) -> None:
-        """Mark every entry as dirty, so that `differences` compares all entries."""
+        """Mark all FDB and neighbour entries as dirty, so that `differences` compares them all with the kernel."""
         self._marks_all = True
 
     # The difference
@@ -101,7 +101,7 @@ class DesiredForwarding:
                 stale_neighbours=[(ip, current) for ip, current, mac in owners if current is not None and mac is None])
 
     def clear_marks(self) -> None:
-        """Clear all dirty marks, because the kernel is now in sync."""
+        """Clear the dirty marks of all FDB and neighbour entries, because the kernel is now in sync."""
         self._macs, self._addresses, self._left, self._marks_all = set(), set(), set(), False
 
     def tunnel(self, mac: Mac, actual: Forwarding) -> Packed | None:
@@ -150,7 +150,7 @@ class DesiredForwarding:
             _remove(self._by_address, Packed(item.packed), endpoint)
 
     def _mark(self, mac: Mac) -> None:
-        """Mark a MAC and its IP addresses as dirty."""
+        """Mark the FDB and neighbour entries of a MAC and its IPs as dirty, so they are compared with the kernel."""
         self._macs.add(mac)
         for endpoint in self._by_mac.get(mac, ()):
             self._addresses.update(Packed(item.packed) for item in endpoint.addresses)

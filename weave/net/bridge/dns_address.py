@@ -64,7 +64,7 @@ class DnsAddresses:
     """Owns the DNS addresses on the bridge, and the table that forwards queries to other hosts."""
 
     def __init__(self, bridge: str, addresses: Sequence[IPAddress]) -> None:
-        """Take one or two DNS server IPs. The caller must start `table.run`."""
+        """`addresses` are the one or two DNS server IPs that clients query. The caller must start `table.run`."""
         self.addresses = tuple(addresses)
         self.table = ManagedTable("dns-failover", (DNS,), self._desired,
                                   impact="DNS queries are not forwarded to other hosts")

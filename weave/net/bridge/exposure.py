@@ -1,4 +1,4 @@
-"""Manage the host's IP addresses on the bridge, and the routing and masquerading of exposed subnets."""
+"""Manage the host's IP addresses on the bridge, and the routing and masquerading for `weave expose`."""
 
 import errno
 import logging
@@ -108,12 +108,12 @@ class BridgeAddresses:
         return known
 
     async def expose(self, interface: IPInterface, *, masquerade: bool) -> None:
-        """Route between the subnet of an address and external hosts, optionally with masquerading."""
+        """Route between external hosts and the subnet of this bridge IP, optionally with masquerading."""
         self._exposed.add(interface)
         await self._masquerade(interface, enabled=masquerade)
 
     async def unexpose(self, interface: IPInterface) -> None:
-        """Undo `expose` for one bridge address. Its subnet stays routed while another address in it is exposed."""
+        """Undo `expose` for one bridge IP. Its subnet stays routed while `expose` applies to another IP in it."""
         self._exposed.discard(interface)
         await self._masquerade(interface, enabled=False)
 
@@ -142,7 +142,7 @@ class BridgeAddresses:
         await self._overlay.set_subnets(frozenset(address.network for address in addresses))
 
     def _enable_forwarding(self) -> bool:
-        """Enable IPv4 forwarding; return whether it was disabled."""
+        """Enable IPv4 forwarding; return False if it was enabled already."""
         try:
             was_off = run_there(self._namespace, sysctl.enable_forwarding)
         except OSError as exc:

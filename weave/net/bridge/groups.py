@@ -47,7 +47,7 @@ def mac_of(group: IPAddress) -> Mac:
 
 
 def is_pruned(mac: Mac) -> bool:
-    """Return whether frames for this MAC are sent only to hosts with members."""
+    """Return whether frames for this multicast MAC go only to hosts with group members, instead of being flooded."""
     if mac.startswith(PREFIX4):
         return mac[3] < 0x80 and mac[3:5] != LOCAL_BLOCK4
     return mac.startswith(PREFIX6) and FIRST_PRUNED6 <= int.from_bytes(mac[2:]) <= LAST_PRUNED6

@@ -19,7 +19,7 @@ _TUNNEL = re.compile(r"vxlan6?-\d+")
 
 
 def stale_tunnels(links: Sequence[NetworkDevice], config: DatapathConfig) -> list[NetworkDevice]:
-    """Return weave's VXLAN devices for other UDP ports."""
+    """Return weave's VXLAN devices whose UDP port is not the configured port."""
     bridges = {link.index for link in links if link.name == config.bridge}
     return [link for link in links if link.kind == "vxlan" and _TUNNEL.fullmatch(link.name)
             and link.name not in config.tunnels.values()

@@ -27,7 +27,7 @@ def replace_default_route(inside: Netlink, route: Message, version: int, subject
 
 
 def plan_reserve(bodies: Iterable[bytes], version: int) -> list[list[Message]]:
-    """Return the netlink messages that raise the metric of each dumped default route that has weave's metric."""
+    """Return netlink messages that give a higher metric to each default route that has the kernel's default metric."""
     routes = [(route_metric(body), body) for body in bodies if _is_default(body)]
     reserved = min((metric for metric, _ in routes if metric > METRICS[version]), default=RESERVE_METRIC + 1)
     return [[change_route(RTM_NEWROUTE, body, {RTA_PRIORITY: reserved - 1}),

@@ -1,9 +1,9 @@
 """Temporarily move a container's routes to another table, because Docker rejects overlapping routes. Blocking.
 
 Docker rejects an interface whose subnet overlaps a route in the container's main routing table. weave's networks do
-overlap: the default network contains the others. So such routes move to another table while Docker adds the interface.
-That table has priority, so traffic continues. If the router stops in between, the routes stay in that table and keep
-working.
+overlap: the subnet of the default network contains the subnets of the other networks. So the overlapping routes move to
+a temporary table while Docker adds the interface. That table has priority, so traffic continues. If the router stops
+before it moves the routes back, they stay in the temporary table and keep working.
 """
 
 from collections.abc import Iterable, Sequence
@@ -52,7 +52,7 @@ def _move(inside: Netlink, steps: Sequence[tuple[Message, Message]]) -> None:
 
 
 def plan_hiding(bodies: Iterable[bytes], subnet: IPNetwork) -> list[tuple[Message, Message]]:
-    """Return the netlink messages that move overlapping routes to the temporary table: add first, then delete."""
+    """Return netlink message pairs (add, delete) that move the routes overlapping `subnet` to a temporary table."""
     return [_moved(body, RT_TABLE_MAIN, TABLE) for body in bodies if _overlaps(body, subnet)]
 
 
@@ -73,7 +73,7 @@ def _moved(body: bytes, before: int, after: int) -> tuple[Message, Message]:
 
 
 def _rule(kind: int, version: int) -> Message:
-    """Return the netlink message that adds or deletes the policy routing rule for the temporary table."""
+    """Return the netlink message that adds or deletes the `ip rule` for the table that holds the hidden routes."""
     header = messages.ROUTE.pack(_FAMILY[version], 0, 0, 0, 0, 0, 0, _TO_TABLE, 0)
     flags = NLM_F_CREATE | NLM_F_EXCL if kind == _RTM_NEWRULE else 0
     return Message(kind, flags, header + u32(_FRA_PRIORITY, PRIORITY) + u32(RTA_TABLE, TABLE))

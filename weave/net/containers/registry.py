@@ -17,7 +17,7 @@ Key = tuple[str, str]
 
 @dataclass(frozen=True, slots=True)
 class VethRecord:
-    """The record of a veth pair."""
+    """A veth pair in the registry: the ifindex of its host end, and the container's MAC and IPs."""
 
     index: int
     """Interface index of the host end. The same name with another index is another veth pair."""
@@ -27,7 +27,7 @@ class VethRecord:
 
     @classmethod
     def of(cls, index: int, attachment: Attachment) -> "VethRecord":
-        """Return the record for an attachment."""
+        """Return the registry record for a container's interface whose host-side veth has the ifindex `index`."""
         return cls(index, attachment, Mac(mac_bytes(attachment.mac)),
                    tuple(Packed(item.packed) for item in attachment.addresses))
 
@@ -64,7 +64,7 @@ class VethRegistry:
             self._removing.discard(key)
 
     def of_container(self, container: str) -> Mapping[str, VethRecord]:
-        """Return the records of one container, by interface."""
+        """Return the veth pair records of one container, by interface name."""
         return self._containers.get(container, {})
 
     def put(self, key: Key, record: VethRecord) -> None:

@@ -120,7 +120,7 @@ class VethPairs:
         return [known.attachment for known in self.registry.pairs.values()]
 
     async def attach(self, request: AttachRequest, bridge: int) -> Attachment:
-        """Connect a container to the bridge, or add missing addresses and routes to it. Roll back on failure."""
+        """Connect a container to the bridge, or add the container's missing IPs and routes. Roll back on failure."""
         mac, mtu = self.plan_interface(request)
         before = self.registry.pairs.get((request.container, request.interface))
         host_netns = Path(f"/proc/self/fd/{self._home if self._namespace is None else self._namespace}")
@@ -243,7 +243,7 @@ class VethPairs:
                             replace(known, attachment=replace(known.attachment, mtu=mtu)))
 
     async def inspect(self, container: str, interface: str, netns: Path, bridge: int) -> InsideState | None:
-        """Read an attachment from the kernel; return None if it does not exist."""
+        """Read the state of a container's interface from the kernel; return None if the interface does not exist."""
         name = naming.host_interface(container, interface)
         with namespace(netns) as descriptor:
             async with self._socket() as socket:
@@ -314,7 +314,7 @@ def _fault(port: NetworkDevice, bridge: int) -> str:
 
 
 def _joined(index: int, attachment: Attachment, before: VethRecord | None) -> VethRecord:
-    """Return a veth pair's new registry record, which also keeps the IPs of the same pair's record `before`."""
+    """Return a veth pair's new registry record. If the old record (`before`) has the same ifindex, keep its IPs."""
     if before is not None and before.index == index:
         attachment = replace(attachment, addresses=in_order(
             [*before.attachment.addresses, *attachment.addresses]))

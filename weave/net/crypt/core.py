@@ -235,7 +235,10 @@ class CryptCore:
         return found
 
     def _finish(self, effects: list[Effect], now: float, touched: Sequence[PeerName]) -> list[Effect]:
-        """Refresh the cached link status and key epochs of the `touched` peers; return `effects` plus new effects."""
+        """Refresh the cached link status and key epochs of the `touched` peers.
+
+        Return `effects`, plus the removal of replaced tunnels, and `LinksChanged` if a link's status has changed.
+        """
         changed = False
         for name in touched:
             peer, before = self._peers.get(name), self._links.pop(name, None)

@@ -33,7 +33,7 @@ class RemoveAssociation:
 
 @dataclass(frozen=True, slots=True)
 class ReconcileKernel:
-    """Apply the desired nftables table, IPsec policies and WireGuard peers. Later effects wait for this effect."""
+    """Apply the desired nftables table, IPsec policies and WireGuard peers before any later I/O request (effect)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""The data types of the key exchange: its parties, the agreed keys, and its effects."""
+"""The data types of the key exchange: the two peers, the agreed keys, and the I/O requests (effects)."""
 
 from dataclasses import dataclass, field
 

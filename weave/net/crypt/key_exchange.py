@@ -10,9 +10,10 @@ encrypted with them can still arrive. So no packet is lost, even if messages are
 end initiates, so exchanges never cross; the other end requests an exchange with a `poke` message. An offer names the
 sender's current epoch (generation of keys), and so replaces a lost `confirm`.
 
-Each offer carries an increasing pair (incarnation, number), which prevents replays. If the initiator's state file was
-restored from a backup, its pair is too low. The responder then replies with the highest pair it has seen, in an
-authenticated message that is bound to the offer. The initiator continues above that pair.
+Each offer carries an increasing pair (incarnation, number), which prevents replays. The incarnation is the router's
+start counter from its state file; the number counts the offers. If the initiator's state file was restored from a
+backup, its pair is too low. The responder then replies with the highest pair it has seen, in an authenticated message
+that is bound to the offer. The initiator continues above that pair.
 
 Invariants: the keys of an epoch depend on ephemeral keys of both ends, so no key is used in two epochs, processes or
 directions. An association is installed only once, when its epoch begins, so its counter cannot restart.
@@ -102,7 +103,7 @@ class KeyExchange:
         return self._run_due(now)
 
     def close(self) -> list[Effect]:
-        """Remove all keys."""
+        """Discard all keys that were negotiated with this peer; return the requests that remove their IPsec SAs."""
         for epoch in self.epochs():
             self._drop(epoch)
         self.current = self._previous = self._pending = None
@@ -257,7 +258,7 @@ class KeyExchange:
         self._confirm_at = now + limits.CONFIRM_RETRY_S
 
     def _is_satisfied(self) -> bool:
-        """Return whether the current keys are complete, so that no key exchange is needed before the next rekey."""
+        """Return whether no key exchange is due before the rekey: keys exist, and IPsec is up, refused or unwanted."""
         if self.current is None:
             return False
         return self._pair is None or self.current.outbound is not None or bool(self.current.why)

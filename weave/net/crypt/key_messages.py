@@ -9,10 +9,10 @@
 
 Sizes in parentheses are in bytes. The handshake is `Noise_IKpsk2_25519_AESGCM_SHA256`; its prologue contains the names
 of both peers. The id of an offer is the first bytes of its ephemeral key, and the id of an epoch (key generation) comes
-from the handshake's hash. `cur` is the sender's current epoch. `spi` is the SPI with which the sender wants to receive,
-or 0 for no IPsec. `from` and `to` are the addresses that the sender uses. `floor` identifies the responder's latest
-received offer; a new offer must exceed it. The type byte is not authenticated, so `accept` and `stale` have distinct
-payloads that cannot be confused.
+from the handshake's hash. The incarnation is the router's start counter, and the number counts the offers. `cur` is the
+sender's current epoch. `spi` is the SPI with which the sender wants to receive, or 0 for no IPsec. `from` and `to` are
+the addresses that the sender uses. `floor` identifies the responder's latest received offer; a new offer must exceed
+it. The type byte is not authenticated, so `accept` and `stale` have distinct payloads that cannot be confused.
 
 The only error that decoders raise is `WireError`.
 """
@@ -43,7 +43,7 @@ class AddressPair:
     other: IPAddress
 
     def fits(self, seen: "AddressPair | None") -> bool:
-        """Return whether the remote peer reports (`seen`) the same two addresses, so no NAT is between the peers."""
+        """Return whether the remote peer's view (`seen`) mirrors this address pair, so no NAT is between the peers."""
         return seen is not None and (seen.own, seen.other) == (self.other, self.own)
 
 

@@ -233,7 +233,7 @@ class SecurePeer:
         return tunnel in self._adopted and now < self._adopted_until and (monitor is None or monitor.phase != FAILED)
 
     def _choose_esp(self, local: Sequence[KernelTunnel], now: float) -> list[Effect]:
-        """Start or stop using IPsec."""
+        """Set up IPsec if WireGuard is unavailable or failed; tear IPsec down a while after WireGuard recovers."""
         wireguard = self.monitors.get(KernelTunnel.WIREGUARD)
         if KernelTunnel.IPSEC not in local:
             return self._set_esp(None, now)

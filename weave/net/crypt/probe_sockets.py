@@ -28,10 +28,10 @@ def source_for(address: IPAddress) -> IPAddress | None:
 
 
 class ProbeSockets:
-    """Own the UDP sockets in one network namespace."""
+    """Owns the UDP sockets for tunnel probes in one network namespace."""
 
     def __init__(self, port: int, *, enabled: bool = True) -> None:
-        """If `enabled`, open the sockets in the calling thread's namespace. Skip IPv6 if the host has no IPv6."""
+        """If `enabled`, open a UDP probe socket per IP version that the host has, in the calling thread's namespace."""
         self._sockets: dict[int, socket.socket] = {}
         if not enabled:
             return

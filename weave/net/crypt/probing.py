@@ -211,7 +211,7 @@ class TunnelMonitor:
         return self._timeout.factor
 
     def note_delay(self, slow_s: float) -> None:
-        """Adapt the probe timeout to the measured latency of other messages from the peer."""
+        """Adapt the probe timeout to the peer's latency, as measured by messages outside the tunnel."""
         self._timeout.learn(slow_s)
 
     def retry(self, now: float) -> None:

@@ -1,8 +1,8 @@
 """The I/O layer of the encrypted links: connects `weave.net.crypt.core` to the kernel, sockets and a clock.
 
-Effects are applied immediately and in order, except for changes of the nftables table, because `nft` is slow. That
-delay is safe: the table drops VXLAN to addresses that it does not list yet. After the router exits, the tunnels stay in
-the kernel and keep carrying traffic.
+The core's I/O requests (effects) are applied immediately and in order, except for changes of the nftables table
+`weave_links`, because `nft` is slow. That delay is safe: the table drops VXLAN to addresses that it does not list yet.
+After the router exits, the tunnels stay in the kernel and keep carrying traffic.
 """
 
 import logging
@@ -75,7 +75,7 @@ class CryptConfig:
 
     @property
     def probe_port(self) -> int:
-        """Return the UDP port of probes."""
+        """Return the UDP port for the probes that health-check the encrypted tunnels."""
         return self.datapath.port + limits.PROBE_PORT_OFFSET
 
     @property

@@ -1,6 +1,6 @@
 """Track the containers that use direct links (no VXLAN), and compute the nftables map updates. No I/O.
 
-There can be thousands of remote containers, so the elements of each endpoint are computed only once.
+There can be thousands of remote containers, so the map elements of each remote container are computed only once.
 """
 
 from collections.abc import Collection, Container, Iterator, Mapping, Sequence
@@ -19,7 +19,7 @@ from weave.netlink.nftables import Element
 
 @dataclass(frozen=True)
 class RemoteEndpoint:
-    """An interface on another host."""
+    """A container interface on another host, with its IPs that are eligible for direct links."""
 
     endpoint: Endpoint
     since: float
@@ -46,7 +46,7 @@ class DirectContainers:
     """Tracks the local and remote containers, and which of them are programmed in the nftables maps."""
 
     def __init__(self, networks: Sequence[IPNetwork]) -> None:
-        """Create the tracker. Only containers with IPs in `networks` use direct links."""
+        """Start with no containers. Only containers with IPs in `networks` use direct links."""
         self.local: Mapping[Packed, Mac] = {}
         """The local containers that are in the table."""
         self._networks = networks
@@ -57,7 +57,7 @@ class DirectContainers:
         """The remote containers that are in the table."""
 
     def set_endpoints(self, endpoints: Sequence[Endpoint], now: float) -> None:
-        """Replace the interfaces on other hosts."""
+        """Replace the set of remote endpoints (overlay interfaces on other hosts)."""
         if endpoints is not self._endpoints:
             self._endpoints, previous = endpoints, self._endpoints_by_id
             self._endpoints_by_id = {id(item): previous.get(id(item)) or RemoteEndpoint(item, now, self._direct(item))
@@ -110,5 +110,5 @@ def _has_any(local: Container[Packed], addresses: Sequence[Packed]) -> bool:
 
 
 def _in_order(items: Collection[Element]) -> list[Element]:
-    """Sort elements, so that the elements of one set are adjacent."""
+    """Sort nftables set elements, so that the elements of one set are adjacent."""
     return sorted(items, key=lambda item: (item.name, item.key))

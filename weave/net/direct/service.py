@@ -79,7 +79,7 @@ class DirectLinks:
         return self._table.reconciler.error
 
     def set_peers(self, peers: Mapping[PeerName, DirectPeer], endpoints: Sequence[Endpoint], mtu: int) -> None:
-        """Replace the peers that are eligible for direct links, and the remote endpoints."""
+        """Set the overlay MTU, the remote container interfaces, and the peers that are eligible for direct links."""
         if peers != self._peers:
             self._resolved_at = 0.0
         self._peers, self._proof.mtu = dict(peers), mtu

@@ -46,7 +46,7 @@ class LanRoute:
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The parameters from which the nftables rules are generated. If any changes, the whole table is reloaded."""
+    """The inputs of the nftables rules for direct links. If any input changes, the whole table is reloaded."""
 
     bridge_mac: str
     tunnels: tuple[tuple[str, int], ...]

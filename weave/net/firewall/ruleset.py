@@ -33,8 +33,8 @@ def guard_table(vteps: Iterable[IPAddress], subnets: Iterable[IPNetwork] | None 
                 port: int) -> Table:
     """Return the table that drops VXLAN from all addresses except `vteps`.
 
-    The table also stops the host from routing between `subnets`, in which the bridge has addresses. If `subnets` is
-    None, the host may route between them. `mac` is the MAC of the bridge.
+    `subnets` are the subnets of the bridge's IPs. The table also stops the host from routing from one of these subnets
+    to another, unless `subnets` is None. `mac` is the MAC of the bridge.
 
     Peers trust unencrypted VXLAN based on its source IP, so this host must never SNAT forwarded VXLAN to its own IP.
     The table therefore drops VXLAN from weave's containers, and exempts VXLAN from other unknown sources from NAT.
@@ -84,9 +84,9 @@ def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPA
     """Return the table that masquerades these subnets, or None without subnets.
 
     Traffic between a subnet and external hosts is masqueraded in both directions, so that containers need no route to
-    those hosts. With `local`, two kinds of packets keep their source:
+    those hosts. If `local` (the IPs of local containers) is not None, two kinds of packets keep their source IP:
 
-    * Packets from external clients to the `local` containers, whose replies pass this host anyway.
+    * Packets from external clients to local containers, whose replies pass this host anyway.
     * Packets from a container to a container on another host, because network policy checks the source. These packets
       are SNATed to their own source IP. That prevents masquerading by other programs, such as kube-proxy for sources
       outside its `--cluster-cidr`.

@@ -1,4 +1,4 @@
-"""Load the nftables tables that drop VXLAN from unknown hosts and masquerade exposed subnets."""
+"""Load the nftables tables that drop VXLAN from unknown hosts and masquerade the subnets of `weave expose`."""
 
 from functools import partial
 
@@ -34,7 +34,7 @@ class Firewall:
         self._is_wiped = False
 
     def adopt(self) -> None:
-        """Read the peers and subnets of the previous router process, so that their traffic is not interrupted."""
+        """Read the allowed VTEPs and the SNAT settings from the existing tables, so a restart interrupts no traffic."""
         kernel = self.table.kernel
         self.vteps = self._addresses(GUARD, VTEPS)
         self.masqueraded = masqueraded(rule.comment for rule in kernel.rules(NAT))

@@ -92,8 +92,8 @@ def links(netlink: Netlink) -> list[NetworkDevice]:
 def addresses(netlink: Netlink, index: int = 0, where: int | None = None) -> list[Address]:
     """Return the IPs of all devices or of one device. `where` is a namespace's nsid; the default is this namespace.
 
-    The expiring addresses that weave adds for VIP failover are omitted: VIPs on a NIC, and the address that serves as
-    the router's lease on its VIPs.
+    The addresses with a limited lifetime that weave adds for VIP failover are omitted: VIPs on a NIC, and the lease
+    address, whose lifetime limits how long this host keeps its VIPs.
     """
     bodies = netlink.dump(messages.dump_addresses(index, where), "list addresses")
     return [item for item in map(read_address, bodies) if item is not None and not item.is_vip]

@@ -30,7 +30,8 @@ def is_ipv6_enabled(interface: str) -> bool:
 def prepare_container(interface: str, *, ipv6: bool) -> None:
     """Disable SLAAC and duplicate address detection on a container's interface. Raises `OSError`.
 
-    The directory is opened once, because each lookup below `/proc/sys/net` walks the entries of all namespaces.
+    The interface's sysctl directory is opened only once, because each lookup below `/proc/sys/net` walks the entries of
+    all namespaces.
     """
     try:
         directory = os.open(_NET / "ipv6/conf" / interface, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)

@@ -38,7 +38,7 @@ _POLICY = '<policy target="CONTINUE" priority="100">'
 
 def desired_files(bridge: str, exposed: Iterable[IPNetwork], ports: Iterable[OpenPort], *,
                  has_zone: bool) -> dict[str, str]:
-    """Return the desired firewalld zone and policy files. `has_zone` means that the bridge is in another zone."""
+    """Return the desired firewalld zone and policy files. With `has_zone`, the bridge stays in a non-weave zone."""
     ports, subnets = tuple(ports), sorted(exposed, key=lambda subnet: (subnet.version, subnet))
     inside = [port for port in ports if port.is_for_containers]
     outside = [port for port in ports if not port.is_for_containers]

@@ -145,9 +145,9 @@ Edit = Fill | AddJump | RemoveJump | RemoveChain
 def forwarding_rules(bridge: str, exposed: Iterable[IPNetwork], segments: Iterable[str]) -> tuple[HostRule, ...]:
     """Return the rules for forwarded packets. `segments` are the bridges of other container networks.
 
-    The other bridges matter only if a subnet is exposed. Docker protects the unpublished ports of its containers only
-    by the policy of FORWARD, so weave must not accept packets for other container networks. The host's own rules filter
-    those packets.
+    The other bridges matter only if external hosts may reach a container subnet (`exposed`). Docker protects the
+    unpublished ports of its containers only by the policy of FORWARD, so weave must not accept packets for other
+    container networks. The host's own rules filter those packets.
     """
     subnets = sorted(exposed, key=lambda subnet: (subnet.version, subnet))
     return (

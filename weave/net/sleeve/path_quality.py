@@ -6,7 +6,7 @@
 Both paths are measured simultaneously by pairs of equal probes, called *trials*. A trial counts against a path if only
 that path lost its probe. If both probes were lost, a peer was busy or the whole network failed. Hysteresis between the
 thresholds for leaving and for returning keeps a path from flapping. Loss takes precedence over latency. This module
-only evaluates the paths; `trials` determines which end decides.
+only evaluates the paths; the module `trials` determines which of the two peers switches the path.
 """
 
 from collections import deque
@@ -51,7 +51,7 @@ class _Pair:
 
 
 def _is_lost_alone(path: PathKind) -> Callable[[tuple[float | None, float | None]], bool]:
-    """Return a predicate that matches the probe pairs in which only this path's probe was lost."""
+    """Return a predicate on two simultaneous probes, one per path: true if only the probe on `path` was lost."""
     return lambda pair: pair[path] is None and pair[1 - path] is not None
 
 
@@ -167,7 +167,7 @@ class PathComparison:
         return self._sent_at + interval_s
 
     def should_switch(self, now: float) -> bool:
-        """Return whether to switch to the other path."""
+        """Return whether to switch from the direct path to the relayed path, or back."""
         if self.is_relayed:
             return self._is_lossier(PathKind.RELAYED) or (now >= self._holddown_until and self._has_recovered())
         is_bad = self._should_leave_direct()

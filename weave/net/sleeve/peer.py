@@ -171,7 +171,7 @@ class Peer:
         return [inbox for inbox in (self.current, self.previous, *self.pending) if inbox is not None]
 
     def candidates(self) -> tuple[Address, ...]:
-        """Return the peer's addresses in the order to try: the current address, NAT hints, configured addresses."""
+        """Return the peer's addresses in the order to try: current, learned for NAT hole punching, configured."""
         known: Iterable[Address | None] = (self.address, *self.hints, *self.config.addresses)
         return tuple(dict.fromkeys(location for location in known if location is not None))[:limits.MAX_CANDIDATES]
 
@@ -204,7 +204,8 @@ class Peer:
     def confirmed(self, inbox: Inbox) -> list[Inbox]:
         """Record that the peer has used a pending session; remove and return the older pending sessions.
 
-        Newer pending sessions are kept, because the peer may have initiated them while this datagram was in transit.
+        Newer pending sessions are kept, because the peer may have initiated them while its datagram for this session
+        was in transit.
         """
         at = self.pending.index(inbox)
         dropped = self.pending[:at]
@@ -275,7 +276,7 @@ class Peer:
         return min(due, self.current.session.rekey_at)
 
     def status(self) -> PeerStatus:
-        """Return the state of the path, for the router's status."""
+        """Return the state of the path to this peer, for the sleeve's status report to the router."""
         is_up = self.is_established and self.probes.lost_in_row < limits.PROBES_LOST
         measured = (self.comparison.quality_of(path) if self.relay is not None else None for path in PathKind)
         return PeerStatus(self.config.name, is_up, None if self.relay is not None else self.address,

@@ -74,7 +74,7 @@ class Process:
         self._poll.register(self._control_socket.fileno(), select.EPOLLIN)
 
     def run(self) -> None:
-        """Run until the router sends `Quit`, or until the timeout for a router connection expires."""
+        """Run until the router sends `Quit`, or until no router has been connected for too long."""
         while self._is_running:
             self._handle(self._wait(self._next_deadline()), time.monotonic())
         self._close()

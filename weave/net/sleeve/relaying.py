@@ -18,7 +18,7 @@ LOSSY = 0.05
 
 
 class Relaying:
-    """Maps addresses, and the ids in the relay header, to peers."""
+    """Finds a peer by its UDP address or by its id in a relay header, and routes relayed datagrams."""
 
     def __init__(self, own_key: Key, peers: Mapping[str, Peer], refused: Counter[str]) -> None:
         self._short = short(own_key)
@@ -37,13 +37,13 @@ class Relaying:
         self._by_short.pop(peer.short, None)
 
     def note_address(self, address: Address, peer: Peer) -> None:
-        """Map an address to its peer; prune stale addresses when the table exceeds its limit."""
+        """Record which peer sends from this address; prune stale addresses if too many are recorded."""
         self._at[address] = peer
         if len(self._at) > 2 * limits.MAX_PEERS:
             self._at = {other.address: other for other in self._peers.values() if other.address is not None}
 
     def sending(self, peer: Peer, datagram: bytes, address: Address) -> SendDatagram | None:
-        """Return the effect that sends a datagram directly or through a relay; None if the relay is unreachable."""
+        """Return a request to send a datagram directly or through a relay; None if the relay is unreachable."""
         name = relay_of(address)
         if name is None:
             return SendDatagram(datagram, address)
@@ -59,7 +59,7 @@ class Relaying:
         return RELAY_HEAD.pack(Kind.RELAYED, 1, peer.short, self._short), relay.address
 
     def take(self, data: bytes, address: Address) -> tuple[bytes, Address] | SendDatagram | None:
-        """Decapsulate a relayed datagram for this host, or return the effect that forwards it; None to drop it."""
+        """Decapsulate a relayed datagram for this host, or return a request to forward it; None to drop it."""
         where = self.route(data, address)
         if where is None:
             return None
@@ -69,11 +69,11 @@ class Relaying:
         return SendDatagram(RELAY_HEAD.pack(Kind.RELAYED, hops - 1, to, origin) + data[RELAY_BYTES:], where)
 
     def route(self, data: bytes, address: Address, count: int = 1) -> Address | None:
-        """Return the next hop of a relayed datagram: `via(relay)` if it is addressed to this host, None to drop it.
+        """Return the next hop of a relayed datagram; None to drop the datagram.
 
-        `data` holds the relay header that all `count` datagrams share, and at least one more byte. The source address
-        must belong to an authenticated peer. A datagram is forwarded only if its relay header names that peer as the
-        origin.
+        For a datagram that is addressed to this host, return the pseudo-address of the path through its relay. `data`
+        holds the relay header that all `count` datagrams share, and at least one more byte. The source address must
+        belong to an authenticated peer. A datagram is forwarded only if its relay header names that peer as the origin.
         """
         sender = self._at.get(address)
         if len(data) <= RELAY_BYTES or sender is None or sender.address != address or data[RELAY_BYTES] == Kind.RELAYED:

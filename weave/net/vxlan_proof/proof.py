@@ -1,9 +1,9 @@
 """Use probes to determine which peers are reachable over unencrypted VXLAN. No I/O.
 
-Unlike an encrypted tunnel, plain VXLAN is used before it is proven, because it nearly always works. The router stops
-using it when probes are lost, or when the peer reports lost probes, and resumes once both ends have proven the path. A
-path that was broken before this router restarted counts as broken until it is proven. With many peers, each peer is
-probed less often.
+Unlike an encrypted tunnel, plain VXLAN is used before probes have verified the path, because it nearly always works.
+The router stops using it when probes are lost, or when the peer reports lost probes, and resumes once both ends have
+verified the path. A path that was broken before this router restarted counts as broken until it is verified. With many
+peers, each peer is probed less often.
 """
 
 from collections.abc import Callable, Collection, Mapping

@@ -29,7 +29,7 @@ BURST = 64
 
 
 class VxlanProver:
-    """Own the sockets of one network namespace, and the `VxlanProof` that uses them."""
+    """Owns the VXLAN probe sockets of one network namespace, and the state machine (`VxlanProof`) that uses them."""
 
     def __init__(self, config: DatapathConfig, proof: VxlanProof, inbox: socket.socket,
                  outlets: Mapping[int, socket.socket]) -> None:
@@ -46,7 +46,7 @@ class VxlanProver:
     @classmethod
     @asynccontextmanager
     async def open(cls, config: DatapathConfig, *, netns: int | None = None) -> AsyncIterator["VxlanProver"]:
-        """Open the sockets in the network namespace `netns`, or in that of this process."""
+        """Open the VXLAN probe sockets in the network namespace `netns` (None: the namespace of this process)."""
         proof = VxlanProof(config.peer, config.vni, secrets.token_bytes)
         with ExitStack() as stack:
             try:
@@ -74,7 +74,7 @@ class VxlanProver:
         return self._proof.broken
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Probe until cancelled."""
+        """Probe the VXLAN paths to the peers, and answer the peers' probes, until cancelled."""
         task_status.started()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._receive)

@@ -58,7 +58,7 @@ class ControlSocket:
         return self._server.fileno()
 
     def accept(self) -> int | None:
-        """Accept a router's connection and send the initial messages; return the descriptor."""
+        """Accept a router's connection and send the sleeve's configuration and version; return the socket's fd."""
         try:
             sock, _ = self._server.accept()
         except OSError:

@@ -84,7 +84,7 @@ def _run(unit: memoryview, start: int, stride: int) -> tuple[int, _Family | None
 
 
 def _is_plain(family: _Family, fields: tuple[bytes, ...], size: int) -> bool:
-    """Return whether a frame is an ordinary UDP datagram with this payload size."""
+    """Return whether a frame is unfragmented UDP with `size` payload bytes, and no IP options or extension headers."""
     _, _, first, length, second, _, udp_length = fields
     if first[_TYPE] != family.ethertype or udp_length != _two(size + _UDP_BYTES):
         return False

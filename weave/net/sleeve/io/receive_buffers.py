@@ -167,7 +167,7 @@ class ReceiveBuffers(Area):
         return names == names[:NAME_BYTES] * count
 
     def joined_size(self, at: int) -> int:
-        """Return the GRO segment size of a slot; the full length if the slot has a single datagram."""
+        """Return the GRO segment size of the data in receive buffer `at`; the full length for a single datagram."""
         control = at * CONTROL_BYTES // 4
         has_size = self._control_lengths[at] >= _MIN_CONTROL_BYTES and self._controls[control + 3] == UDP_GRO
         return self._controls[control + 4] if has_size else self._lengths[at]
@@ -188,7 +188,7 @@ class ReceiveBuffers(Area):
         return not any(self._lengths[later] > self.size for later in range(at + limits.SPILLS, end, limits.SPILLS))
 
     def move(self, at: int, count: int) -> None:
-        """Move `count` datagrams to the first slots."""
+        """Move `count` datagrams from buffer slot `at` to the start of the receive buffers."""
         if at:
             self.headers[:count * HEADER_BYTES] = self.headers[at * HEADER_BYTES:(at + count) * HEADER_BYTES]
             self.payload[:count * self.room] = self.payload[at * self.room:(at + count) * self.room]

@@ -1,7 +1,7 @@
 """Processes relayed datagrams in bursts: forwards transit traffic, and decrypts traffic for this host. Hot path.
 
-    headers  [ r ][ r ]...              r: the first 16 bytes of each relay header
-    payload  [ r h0 c0 ][ r h1 c1 ]...  r: the relay header's last 4 bytes; h, c: a fragment's header and ciphertext
+    headers  [ a ][ a ]...              a: the first 16 bytes of each relay header
+    payload  [ b h0 c0 ][ b h1 c1 ]...  b: the relay header's last 4 bytes; h, c: a fragment's header and ciphertext
 
 Datagrams from one sender with the same relay header are checked, forwarded and reassembled together. All other
 datagrams are left untouched for the caller, which handles them one by one.

@@ -1,4 +1,4 @@
-"""The sleeve's handshake: Noise IKpsk2 in two datagrams, with MACs that reject unknown hosts cheaply. No I/O.
+"""The sleeve's handshake: Noise IKpsk2 in two datagrams. Authentication tags reject unknown hosts cheaply. No I/O.
 
 Peers learn each other's static keys from gossip, so a session takes one round trip and needs no control connection
 between the two. The authentication tag of the first message shows which password the initiator uses, and the responder
@@ -54,7 +54,7 @@ class Opened:
 
 def initiate(static: KeyPair, receiver: Key, psk: bytes, *, local: int, ephemeral: bytes, cookie: bytes | None,
              now: float) -> Initiation:
-    """Start a handshake; `ephemeral` must never be used again."""
+    """Start a handshake. The ephemeral private key (`ephemeral`) must never be used again."""
     state = HandshakeState(PROTOCOL, initiator=True, prologue=PROLOGUE, static=static, ephemeral=ephemeral,
                            psks=[psk], remote_static=receiver)
     body = INITIATION_HEAD.pack(Kind.INITIATION, local) + state.write_message()

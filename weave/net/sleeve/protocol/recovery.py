@@ -64,7 +64,7 @@ class Recovery:
             self.gaps.setdefault(counter, Gap(now, now))
 
     def due(self, now: float, rtt_s: float) -> list[MissingUnit]:
-        """Return the frame batches whose retransmission to request now, limited to one NACK message."""
+        """Return the missing frame batches to request now, at most as many as fit into one NACK message."""
         for counter, unit in self._reassembly.partial.items():
             if counter not in self.gaps and now >= unit.started_at + limits.NACK_TAIL_S:
                 self.gaps[counter] = Gap(now, now)

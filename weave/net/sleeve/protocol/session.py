@@ -70,7 +70,7 @@ class SleeveSession:
         return self.created_at + limits.REKEY_AFTER_S + (0.0 if self.is_initiator else limits.REKEY_GRACE_S)
 
     def needs_rekey(self, now: float) -> bool:
-        """Return whether the session has reached its rekey limit for age or for frame batches sent."""
+        """Return whether the session must be rekeyed, because it is too old or has sent too many frame batches."""
         return now >= self.rekey_at or self.sent >= limits.REKEY_AFTER_UNITS
 
     def next_unit(self) -> int:

@@ -7,8 +7,9 @@
     relayed                 0 kind · 1 hops left · 2 zeros · 4 to (8) · 12 from (8) · 20 any of the above
 
 Each field is shown as `offset name (type, or size in bytes)`. `total` and `index` number the fragments of a frame
-batch; `sender` and `receiver` are session indexes; *sealed* means encrypted and authenticated. Integers are
-little-endian. The plaintext of a control datagram starts with its type; padding at the end is ignored.
+batch; `sender` and `receiver` are session indexes; *sealed* means encrypted and authenticated. `tag 1` and `tag 2` are
+the names of two authentication tags, whose offsets are not shown. Integers are little-endian. The plaintext of a
+control datagram starts with its type; padding at the end is ignored.
 """
 
 import struct
@@ -218,7 +219,7 @@ def via(relay: str) -> Address:
 
 
 def relay_of(address: Address) -> str | None:
-    """Return the relay's name if the address is a pseudo-address from `via`; None for a direct address."""
+    """Return the relay's name from the pseudo-address of a relayed path; None for a direct address."""
     return address[0][len(_VIA):] if address[0].startswith(_VIA) else None
 
 
@@ -242,7 +243,7 @@ def records(unit: memoryview) -> Iterator[memoryview]:
 
 
 def record_end(unit: memoryview, at: int) -> int:
-    """Return the end offset of a record; raise `SleeveError` if the record is truncated."""
+    """Return the end offset of the frame at offset `at` of a frame batch; raise `SleeveError` if it is truncated."""
     end = at + RECORD_HEAD
     if end <= len(unit):
         end += _record_length(unit, at)[0]
