@@ -23,7 +23,7 @@ MAX_WAITING = 256
 
 
 def check_changes(changes: Sequence[Change]) -> None:
-    """Raise `ChangeRefused` unless every change is well formed and the set is within the limits."""
+    """Raise `ChangeRefused` if a change is malformed, or if `changes` exceeds the limit on count or total size."""
     if len(changes) > MAX_CHANGES:
         raise _refused(f"the change set has {len(changes)} changes, which is over the limit of {MAX_CHANGES}")
     total = sum(_checked_size(change) for change in changes)

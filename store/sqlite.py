@@ -192,7 +192,7 @@ async def open_store(path: Path, *, contents: str = UNNAMED_CONTENTS) -> AsyncIt
 
 
 def _execute(database: Database, requests: Sequence[_Request]) -> list[_Callback]:
-    """Run all commits in one transaction, then all reads; return the callbacks that deliver the replies."""
+    """Store all change sets in one transaction, then run the reads; return the callbacks that deliver the replies."""
     commits = [request for request in requests if isinstance(request, _Commit)]
     reads = [request for request in requests if isinstance(request, _Read)]
     outcomes = _commit_all(database, commits)

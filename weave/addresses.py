@@ -91,7 +91,7 @@ def parse_network(text: str) -> IPNetwork:
 
 
 def parse_interface(text: str) -> IPInterface:
-    """Parse an address in CIDR notation (`10.32.0.1/12`); raise `LocalError` without a prefix."""
+    """Parse an address in CIDR notation (`10.32.0.1/12`); raise `LocalError` if it is invalid or has no `/LENGTH`."""
     if "/" not in text:
         raise LocalError(f"{text!r} lacks a prefix length; write it like 10.32.0.1/12")
     try:

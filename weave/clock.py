@@ -47,7 +47,7 @@ class Timer:
             await trio.sleep_forever()
 
     def update(self) -> None:
-        """Read the deadline again, and reschedule the timer without waking the sleeping task."""
+        """Call the `deadline` callback again, and reschedule the timer without waking the sleeping task."""
         self._scope.deadline = self._deadline()
 
 

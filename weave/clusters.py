@@ -48,10 +48,10 @@ def check_cluster_name(name: str) -> str:
 
 
 def free_range(wanted: IPNetwork, network: IPNetwork, taken: Sequence[IPNetwork]) -> IPNetwork | None:
-    """Return a subnet of `network` that overlaps no range in `taken`, preferably of the same size as `wanted`.
+    """Return a free IP range for a cluster: a subnet of `network` that overlaps no range in `taken`.
 
-    The result is at most half of `network`, so that other clusters can join. Return None if no free subnet is large
-    enough.
+    The range has the size of `wanted` if possible, but is at most half of `network`, so that other clusters can join.
+    Return None if no free subnet is large enough.
     """
     shortest = max(wanted.prefixlen, network.prefixlen + 1)
     longest = max(shortest, network.max_prefixlen - (MIN_FREE_ADDRESSES - 1).bit_length())

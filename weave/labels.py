@@ -32,7 +32,7 @@ Labels = Mapping[str, str]
 
 
 def pod_of(labels: Labels) -> tuple[str, str] | None:
-    """Return namespace and name of the pod that a container belongs to; None if the container is not a pod."""
+    """Return the namespace and name of a container's pod; None if the container's labels name no pod."""
     namespace, name = labels.get(POD_NAMESPACE), labels.get(POD_NAME)
     return (namespace, name) if namespace and name else None
 
@@ -75,12 +75,12 @@ def parse_labels(texts: Iterable[str]) -> dict[str, str]:
 
 
 def is_value(value: str, longest: int = MAX_VALUE_CHARACTERS) -> bool:
-    """Return whether this is a valid label value."""
+    """Return whether `value` has the syntax of a Kubernetes label value, with at most `longest` characters."""
     return not value or (len(value) <= longest and _WORD.fullmatch(value) is not None)
 
 
 def is_key(key: str) -> bool:
-    """Return whether this is a valid label key."""
+    """Return whether `key` has the syntax of a Kubernetes label key."""
     prefix, slash, name = key.rpartition("/")
     return (len(name) <= _MAX_NAME_CHARACTERS and bool(_WORD.fullmatch(name))
             and (not slash or bool(_PREFIX.fullmatch(prefix))))

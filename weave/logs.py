@@ -1,8 +1,8 @@
 """Write the log to standard error: one event per line, as `key=value` or as JSON.
 
 A line is written as `log.info("connection up", extra=fields(peer=..., address=...))`; the message says what happened,
-the fields identify the peer or container. `RateLimit` passes a burst of a repeated event and counts the rest.
-Lines for systemd's journal begin with their priority, so that `journalctl -p warning` finds them (sd-daemon(3)).
+the fields identify the peer or container. `RateLimit` logs the first few repeats of an event and counts the rest. Lines
+for systemd's journal begin with their priority, so that `journalctl -p warning` finds them (sd-daemon(3)).
 """
 
 import json

@@ -59,7 +59,7 @@ class Bursts:
     def receive(self, now: float = 0) -> Iterator[tuple[int, bytes, str]]:
         """Receive a batch of datagrams; for each one without a cached reply, yield its index, payload and source.
 
-        Raise `OSError` if the socket fails.
+        Datagrams with a reply in the C cache are answered from that cache. Raise `OSError` if the socket fails.
         """
         queries, descriptor = self._queries, self._sock.fileno()
         if self._prebuilt is None:

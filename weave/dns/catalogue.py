@@ -273,8 +273,8 @@ class Catalogue:
         """Resolve a name in the weave domain to its reachable addresses within the Docker `networks`.
 
         If no address is found, try the name as NAME.NETWORK, such as `db.shop_back`. `named` lists the allowed values
-        of NETWORK. If `named` is None, any NETWORK is allowed, and the joined clusters are searched last, provided that
-        `networks` includes `COMMON`.
+        of NETWORK; None allows any network. The joined clusters are searched last, and only if `named` is None and
+        `networks` includes `COMMON`, the network of all containers that are not in an isolated Docker network.
         """
         found = self._preferred(
             [(owner, address) for owner, address in self._live(name) if self.network_of(address) in networks])
@@ -356,7 +356,7 @@ class Catalogue:
         return any(is_reverse or self.network_of(entry.address) == COMMON for entry in entries)
 
     def _sets(self, name: Labels, zone: Labels) -> dict[int, tuple[bytes, ...]]:
-        """Return a name's RRsets in wire format, keyed by record type. An ANY query gets the first RRset."""
+        """Return a name's RRsets in wire format, keyed by record type. Their order matters: ANY gets only the first."""
         sets: dict[int, tuple[bytes, ...]] = {}
         if name == zone:
             sets = {rtypes.SOA: (self.soa(),), rtypes.NS: (wire_of(self.name_server),)}

@@ -109,6 +109,10 @@ def _network6(digits: Labels) -> IPNetwork | None:
 
 
 def reverse_apex_depth(served: IPNetwork) -> int:
-    """Return the label count of a subnet's reverse zones: the prefix length, rounded up to an octet or nibble."""
+    """Return the number of labels in the names of a subnet's reverse zones.
+
+    A name has one label per octet (IPv4) or nibble (IPv6) of the prefix, rounded up, and two labels for `in-addr.arpa`
+    or `ip6.arpa`.
+    """
     step = 8 if served.version == 4 else 4
     return 2 + -(-served.prefixlen // step)

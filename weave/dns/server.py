@@ -85,7 +85,7 @@ class DnsServer:
         self._changed.set()
 
     def set_rewritten(self, is_rewritten: bool) -> None:
-        """Record whether nftables redirects `port` to `listen_port`. Without that redirect, both ports are bound."""
+        """Record whether nftables redirects `DnsConfig.port` to `DnsConfig.listen_port`; if not, bind both ports."""
         if is_rewritten != self._is_rewritten:
             self._is_rewritten = is_rewritten
             self._changed.set()

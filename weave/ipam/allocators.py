@@ -39,7 +39,7 @@ class Allocators:
                     for range_, subnet in default_subnets.items()}, before_request)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run all allocators until cancelled; report as started when all have read the store."""
+        """Run all allocators until cancelled; signal readiness once every allocator has loaded its stored state."""
         async with trio.open_nursery() as nursery:
             for service in self._services.values():
                 await nursery.start(service.run)

@@ -156,7 +156,7 @@ class IpamCore(IpamStatus):
         return self.resync(now) if now - self.deadline() > SUSPENDED_S else self._finish(now)
 
     def deadline(self) -> float:
-        """Return the time to call `tick` next."""
+        """Return the time at which `tick` must next be called."""
         startup_sync = self.startup_sync.deadline(may_request=self._member is not None and bool(self.reachable))
         if self._member is None:
             return min(startup_sync, self.bootstrap.deadline(self.startup_sync.is_done))

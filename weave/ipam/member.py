@@ -70,7 +70,7 @@ class RingMember:
             initial, EntryKeys(core.address_range), core.bootstrap, core.space, outbox)
 
     def start(self, now: float) -> None:
-        """Resume after a restart: quarantine the taken-over ranges again, and gossip this peer's address ranges."""
+        """Resume after a restart: quarantine the ranges taken over from dead peers, and gossip this peer's ranges."""
         self.takeovers.quarantine_taken(now)
         self._advertisement.start(now)
         self.ownership.announce()
@@ -85,7 +85,7 @@ class RingMember:
         return self._startup_sync.is_done and not is_stopped
 
     def deadline(self) -> float:
-        """Return the time to call `step` next."""
+        """Return the time at which `step` must next be called."""
         deadline = min(self._core.space.deadline(), self.takeovers.deadline(), self.handover.deadline(),
                        self._advertisement.deadline())
         return min(deadline, self.space_requests.deadline()) if self.is_active() else deadline

@@ -1,7 +1,7 @@
 """Collects the side effects (database writes, gossip updates, messages, answers) of one allocator event.
 
-All stored rows of an event become one `Persist` at the beginning. So nothing is published, sent or answered before the
-changes that it depends on are durable.
+All database writes of an event are combined into one `Persist` effect, which is executed first. So nothing is
+published, sent or answered before the changes that it depends on are durable.
 """
 
 from collections.abc import Iterable

@@ -12,8 +12,8 @@ Weave Net used tokens: start addresses of ranges that end at the next token. But
 lacks a token would overestimate the preceding range, and two peers could own the same address. A block states its own
 size. Two rules make every partial view safe:
 
-* Only the owner of a whole block may write it: either the same block with a higher version, or a smaller block inside
-  it that contains no written block. So each new record of an address takes precedence over all earlier records.
+* A peer may write a record only for a block that it owns entirely: a higher version of an existing record, or a record
+  for a smaller block that contains no other record. So a new record of an address overrides all earlier records.
 * A peer stores a record before sending it. So a peer that transferred an address never considers itself the owner.
 
 Therefore the peer with the latest record of an address is its only owner, whatever the other peers know. Exceptions are
@@ -67,12 +67,12 @@ class Segment:
 
     @property
     def size(self) -> int:
-        """Return the number of addresses."""
+        """Return the number of addresses in the segment."""
         return self.end - self.start
 
 
 class Ring:
-    """One peer's view of the ring."""
+    """One peer's copy of the IPAM ring, which maps address blocks to the peers that own them."""
 
     def __init__(self, address_range: AddressRange, initial: InitialAllocation) -> None:
         self.address_range = address_range

@@ -168,7 +168,7 @@ class IpamService:
         return self._running().owned()
 
     def view(self) -> IpamView:
-        """Return a snapshot for status reports."""
+        """Return a snapshot of the allocator's state for status reports."""
         return self._running().view()
 
     # --- events of the mesh ----------------------------------------------------------------------------------------
@@ -248,8 +248,8 @@ class IpamService:
     async def _request(self, submit: Submit) -> IPInterface | int | None:
         """Pass a request to the allocator and wait for the result. Cancelling the wait cancels the request.
 
-        If an allocation is cancelled after the core has decided, the address stays allocated. A new request of the same
-        `ident` returns it again, and `release` frees it.
+        If an allocation is cancelled after the allocator has chosen the address, the address stays allocated. A new
+        request of the same `ident` returns that address, and `release` frees it.
         """
         return await self._answer_to(*self._submit(submit))
 
@@ -310,7 +310,7 @@ class IpamService:
                 self._perform(effect)
 
     async def _commit(self, rows: Sequence[Change]) -> None:
-        """Store rows; while the disk rejects writes, fail the affected requests and retry."""
+        """Store rows, and retry while the disk rejects writes. Requests whose results wait for the disk then fail."""
         try:
             while not await self._has_stored(rows):  # noqa: ASYNC110 - no event signals free disk space
                 await trio.sleep(FULL_RETRY_S)
@@ -390,7 +390,7 @@ class IpamService:
                 self._take(core, core.tick(trio.current_time()))
 
     def _report(self, core: IpamCore) -> float:
-        """Log the status if it has changed; return the delay until the next check, in seconds."""
+        """Log the allocator's status if it has changed; return the seconds until this method should run again."""
         now = trio.current_time()
         if now < self._reported_at + STATUS_INTERVAL_S:
             return self._reported_at + STATUS_INTERVAL_S - now

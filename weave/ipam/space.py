@@ -102,7 +102,7 @@ class Space:
         return self._announced.get(address, NO_PEERS)
 
     def announced(self) -> Iterator[tuple[int, frozenset[PeerName]]]:
-        """Yield the addresses that other hosts announce, each with the announcing peers, sorted."""
+        """Yield each address that remote peers announce as in use, with those peers, in address order."""
         for address in sorted(self._announced):
             yield address, self._announced[address]
 
@@ -120,8 +120,9 @@ class Space:
     def next_free(self, low: int, high: int, skip: Skip = nothing, *, from_top: bool = False) -> int | None:
         """Return the lowest free address between `low` and `high` (the highest with `from_top`), or None.
 
-        Each takeover flips the direction in which a range is allocated. Flipped ranges are searched last, from the
-        opposite end. Ranges that another host may also allocate from are skipped; see `last_resort`.
+        Each takeover of a range from a dead peer reverses the order in which the range is allocated. Reversed ranges
+        are searched last, from the opposite end. Ranges that another host may also allocate from are skipped; see
+        `last_resort`.
         """
         return self._choose(low, high, lambda each: skip(each) or self._shared_around(each), from_top=from_top)
 
@@ -132,7 +133,7 @@ class Space:
 
         1. Ranges taken over from a dead peer.
         2. Ranges shared with a clone (a host with a copy of the state file), searched in reverse order.
-        3. The released address that has been on hold longest.
+        3. Recently released addresses that are not yet due for reuse, oldest first.
         4. Addresses reserved for a dead peer's containers.
         """
         found = self._choose(low, high, lambda each: skip(each) or self._copied.around(each), from_top=from_top)
@@ -165,7 +166,8 @@ class Space:
 
         The result is the largest CIDR block that leaves this peer at least half of its free addresses in the interval.
         If only one address is free, that address is granted. Ties go to the highest block, because allocation starts at
-        the lowest address. A range that a clone or a previous owner may still allocate from is granted last.
+        the lowest address. A range is granted last if another host may still allocate from it: its previous owner, or a
+        host with a copy of this peer's state file.
         """
         most = max(1, self.free.count(low, high) // 2)
         free = [(segment, start, end) for segment in segments

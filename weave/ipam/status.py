@@ -1,6 +1,6 @@
 """The state of an allocator, and its status as `weave status ipam` shows it.
 
-States that Weave Net also had keep Weave Net's text, because scripts may match it.
+If Weave Net had the same state, the status text is the same as in Weave Net, because scripts may match the text.
 """
 
 from collections import Counter
@@ -67,7 +67,7 @@ class IpamStatus:
                 for segment in segments for block in blocks_between(segment.start, segment.end)]
 
     def name(self, peer: PeerName) -> str:
-        """Return the nickname and the name of a peer, for messages."""
+        """Format a peer for messages: `nickname (name)`, or only the name if the nickname is unknown."""
         nickname = self.nicknames.get(peer)
         return f"{nickname} ({peer})" if nickname else peer
 
@@ -86,7 +86,7 @@ class IpamStatus:
         return WAITING if self.startup_sync.is_done else SYNCING
 
     def view(self) -> IpamView:
-        """Return a snapshot for status reports."""
+        """Return a snapshot of the allocator's state for status reports."""
         pending = self.address_requests.pending.values()
         return IpamView(
             status=self.status(),
@@ -184,7 +184,7 @@ class IpamStatus:
             yield self._unowned(address, ownership.ring.at(address).owner)
 
     def _unowned(self, address: int, owner: PeerName) -> str:
-        """Describe an address that is allocated here but owned by another peer, with the fix."""
+        """Describe an address that is allocated here but owned by another peer, and how the conflict is resolved."""
         allocation = self.space.allocation(address)
         assert allocation is not None, "only allocated addresses are listed as unowned"
         what = f"{self.address_range.address(address)} of {allocation.ident}"

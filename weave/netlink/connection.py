@@ -1,8 +1,8 @@
 """Send netlink requests and wait for the kernel's replies, for a limited time.
 
 rtnetlink does its work inside `sendmsg`, and the reply is ready when that call returns. So a blocking call in a trio
-task takes microseconds, while a pass through the event loop takes fifty. Use a thread for requests that may hold the
-rtnl lock for long, such as removing a veth device. Only one thread at a time may use a connection.
+task takes a few microseconds, while a pass through the event loop takes 50 microseconds. Use a thread for requests that
+may hold the rtnl lock for long, such as removing a veth device. Only one thread at a time may use a connection.
 
 A batch requests one acknowledgement, for its last message. Errors are reported for each message. A socket stays in the
 network namespace in which it was created.
@@ -154,7 +154,7 @@ class Netlink:
             raise NetlinkFailure(text, error.code, error.reason)
 
     def attempt(self, messages: Sequence[Message]) -> list[BatchError]:
-        """Execute all messages in order and return the errors."""
+        """Execute all messages in order, even after an error; return a `BatchError` for each rejected message."""
         errors: list[BatchError] = []
         for start in range(0, len(messages), BATCH_MESSAGES):
             errors += self._attempt_batch(messages[start:start + BATCH_MESSAGES], start)
@@ -213,9 +213,10 @@ class Netlink:
         return bodies, interrupted
 
     def pieces(self, message: Message, subject: str) -> Iterator[tuple[list[bytes], bool]]:
-        """Yield the replies of a dump in batches. A flag on each batch shows whether the dump is inconsistent.
+        """Yield the replies of a dump in batches, each with a flag that is True if the kernel set NLM_F_DUMP_INTR.
 
-        Other tasks may run between two batches, but may not use this connection. An interrupted dump may lack entries.
+        The flag means that the kernel's state changed during the dump, so the dump may lack entries. Other tasks may
+        run between two batches, but may not use this connection.
         """
         first = self._send([message._replace(flags=message.flags | NLM_F_DUMP)], 0)
         while True:

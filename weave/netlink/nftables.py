@@ -1,7 +1,7 @@
 """Netlink messages for frequent operations on nftables: change elements, list tables, read events. No I/O.
 
     message   header | family u8 | version u8 | resource u16, network order | attributes
-    BEGIN | DELSETELEM … | NEWSETELEM … | END          one transaction, acknowledged by its last change
+    BEGIN | DELSETELEM … | NEWSETELEM … | END          one transaction; the kernel acknowledges the message before END
 
 Whole tables are loaded by `nft`, which takes at least 10 ms. These messages take 0.1 ms. Source:
 linux/netfilter/nfnetlink.h, nf_tables.h.
@@ -83,23 +83,23 @@ def transaction(removed: Sequence[Element], added: Sequence[Element]) -> list[Me
 
 
 def as_batch(changes: Sequence[Message]) -> list[Message]:
-    """Return changes as one transaction."""
+    """Wrap nftables messages in the batch delimiters that make them one transaction."""
     edge = GENERIC.pack(0, 0, NFNL_SUBSYS_NFTABLES)
     return [Message(NFNL_MSG_BATCH_BEGIN, 0, edge), *changes, Message(NFNL_MSG_BATCH_END, 0, edge)]
 
 
 def removals(elements: Sequence[Element]) -> list[Message]:
-    """Return the changes that remove elements."""
+    """Return the netlink messages that remove these elements from their nftables sets."""
     return [Message(_kind(NFT_MSG_DELSETELEM), 0, body) for body in _bodies(elements)]
 
 
 def additions(elements: Sequence[Element]) -> list[Message]:
-    """Return the changes that add elements."""
+    """Return the netlink messages that add these elements to their nftables sets."""
     return [Message(_kind(NFT_MSG_NEWSETELEM), NLM_F_CREATE, body) for body in _bodies(elements)]
 
 
 def flush_set(family: int, table: str, name: str) -> Message:
-    """Return the change that removes all elements of a set."""
+    """Return the netlink message that removes all elements of a set."""
     return Message(_kind(NFT_MSG_DELSETELEM), 0, _set_name(family, table, name))
 
 
@@ -114,7 +114,7 @@ def get_table(family: int, name: str) -> Message:
 
 
 def delete_table(family: int, name: str) -> Message:
-    """Return the change that removes a table."""
+    """Return the netlink message that deletes a table."""
     return Message(_kind(NFT_MSG_DELTABLE), 0, GENERIC.pack(family, 0, 0) + text(NFTA_TABLE_NAME, name))
 
 
@@ -130,7 +130,7 @@ def dump_rules(family: int, table: str) -> Message:
 
 
 def read_rule(body: bytes) -> RuleInfo:
-    """Decode one reply to `dump_rules`. nft stores the comment in the user data, as type, length and text."""
+    """Decode one reply to `dump_rules`. nft stores a rule's comment in the rule's user data: type, length, text."""
     found = read_attributes(body, GENERIC.size)
     data = found.get(NFTA_RULE_USERDATA, b"")
     comment = read_text(data[2:]) if data[:1] == bytes([NFTNL_UDATA_RULE_COMMENT]) else ""
@@ -174,7 +174,7 @@ def changed_table(notification: KernelReply) -> str:
 
 
 def changed_chain(notification: KernelReply) -> tuple[str, int | None]:
-    """Return the chain that a notification is about, and its hook if the notification has one."""
+    """Return the chain name in a rule or chain notification, and the chain's hook number (None if absent)."""
     found = read_attributes(notification.body, GENERIC.size)
     if notification.kind & 0xFF in (NFT_MSG_NEWRULE, NFT_MSG_DELRULE):
         return read_text(found.get(NFTA_RULE_CHAIN)), None

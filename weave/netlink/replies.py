@@ -259,7 +259,7 @@ def read_route(body: bytes) -> KernelRoute | None:
 
 
 def read_groups(body: bytes) -> Groups:
-    """Read a part of the reply to RTM_GETMDB, or a notification; skip groups that are not IP groups."""
+    """Decode a bridge's multicast groups from an RTM_GETMDB reply or an MDB notification; skip non-IP groups."""
     _, bridge = read_fixed(BRIDGE_PORT, body)
     found = read_attributes(body, BRIDGE_PORT.size)
     entries = [item for group in read_list(found.get(MDBA_MDB, b"")) for item in read_list(group)]
@@ -269,7 +269,10 @@ def read_groups(body: bytes) -> Groups:
 
 
 def _member(entry: bytes) -> tuple[int, IPAddress | None]:
-    """Read a `br_mdb_entry`: port u32, state, flags, VLAN u16, address (16 bytes), protocol in network order."""
+    """Read the port and group of a `br_mdb_entry`; the group is None unless it is an IPv4 or IPv6 address.
+
+    The layout is: port u32, state u8, flags u8, VLAN u16, address (16 bytes), EtherType u16 (big-endian).
+    """
     (port,) = read_fixed(_U32, entry)
     if len(entry) < _MEMBER_BYTES:
         raise GarbledNetlink(f"truncated bridge MDB entry: {len(entry)} bytes, expected {_MEMBER_BYTES}")

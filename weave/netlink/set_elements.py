@@ -27,7 +27,7 @@ NFTA_SET_ELEM_EXPR = 7
 
 
 class Counted(NamedTuple):
-    """One element with its counter."""
+    """An element of an nftables set, with its packet and byte counters."""
 
     key: bytes
     """The key in the kernel's encoding: each part is padded to four bytes."""
@@ -36,7 +36,7 @@ class Counted(NamedTuple):
 
 
 def read_map(body: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Decode one reply to `dump_elements` into keys and values. In an nftables set, the values are empty."""
+    """Decode one reply to `dump_elements` into (key, value) pairs. Only map elements have a non-empty value."""
     for item in read_list(read_attributes(body, GENERIC.size).get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
         element = read_attributes(item)
         key, value = (read_attributes(element.get(kind, b"")).get(NFTA_DATA_VALUE, b"")

@@ -1,6 +1,7 @@
-"""Limits for the dynamic nftables sets that replace conntrack at hooks where conntrack is unavailable.
+"""Limits for the dynamic nftables sets that track connections at hooks where conntrack is unavailable.
 
-A full set accepts no new elements, and new connections then fail. So a closed connection must expire soon.
+A full set accepts no new elements, and new connections then fail. So the element of a closed connection must expire
+soon.
 """
 
 MAX_CONNECTIONS = 262144

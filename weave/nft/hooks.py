@@ -271,5 +271,5 @@ def hook_text(table: TableName, chain: str, devices: Sequence[str] = ()) -> str:
 
 
 def tables(*owners: Owner) -> list[TableName]:
-    """Return the nftables tables that the programs in `owners` create."""
+    """Return the nftables tables that the given weave programs create."""
     return list(dict.fromkeys(table for table, _ in _BY_NAME if table.owner in owners))

@@ -49,7 +49,7 @@ class Enter(Protocol):
     """Calls a function in a network namespace."""
 
     def __call__(self, function: Callable[[], T], /) -> T:
-        """Call `function` inside the network namespace, and return its result."""
+        """Call `function` inside the network namespace that this callback enters, and return the function's result."""
 
 
 def _call(function: Callable[[], T], /) -> T:
@@ -67,7 +67,11 @@ class Nftables:
     """Owns the netfilter sockets of one network namespace. The sockets are open only while they are in use."""
 
     def __init__(self, namespace: int | None = None, enter: Enter = _call) -> None:
-        """Create the client. For another network namespace, pass its descriptor and an `Enter` callback for it."""
+        """Create the client; by default, for the network namespace of this process.
+
+        For another network namespace, pass its file descriptor, and an `enter` callback that runs a function in that
+        namespace.
+        """
         self.namespace = namespace
         self._enter = enter
         self._netlink: Netlink | None = None
@@ -153,7 +157,7 @@ class Nftables:
             netlink.transact(messages, purpose)
 
     def outline(self, table: TableName) -> Outline | None:
-        """Read a table's set names, rule counts and digest from the kernel; None if the table does not exist."""
+        """Read a table's set names, rule count per chain and stored `Table.digest`; None if the table is missing."""
         family, purpose = FAMILIES[table.family], f"read the nftables table {table}"
         with self.connected() as netlink:
             if not has_table(netlink, table):
@@ -194,7 +198,7 @@ class Nftables:
         return [element for body in bodies for element in read_map(body)]
 
     async def elements(self, table: TableName, item: NftSet, name: str) -> list[str]:
-        """Return the elements of the set or map `name`, in nft's syntax. `item.kind` selects `set` or `map`."""
+        """Return the elements of the kernel's set or map `name`, in nft's syntax. `item` is its definition."""
         if not self.keys(table, name):
             return []
         return listed_elements(await nft.list_text([item.kind, table.family, table.name, name], self.namespace))
@@ -220,7 +224,7 @@ class Nftables:
 
 
 def _dump(netlink: Netlink, request: Message, purpose: str) -> list[bytes]:
-    """Return the answers to a dump request; none if the table or set does not exist."""
+    """Return the replies to a dump request; an empty list if the table or set does not exist."""
     try:
         return netlink.dump(request, purpose)
     except NetlinkFailure as exc:

@@ -42,9 +42,10 @@ class ManagedTable:
                  impact: str, advice: str = ADVICE, debounce_s: float = 0.0, kernel: Nftables | None = None) -> None:
         """Set up the management of these nftables tables. The kernel is not changed until `run` or `apply`.
 
-        The callback `desired` returns the tables that should exist; the other tables in `tables` are deleted. While
-        `desired` returns None, the tables of the previous router process are left unchanged. `name`, `impact` and
-        `debounce_s` are passed to the `Reconciler`. `advice` is appended to the error message if a load fails.
+        `tables` names all managed tables. The callback `desired` returns the tables that should exist; a managed table
+        that the callback omits is deleted. While `desired` returns None, the tables of the previous router process are
+        left unchanged. `name`, `impact` and `debounce_s` are passed to the `Reconciler`. `advice` is appended to the
+        error message if a load fails.
         """
         self.reconciler = Reconciler(name, self._reconcile, impact=impact, debounce_s=debounce_s)
         self.on_applied: Callable[[], None] = lambda: None
@@ -93,7 +94,7 @@ class ManagedTable:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Detect table changes by other programs during the `with` block, for calls of `apply` before `run` starts."""
+        """Detect table changes by other programs during the `with` block. Use this to call `apply` before `run`."""
         with self.kernel.subscribed(self._notified):
             self._must_verify = True
             yield
@@ -108,9 +109,10 @@ class ManagedTable:
     def update_elements(self, transaction: Sequence[Message]) -> None:
         """Add or delete set elements immediately, through netlink.
 
-        This is meant for sets in the modes `Updates.NETLINK` and `Updates.DYNAMIC`. In the mode `Updates.DECLARED`, the
-        caller may only add elements that the next reconcile would add anyway. The `desired` callback must already
-        return the changed state. If the table is missing or has an unexpected structure, the reconciler reloads it.
+        This is meant for sets that are updated by netlink (`Updates.NETLINK`) or by the kernel (`Updates.DYNAMIC`). To
+        a set that the reconciler updates (`Updates.DECLARED`), the caller may only add elements that the next reconcile
+        would add anyway. The `desired` callback must already return the changed state. If the table is missing or has
+        an unexpected structure, the reconciler reloads it.
         """
         if self._replay is not None:
             self._replay.append(transaction)
@@ -196,7 +198,10 @@ class ManagedTable:
         return True
 
     async def _load(self, desired: Desired, loaded: Desired, damaged: set[TableName]) -> bool:
-        """Update the tables incrementally, or replace them. Return whether sets were refilled from `desired`."""
+        """Bring the kernel's tables to the `desired` state: incrementally if possible, otherwise by replacing them.
+
+        Return True if set elements may have been overwritten with those of `desired`, rather than updated one by one.
+        """
         text, is_refilled = "", False
         for name, table in desired.items():
             is_known = name in loaded and name not in damaged
@@ -218,7 +223,7 @@ class ManagedTable:
         return is_refilled
 
     async def _replacement(self, table: Table) -> str:
-        """Return the commands that replace a table unconditionally, preserving its dynamic set elements."""
+        """Return the commands that delete and recreate a table, and restore the elements of its dynamic sets."""
         text, actual = replacement(table), self.kernel.outline(table.name)
         for item, source in dynamic_sources(table, actual) if actual else ():
             try:

@@ -27,7 +27,10 @@ Json = Mapping[str, object]
 
 
 def require_nft(purpose: str, *, elsewhere: bool = False) -> None:
-    """Raise `EnvironmentFailure`, naming `purpose`, if `nft` is missing. `elsewhere` also requires `nsenter`."""
+    """Raise `EnvironmentFailure` if `nft` is not installed; the message says that weave needs it to `purpose`.
+
+    Set `elsewhere` if `nft` will run in another network namespace; `nsenter` must then be installed too.
+    """
     for program in ("nft", "nsenter") if elsewhere else ("nft",):
         if shutil.which(program) is None:
             raise EnvironmentFailure(f"{program} is not installed; weave needs it to {purpose}; "
@@ -55,7 +58,7 @@ async def load(text: str, namespace: int | None, purpose: str, advice: str, *, d
 
 @cache
 def is_in_user_namespace() -> bool:
-    """Return whether this process runs in a child user namespace, as in a rootless lab."""
+    """Return whether this process runs in a child user namespace, as in a rootless container."""
     try:
         return Path("/proc/self/uid_map").read_text().split() != ["0", "0", "4294967295"]
     except OSError:

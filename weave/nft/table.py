@@ -100,7 +100,7 @@ class Outline:
     """The comment in the chain `revision`."""
 
     def matches(self, table: Table) -> bool:
-        """Return whether the kernel's table has the same set names, rule counts and digest as `table`."""
+        """Return whether the kernel's table matches `table` in set names, rules per chain and `Table.digest`."""
         counts = {chain.name: len(chain.rules) for chain in table.chains if chain.rules} | {REVISION: 1}
         return self == Outline(frozenset(item.name for item in table.sets), counts, table.digest)
 
@@ -116,7 +116,7 @@ def rule(text: str, comment: str) -> str:
 
 
 def address_sets(name: str, addresses: Iterable[IPAddress]) -> list[NftSet]:
-    """Return one set for each IP version: `<name>4` and `<name>6`."""
+    """Split `addresses` by IP version into two nftables sets, named `<name>4` and `<name>6`."""
     members = list(addresses)
     return [NftSet(f"{name}{version}", f"type ipv{version}_addr;",
                    frozenset(str(address) for address in members if address.version == version)) for version in IP]
@@ -141,7 +141,7 @@ def replacement(table: Table) -> str:
 
 
 def refill(table: Table) -> str:
-    """Return the commands that overwrite the elements of all sets except the dynamic sets."""
+    """Return the commands that replace the kernel's set elements with those in `table`, except in dynamic sets."""
     return "".join(_refill(table.name, item) for item in table.sets if item.updates is not Updates.DYNAMIC)
 
 
@@ -164,7 +164,10 @@ def difference(loaded: Table, desired: Table) -> str:
 
 
 def dynamic_sources(table: Table, actual: Outline) -> Iterator[tuple[NftSet, str]]:
-    """Yield each dynamic set of `table` with its current name in the kernel, so that a reload can copy its elements."""
+    """Yield each dynamic set of `table` that exists in the kernel, so that a reload can copy its elements.
+
+    Each set is paired with its name in the kernel, which may be one of the set's `former_names`.
+    """
     for item in table.sets:
         source = next((name for name in (item.name, *item.former_names) if name in actual.sets), None)
         if item.updates is Updates.DYNAMIC and source is not None:

@@ -114,7 +114,7 @@ class Bootstrap:
         return initial
 
     def deadline(self, is_synced: bool) -> float:
-        """Return the time to call `step` next."""
+        """Return the time at which `step` must next be called."""
         return self.paxos.deadline() if self._may_elect(is_synced) else inf
 
     def _publish_vote(self, *, is_over: bool) -> None:

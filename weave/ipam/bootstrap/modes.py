@@ -8,14 +8,14 @@ from weave.names import PeerName
 
 @dataclass(frozen=True, slots=True)
 class Consensus:
-    """Elect the initial allocation by Paxos among `expected` peers."""
+    """The mode in which `expected` peers agree on the initial allocation by Paxos."""
 
     expected: int
 
 
 @dataclass(frozen=True, slots=True)
 class Seed:
-    """Divide the range among exactly these peers, without an election. All peers must have the same seed list."""
+    """The mode that divides the range among the peers in `names` without a vote. All peers need the same list."""
 
     names: tuple[PeerName, ...]
 

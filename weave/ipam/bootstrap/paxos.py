@@ -73,7 +73,7 @@ class Paxos:
     # --- events --------------------------------------------------------------------------------------------------
 
     def receive(self, peer: PeerName, vote: Vote) -> None:
-        """Process an elector's gossiped Paxos state. The state may be this peer's own, from before a restart."""
+        """Process a voter's gossiped Paxos state. The state may be this peer's own, from before a restart."""
         if peer != self._me:
             self._remote_votes[peer] = vote
             return
@@ -176,7 +176,7 @@ class Paxos:
         self._backoff = min(2 * self._backoff, limits.ELECTION_RETRY_MAX_S)
 
     def _wait(self, now: float) -> float:
-        """Return the delay before this peer proposes, which lets more electors join and avoids duelling proposers."""
+        """Return the delay before this peer proposes, which lets more voters join and avoids duelling proposers."""
         electors = self.electors()
         if len(electors) < self.quorum:
             return limits.ELECTION_RETRY_S  # `wake` is called when further electors appear
@@ -188,7 +188,7 @@ class Paxos:
         return wait_until - now
 
     def wake(self, now: float) -> None:
-        """Re-evaluate when to start the first ballot, after the set of electors has changed."""
+        """Re-evaluate when to start the first ballot, after the set of reachable voters has changed."""
         if self._needed_at < inf and self._ballot == NO_BALLOT:
             self._next_attempt = min(self._next_attempt, now)
 

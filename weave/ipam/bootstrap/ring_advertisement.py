@@ -31,18 +31,18 @@ class RingAdvertisement:
         self._in_holdoff = True
 
     def start(self, now: float) -> None:
-        """Start the hold-off timer, which gives other peers time to publish the initial allocation first."""
+        """Start the timer that delays gossiping the ring's initial allocation, so that other peers can do so first."""
         self._holdoff_until = now + SEED_HOLDOFF_S
 
     def publish(self, now: float) -> None:
-        """Gossip this peer's approximate free address count and the ring's initial allocation, each if it is due."""
+        """Gossip the ring's initial allocation and this peer's approximate free address count, whichever are due."""
         self._publish_initial(now)
         if now >= self._hint_due and not self._is_hint_published():
             self._hint_due = now + HINT_INTERVAL_S
             self._outbox.publish(self._keys.hint, self._hint())
 
     def deadline(self) -> float:
-        """Return the time to call `publish` next."""
+        """Return the time at which `publish` must next be called."""
         wait_until = self._holdoff_until if self._in_holdoff else inf
         return min(wait_until, inf if self._is_hint_published() else self._hint_due)
 

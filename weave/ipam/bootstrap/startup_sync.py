@@ -71,7 +71,7 @@ class StartupSync:
         return self.is_done
 
     def deadline(self, *, may_request: bool) -> float:
-        """Return the next deadline: the sync's timeout or, with `may_request`, the next request if that is earlier."""
+        """Return when the ring sync times out; with `may_request`, when its next request is due, if that is sooner."""
         if self.is_done:
             return inf
         return min(self._timeout_at, self._request_at) if may_request else self._timeout_at

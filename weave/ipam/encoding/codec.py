@@ -56,7 +56,7 @@ def decode_names(value: object) -> tuple[PeerName, ...]:
 
 
 def decode_network(value: object, address_range: AddressRange) -> IPNetwork:
-    """Decode the range of a ring, which must have the allocator's address family."""
+    """Decode the CIDR that an IPAM ring divides among its peers; it must have the allocator's address family."""
     try:
         network = parse_network(wire.expect_str(value, "range", most=MAX_NETWORK_CHARS))
     except LocalError as exc:
@@ -122,7 +122,7 @@ def encode_vote(network: IPNetwork, vote: Vote) -> bytes:
 
 
 def decode_vote(address_range: AddressRange, data: bytes) -> tuple[IPNetwork, Vote]:
-    """Decode an elector's vote and the range it applies to; raise `RemoteError` if the vote is inconsistent."""
+    """Decode a voter's Paxos state and its IPAM range; raise `RemoteError` if the state contradicts itself."""
     network, expected, wants, promised, accepted, value = fields(wire.unpack(data), "vote", 6)
     vote = Vote(
         wire.expect_int(expected, "expected peers", 1, MAX_SEED_PEERS), wire.expect_bool(wants, "wants"),

@@ -2,10 +2,10 @@
 
     t <address> <prefix length>   a range of the ring         [ring id, owner, version, writer]
     seed<family>                  the initial allocation      [range, names]
-    paxos<family>                 the state of an elector     [range, expected, wants, promised, accepted, value]
+    paxos<family>                 the state of a voter        [range, expected, wants, promised, accepted, value]
     wish<family>                  a non-voter requests a ring [range]
     free<family>                  a peer's free space         [ring id, bits]
-    joining<family>               a peer dials another ring   []
+    joining<family>               connects to another ring    []
 
 The columns are the key, its meaning and its value. In a Paxos entry, `expected` is the configured number of voters, and
 `wants` says whether requests are waiting for the ring. `bits` is the bit length of the free address count.

@@ -1,7 +1,7 @@
 """Validates requests for addresses, serves them from local space, and queues those that must wait.
 
-Serving a request changes the space and the stored rows together. The answer is sent when the rows are durable. Requests
-are idempotent.
+Serving a request marks the address as allocated in memory, and queues the matching database write. The answer is sent
+when the rows are durable. Requests are idempotent.
 """
 
 from collections.abc import Collection, Iterator
@@ -117,7 +117,7 @@ class AddressRequests:
         return AddressTaken(f"{spec.claimed.ip} is in use by {allocation.ident}, on this host")
 
     def serve(self, spec: AddressRequest) -> Outcome:
-        """Serve a request from this peer's address ranges; return None if that is not possible now."""
+        """Allocate the requested address from this peer's ranges, and return it; None if the request must wait."""
         if spec.claimed is not None:
             is_local = spec.low in self._space.owned and not self._space.is_quarantined(spec.low)
             return self.take(spec, spec.low) if is_local else None

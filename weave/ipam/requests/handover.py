@@ -43,7 +43,7 @@ class _HandoverState:
 
 
 class Handover:
-    """Transfers this peer's address ranges to a successor. The callback `end` reports the result to the caller."""
+    """Transfers this peer's address ranges to a successor, and passes the result to the callback `end`."""
 
     def __init__(self, me: PeerName, ownership: Ownership, rng: "Random", send: Send, end: End) -> None:
         self.is_leaving = False
@@ -55,7 +55,7 @@ class Handover:
         self._handover: _HandoverState | None = None
 
     def start(self, request: int, ring_peers: Iterable[PeerName], now: float) -> None:
-        """Start handing this peer's ranges to a successor. Finish at once if there are no ranges or no candidates."""
+        """Start handing this peer's ranges to one of `ring_peers`; finish at once if there is no range or no peer."""
         if self._handover is not None:
             self._end(self._handover.request, 0)
         self.is_leaving = True
@@ -68,7 +68,10 @@ class Handover:
                                         set(candidates))
 
     def answered(self, peer: PeerName, nonce: int, *, stays: bool) -> bool:
-        """Record a candidate successor's reply; return False if no request to that peer is pending."""
+        """Record a candidate successor's reply to the `ViewRequest`; return False if no reply was expected.
+
+        `stays` is False if the candidate is also leaving the network.
+        """
         handover = self._handover
         if handover is None or handover.nonce != nonce or peer not in handover.waiting:
             return False
@@ -99,7 +102,7 @@ class Handover:
             self._send_ranges(handover)
 
     def deadline(self) -> float:
-        """Return the time to call `step` next."""
+        """Return the time at which `step` must next be called."""
         return inf if self._handover is None else min(self._handover.deadline, self._handover.resend_at)
 
     def cancel(self, request: int) -> None:
@@ -113,7 +116,10 @@ class Handover:
         return self._ownership.size_of(peer), peer
 
     def _query_candidates(self, handover: _HandoverState, now: float) -> None:
-        """Check that each candidate successor is alive by sending a `ViewRequest`, which older routers also answer."""
+        """Send a `ViewRequest` to each candidate successor that has not answered yet, to check that it is alive.
+
+        `ViewRequest` serves as the probe because routers of older weave versions also answer it.
+        """
         if now >= handover.resend_at:
             handover.resend_at = now + limits.VIEW_RESEND_S
             for peer in sorted(handover.waiting):

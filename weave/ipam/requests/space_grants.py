@@ -62,14 +62,17 @@ class SpaceGrants:
         return [ownership.ring.transfer(segment, block, peer, self._me)]
 
     def _grant_reclaim(self, peer: PeerName, request: RequestSpace) -> list[Range]:
-        """Return the ring records that give a returning peer its containers' IPs back, except IPs used elsewhere."""
+        """Return the ring records that give `peer` its containers' IPs back after its ranges were taken over.
+
+        IPs that are now in use on another host are not given back.
+        """
         if self._ownership.ring.written >= MAX_WRITTEN or request.high - request.low > MAX_RECLAIM:
             return []
         found = islice(self._unused(request.low, request.high, peer), MAX_ENTRIES_PER_MESSAGE)
         return [self._ownership.ring.transfer(segment, block, peer, self._me) for segment, block in found]
 
     def _unused(self, low: int, high: int, peer: PeerName) -> Iterator[tuple[Segment, Block]]:
-        """Yield the locally owned address blocks between `low` and `high` that `peer` may reclaim.
+        """Yield the locally owned blocks between `low` and `high` that can be returned to `peer` after a takeover.
 
         These blocks contain no IP that this host or another reachable host uses. Each block is paired with the ring
         segment that contains it.

@@ -5,8 +5,8 @@ at random and weighted by free space. After a denial or a timeout it tries the n
 it backs off exponentially, until an owner may have free space again. A late grant is still accepted, because the sender
 has already transferred the space.
 
-After a takeover, local containers may use addresses that another peer owns. These addresses are reclaimed by the same
-mechanism, with one search for each contiguous run.
+If another peer has taken over this peer's ranges, local containers may use addresses that the other peer now owns. This
+peer requests those addresses back, with one search for each contiguous run of addresses.
 """
 
 from collections import OrderedDict
@@ -81,7 +81,7 @@ class SpaceRequests:
             search.wake(now)
 
     def step(self, weigh: Callable[[Bounds], Weights], now: float) -> list[SpaceStep]:
-        """Return the next action of each search for free addresses whose timer has expired."""
+        """Advance each search for free addresses that is due; return a `SpaceStep` for each search that must act."""
         steps = []
         for bounds, search in self._searches.items():
             step = self._step(bounds, search, weigh, now)
@@ -90,7 +90,7 @@ class SpaceRequests:
         return steps
 
     def answered(self, peer: PeerName, nonce: int, *, granted: bool) -> Bounds | None:
-        """Process a peer's reply to a request for addresses; return the requested interval, or None if unknown."""
+        """Process a peer's reply to a space request; return the requested interval, or None if no request matches."""
         bounds = self._sent.pop((peer, nonce), None)
         search = None if bounds is None else self._searches.get(bounds)
         if search is None:
@@ -110,7 +110,7 @@ class SpaceRequests:
         return {peer for search in self._searches.values() for peer, is_silent in search.is_silent.items() if is_silent}
 
     def deadline(self) -> float:
-        """Return the time to call `step` next."""
+        """Return the time at which `step` must next be called."""
         return min((search.retry_at if search.queried is None else search.deadline
                     for search in self._searches.values()), default=inf)
 

@@ -41,7 +41,7 @@ class Takeover:
 
 
 class Takeovers:
-    """Takes over the ranges of dead peers. The callback `end` reports each result to the caller."""
+    """Takes over the ranges of dead peers, and passes the result of each takeover to the callback `end`."""
 
     def __init__(self, me: PeerName, ownership: Ownership, rng: "Random", send: Send, end: End) -> None:
         self._me = me
@@ -58,8 +58,8 @@ class Takeovers:
     def view_for(self, source: PeerName, query: ViewRequest) -> View | DenySpace:
         """Answer a `ViewRequest` with the known ring records, starting with those that `query.peer` owns or wrote.
 
-        The sender is either taking over the ranges of `query.peer` or syncing its own ranges. If both peers are taking
-        over the same ranges, the peer with the lower name aborts its takeover.
+        The sender is either taking over the ranges of `query.peer` or syncing its own ranges. If the sender and this
+        peer are taking over the same ranges, the peer with the lower name aborts its takeover.
         """
         for request, takeover in list(self._takeovers.items()):
             if takeover.peer == query.peer and source != query.peer:
@@ -112,7 +112,7 @@ class Takeovers:
         return sum(segment.size for segment in segments)
 
     def quarantine_taken(self, now: float) -> None:
-        """Restart the quarantine of all taken-over ranges, because the timers do not survive a router restart."""
+        """Quarantine the ranges taken over from dead peers again, because a router restart loses the timers."""
         for segment in self._ownership.segments:
             if segment.range.writer == self._me and segment.range.version:
                 self._ownership.space.quarantine(segment.start, segment.end, now + limits.TAKEOVER_HOLD_S)
@@ -120,9 +120,10 @@ class Takeovers:
     # --- time ----------------------------------------------------------------------------------------------------
 
     def step(self, reachable: frozenset[PeerName], ring_peers: Iterable[PeerName] | None, now: float) -> None:
-        """Complete the takeovers that are finished or timed out, and retransmit unanswered requests.
+        """Send each takeover's `ViewRequest`, and end the takeover once all peers have answered or the wait times out.
 
-        `ring_peers` are the reachable members of the ring, or None while the local view may be stale.
+        `ring_peers` are the reachable members of the ring, or None while the local copy of the ring may be stale. A
+        takeover fails if the supposedly dead peer is reachable again.
         """
         for request, takeover in list(self._takeovers.items()):
             if takeover.deadline == inf:
@@ -145,7 +146,7 @@ class Takeovers:
                 self._send(peer, ViewRequest(takeover.nonce, takeover.peer))
 
     def deadline(self) -> float:
-        """Return the time to call `step` next."""
+        """Return the time at which `step` must next be called."""
         return min((min(each.deadline, each.resend_at) for each in self._takeovers.values()), default=inf)
 
     def cancel(self, request: int) -> None:
