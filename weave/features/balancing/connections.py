@@ -6,6 +6,7 @@
     draining, down, unlisted   moves             moves      stays
     container removed          moves             moves      is reset
 
+An unanswered flow has seen no reply from its backend yet. An unlisted backend is no longer in the pool.
 A failed health check alone resets no connection, because the backend may be busy serving that connection.
 """
 
@@ -85,7 +86,7 @@ class BackendTracker:
         return self._former
 
     def update(self, changes: PoolChanges) -> None:
-        """Record the changed backend pools, and set `must_scan` if a pool has lost a backend."""
+        """Record the changed pools. If a pool has lost a backend, set `must_scan` to request a conntrack scan."""
         for frontend, new in changes.items():
             old, former = self._pools.pop(frontend, NO_POOL), self._former.pop(frontend, frozenset())
             self._departed.update(target.address for target in old.members - (new or NO_POOL).members)
@@ -108,7 +109,7 @@ class BackendTracker:
         self._former = {frontend: targets for frontend, targets in self._former.items() if targets}
 
     def take_scan(self, containers: Callable[[], Collection[IPAddress]], *, is_complete: bool) -> Destinations | None:
-        """Return the snapshot for the next conntrack scan, and clear the pending changes.
+        """Return a snapshot of the pools and containers for the next conntrack scan, and clear the pending changes.
 
         Return None if no frontend exists and none has just been removed.
         """

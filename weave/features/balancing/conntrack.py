@@ -1,4 +1,4 @@
-"""Rebalance or reset the stale connections of one network namespace."""
+"""In one network namespace, rebalance or reset the connections whose backend is no longer in service."""
 
 from weave.features.balancing.connections import Destinations
 from weave.netlink.connection import Netlink
@@ -6,7 +6,7 @@ from weave.netlink.conntrack import NETLINK_SOCK_DIAG, delete_entry, destroy_soc
 
 
 def end_stale_connections(netlink: Netlink, destinations: Destinations) -> None:
-    """Delete stale conntrack entries, and close the local sockets that are connected to removed backends.
+    """Delete the conntrack entries of flows that must change backend, and close local sockets to removed backends.
 
     A forwarded connection has no local socket. Its next packet goes to another backend, which resets the connection.
     """

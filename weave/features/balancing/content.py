@@ -35,7 +35,7 @@ ReadSet = Callable[[str], Iterable[tuple[bytes, bytes]]]
 
 
 class Content:
-    """The frontends of one table."""
+    """The frontends of one load balancer table, with their backends."""
 
     def __init__(self, name: TableName, frontends: Assignments | None = None) -> None:
         self._table = name.name
@@ -98,7 +98,7 @@ def _transactions(steps: Iterable[Step]) -> Iterator[list[Message]]:
 
 @lru_cache(maxsize=CACHED_UPDATES)
 def _update_steps(table: str, frontend: Frontend, old: Assignment, new: Assignment) -> Sequence[Step]:
-    """Return the netlink steps that change a frontend's map elements from the assignment `old` to `new`.
+    """Return the netlink steps that change a frontend's map elements from the backends in `old` to those in `new`.
 
     New elements are added before old elements are removed, so that the frontend has a backend after every step.
     """
@@ -124,7 +124,7 @@ def _elements(frontend: Frontend, assignment: Assignment) -> dict[tuple[str, byt
 
 
 def decode(sets: Collection[str], read: ReadSet) -> Assignments | None:
-    """Decode a table of this or an older release; return None if its elements are inconsistent.
+    """Decode a load balancer table of this or an older release; return None if its elements are inconsistent.
 
     Source restrictions are not decoded. An address without backends is returned as a frontend with port 0.
     """

@@ -54,7 +54,7 @@ class HostTable:
                          if any(slot[:-2] in packed for slot in {*assignment.slots}))
 
     def exists(self) -> bool:
-        """Return whether the kernel has the table."""
+        """Return whether this load balancer table exists in the kernel."""
         return self._managed.kernel.outline(self._name) is not None
 
     def adopt(self) -> None:
@@ -67,11 +67,11 @@ class HostTable:
         self._content, self._is_adopted = Content(self._name, found), found is not None
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep the table loaded until cancelled."""
+        """Keep the load balancer table loaded in the kernel until cancelled."""
         await self._managed.run(task_status)
 
     def update(self, changes: Changes) -> None:
-        """Change frontends. Set elements change synchronously; a change that needs `nft` runs in the background."""
+        """Apply changes to frontends. nftables elements are updated synchronously; `nft` runs in the background."""
         if not self._has_update:
             self._has_update, changes = True, self._content.replacing(changes)
             self._managed.trigger()
@@ -108,7 +108,7 @@ class HostTable:
 
 
 def read_table(kernel: Nftables, name: TableName) -> Assignments | None:
-    """Read the frontends of a table; return None if the table is missing or inconsistent."""
+    """Read the frontends of a load balancer table; return None if the table is missing or inconsistent."""
     with kernel.connected():
         outline = kernel.outline(name)
         return None if outline is None else decode(outline.sets, lambda item: kernel.raw_elements(name, item))

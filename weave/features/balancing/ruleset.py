@@ -10,9 +10,9 @@
     slot_ports4, slot_ports6  address . protocol . port . slot : backend port, if the backends' ports differ
     range_*                   slot : backend address, for one port range
 
-The chain `balance` computes one slot number per group (see `slots`), until a map matches. The number is passed in
-the packet's priority, because nft before 1.0.3 cannot concatenate a hash or a random number. nft 0.9.8 also cannot
-declare a map whose key and value are both concatenations, hence the separate maps for ports.
+The chain `balance` tries a slot number for each pool size and selection method (see `slots`), until a map matches. The
+number is passed in the packet's priority, because nft before 1.0.3 cannot concatenate a hash or a random number. nft
+0.9.8 also cannot declare a map whose key and value are both concatenations, hence the separate maps for ports.
 
 If a backend refuses a connection and the pool has other backends, the reset is dropped. The reset has deleted the
 conntrack entry, so the retransmitted SYN is balanced again, among the backends that have not refused it. The client is

@@ -45,20 +45,20 @@ class Assignment(NamedTuple):
 
 
 def assign(pool: Pool, client: IPAddress | None = None) -> Assignment:
-    """Assign the ready backends of a pool to slots. Pass `client` if the table serves only that client."""
+    """Assign a pool's ready backends to hash table slots. Pass `client` if the nftables table serves only that IP."""
     return _assign({target.packed for target in pool.backends}, pool, client)
 
 
 def assign_all(changes: PoolChanges) -> dict[Frontend, Assignment | None]:
-    """Return the assignments of changed pools, for a table that serves many clients."""
+    """Assign the backends of each changed pool to hash table slots, for an nftables table that serves many clients."""
     return {frontend: None if pool is None else assign(pool) for frontend, pool in changes.items()}
 
 
 def keep_unreported(pool: Pool, client: IPAddress, before: Assignment, reported: Collection[bytes]) -> Assignment:
-    """Assign a pool's backends to hash slots after a router restart, while hosts are still gossiping their backends.
+    """Assign hash slots to the backends in `before` that no host has gossiped since this router restarted.
 
-    `reported` has the backend addresses that have arrived so far. A backend of the previous assignment `before` is kept
-    unless its address is in `reported`.
+    This keeps a frontend working while its pool is still empty. `before` is the frontend's previous assignment, and
+    `reported` has the backend addresses that have been gossiped so far. The backends in `pool` are ignored.
     """
     return _assign({slot for slot in before.slots if slot[:-2] not in reported}, pool, client)
 
@@ -81,7 +81,7 @@ def _slots(backends: Slots, is_sticky: bool) -> Slots:
 
 
 def _maglev(backends: Slots) -> Slots:
-    """Assign backends to the slots of the smallest hash table by Maglev hashing, as older routers do."""
+    """Assign backends to `SIZES[0]` hash table slots by Maglev hashing, as older routers do."""
     preferences = {backend: iter(_preference_list(backend)) for backend in backends[:SIZES[0]]}
     table: dict[int, bytes] = {}
     while len(table) < SIZES[0]:

@@ -38,13 +38,13 @@ class Anycast:
         self.replica = GossipTable(mesh, me, ADVERTISED, self._table, lambda _addresses: None)
 
     def publish(self, addresses: Set[IPAddress]) -> None:
-        """Replace the addresses that this host advertises in an established session."""
+        """Gossip the service IPs and VIPs that this host now advertises in an established BGP session."""
         for address in sorted(self._published ^ addresses, key=lambda item: item.packed):
             self.replica.publish(address, address in addresses or None)
         self._published = frozenset(addresses)
 
     def advertised_elsewhere(self) -> frozenset[IPAddress]:
-        """Return the addresses that another reachable host advertises."""
+        """Return the service IPs and VIPs that another reachable host advertises by BGP."""
         others = {*self._mesh.core.reachable()} - {self._me}
         return frozenset(address for address in self._table.all_keys()
                          if not others.isdisjoint(self._table.entries(address)))

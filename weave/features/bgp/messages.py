@@ -98,7 +98,7 @@ class MessageReader:
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> Iterator[tuple[Kind, bytes]]:
-        """Yield the messages that are complete now; raise `BgpError` for a bad header."""
+        """Buffer received bytes, and yield each complete BGP message; raise `BgpError` for a bad header."""
         self._buffer += data
         while len(self._buffer) >= HEADER_BYTES:
             size, number = struct.unpack_from(">HB", self._buffer, len(MARKER))

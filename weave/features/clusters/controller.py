@@ -1,7 +1,7 @@
 """Run the inter-cluster mesh of a router with a `--cluster-name`, and link this host to the joined clusters.
 
-`ClusterState` decides which clusters are joined. This controller applies that decision to the handshakes, the links,
-DNS and the routes, and writes the registry for `weave cluster join` and `weave cluster leave`.
+`ClusterState` decides which clusters are joined. This controller applies that decision to the handshakes, the links to
+peers, DNS and the routes. It also updates the registry of clusters for `weave cluster join` and `weave cluster leave`.
 """
 
 import logging
@@ -49,7 +49,7 @@ WARNING_DELAY_S = 30.0
 
 @dataclass(frozen=True, slots=True)
 class ClusterHost:
-    """The components of the router that joined clusters use."""
+    """The router components that the `Clusters` controller depends on."""
 
     me: PeerName
     mesh: MeshService
@@ -103,7 +103,7 @@ class Clusters:
 
     @property
     def base_part(self) -> Part:
-        """Return the inter-cluster mesh. It must run before the cluster's own mesh accepts connections."""
+        """Return the task that runs the inter-cluster mesh. Start it before the local mesh accepts connections."""
         return Part(name="inter-cluster mesh", tasks=(self._inter.run,))
 
     @property
@@ -117,7 +117,7 @@ class Clusters:
     # --- requests ------------------------------------------------------------------------------------------------
 
     def reports(self) -> list[ClusterReport]:
-        """Return one row for each cluster, the local cluster first."""
+        """Return the name, IP ranges, state and host counts of each cluster, the local cluster first."""
         return self.state.reports(self._inter.core.reachable())
 
     def endpoints(self) -> list[JoinedEndpointReport]:
@@ -185,7 +185,7 @@ class Clusters:
             self._importer.entries_changed(channel, changes)
 
     def _refresh(self) -> None:
-        """Select the joined clusters after a change of the peers or of the registry."""
+        """Select the joined clusters again, because the peers have changed or a cluster has joined or left."""
         state, before = self.state, set(self.state.joined)
         state.update({peer.name: cluster for peer in self._inter.core.peers()
                       if (cluster := cluster_in(peer.features)) is not None})

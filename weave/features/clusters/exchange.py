@@ -1,8 +1,8 @@
 """Copy endpoints, names and multicast groups between this router and the inter-cluster mesh.
 
-A router exports only its own entries, and imports only the entries of joined clusters. Imported entries go to the links
-and to DNS. They never reach IPAM, services, VIPs or egress rules. Network policy receives them separately from the
-local cluster's endpoints. An imported address must lie in the range of its cluster.
+A router exports only its own entries, and imports only the entries of joined clusters. Imported entries are used for
+forwarding and DNS. They never reach IPAM, services, VIPs or egress rules. Network policy receives them separately from
+the local cluster's endpoints. An imported address must lie in the range of its cluster.
 """
 
 from collections import Counter
@@ -63,7 +63,7 @@ class Exporter:
 
 @dataclass(frozen=True, slots=True)
 class Imports:
-    """The components that receive the entries of joined clusters."""
+    """The components that receive the endpoints, DNS names and multicast groups of joined clusters."""
 
     endpoints: EndpointTable
     catalogue: Catalogue | None

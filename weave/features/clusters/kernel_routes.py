@@ -57,7 +57,7 @@ def interfaces_of(attachments: Iterable[ContainerAttachment]) -> list[Interface]
 
 def desired_routes(addresses: Iterable[IPInterface], default_subnets: Collection[IPNetwork],
                    ranges: Iterable[IPNetwork]) -> dict[IPNetwork, IPAddress]:
-    """Map each range of the joined clusters to its route's source IP: the interface's address in a default subnet."""
+    """Return the source IP of the route to each of `ranges`: the interface's address in a default subnet."""
     sources = {address.version: address.ip for address in sorted(addresses, key=int, reverse=True)
                if any(is_within(subnet, address.network) for subnet in default_subnets)}
     return {range_: sources[range_.version] for range_ in ranges if range_.version in sources}
@@ -77,17 +77,17 @@ class ClusterRoutes:
 
     @property
     def is_complete(self) -> bool:
-        """Return whether the last pass has updated every interface."""
+        """Return whether the last reconcile has updated the routes of every interface."""
         return not self._failing_since
 
     def set_ranges(self, ranges: Iterable[IPNetwork]) -> None:
-        """Set the ranges of the joined clusters."""
+        """Set the IP ranges of the joined clusters, and update the routes if the ranges have changed."""
         before, self._ranges = self._ranges, frozenset(ranges)
         if before != self._ranges:
             self.reconciler.trigger()
 
     async def prepare(self, attachment: ContainerAttachment) -> None:
-        """Add the routes to a new container before it is used. After a failure, the reconciler retries and reports."""
+        """Add the routes to other clusters in a new container. After a failure, the reconciler retries and reports."""
         for interface in interfaces_of([attachment]) if self._ranges else ():
             self._applied.pop(interface, None)
             with suppress(WeaveError):

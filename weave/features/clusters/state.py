@@ -5,7 +5,7 @@ left is never deleted, so that a host that was offline cannot register the clust
 
 Invariant: the ranges of the local cluster and of the clusters in `joined` do not overlap, and lie in `--network-range`.
 The handshake refuses a conflicting cluster. Two conflicting clusters can still register during a partition; a router
-then stays joined to its current cluster, and reports the conflicting one.
+then joins only one of the two, preferring one with known hosts, then one that is already joined. It reports the other.
 """
 
 from collections import Counter
@@ -35,7 +35,7 @@ class ClusterState:
         """The cluster of each known peer of the inter-cluster mesh."""
 
     def update(self, peers: Mapping[PeerName, Cluster]) -> None:
-        """Set the known peers, and select the joined clusters. Call this also after a change of the registry."""
+        """Set each peer's cluster, and select the joined clusters. Call this also when a cluster joins or leaves."""
         self.peers, self.conflicts = peers, {}
         with_hosts, joined = set(peers.values()), list[Cluster]()
         candidates = [] if self.has_left(self.local) else self.registered()
@@ -69,19 +69,19 @@ class ClusterState:
     # --- handshakes ----------------------------------------------------------------------------------------------
 
     def check_member(self, remote: Cluster | None) -> Refusal | None:
-        """Check a connection of the cluster's own mesh. A peer without a cluster name counts as a member."""
+        """Return a refusal if a peer in the local cluster's mesh announces a different cluster; otherwise None."""
         if remote is None or remote == self.local:
             return None
         return Reason.OTHER_CLUSTER, f"{self.local}, and {remote}"
 
     def check_responder(self, remote: Cluster | None) -> Refusal | None:
-        """Check an outbound connection of the inter-cluster mesh. The remote peer checks for IP range conflicts."""
+        """Return why to refuse a peer that the inter-cluster mesh dialled, or None. That peer checks the IP ranges."""
         if remote is None:
             return Reason.NO_CLUSTER, ""
         return (Reason.CLUSTER_LEFT, remote.name) if remote != self.local and self.has_left(remote) else None
 
     def check_initiator(self, remote: Cluster | None) -> Refusal | None:
-        """Check an inbound connection of the inter-cluster mesh."""
+        """Return why to refuse a peer that has dialled this router in the inter-cluster mesh, or None."""
         if remote is None or self.has_left(remote):
             return self.check_responder(remote)
         if remote == self.local:
@@ -120,7 +120,7 @@ class ClusterState:
     # --- reports -------------------------------------------------------------------------------------------------
 
     def reports(self, reachable: Collection[PeerName]) -> list[ClusterReport]:
-        """Return one row for each cluster, the local cluster first. A cluster that has left lists only itself."""
+        """Return a report for each cluster, the local cluster first. Omit the others if the local cluster has left."""
         hosts = Counter(self.peers.values())
         up = Counter(cluster for peer, cluster in self.peers.items() if peer in reachable)
         others = () if self.has_left(self.local) else self.registry.current().keys() - {self.local}

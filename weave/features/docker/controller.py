@@ -74,7 +74,7 @@ class DockerService:
         return Part(name="Docker", tasks=(self.run,), warnings=self.service_labels.warnings)
 
     async def remove_networks(self, *, force: bool) -> list[str]:
-        """Remove this host's weave networks and weave's firewall rule from Docker; return a line for each network."""
+        """Remove this host's weave networks and weave's firewall rule from Docker; return messages for the user."""
         lines = await remove_networks(self.daemon, self.networks, force=force)
         if self.watcher.is_connected:
             await self.hairpin.remove()

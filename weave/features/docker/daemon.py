@@ -190,8 +190,8 @@ class Daemon:
     async def joining(self, network: str, endpoint: str) -> JoiningContainer | None:
         """Return the container that Docker is connecting to a network; None if Docker is unresponsive.
 
-        Unlike other queries, this query pings Docker again if it is marked as unresponsive, because that mark can be up
-        to two seconds out of date.
+        Unlike other queries, this query pings Docker even while Docker is marked as unresponsive, because that mark can
+        be up to two seconds out of date.
         """
         if self.is_serving() or await self._ping():
             with trio.move_on_after(SERVING_TIMEOUT_S), suppress(EnvironmentFailure):

@@ -131,7 +131,7 @@ def query_in(packet: bytes) -> bytes:
 
 
 def reply_packet(packet: bytes, reply: bytes) -> bytes:
-    """Return the packet with the reply to a query: addresses and ports are swapped. UDP over IPv4 needs no checksum."""
+    """Wrap the DNS `reply` in a UDP packet to the sender of `packet`. The UDP checksum, optional in IPv4, is 0."""
     start = (packet[0] & 15) * 4
     source_port, port, _, _ = _UDP_HEADER.unpack_from(packet, start)
     length = _UDP_HEADER.size + len(reply)

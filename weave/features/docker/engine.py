@@ -137,7 +137,7 @@ class Engine:
 
 @contextmanager
 def reading(subject: str) -> Iterator[None]:
-    """Raise `EnvironmentFailure` if the block fails to parse Docker's response about `subject`."""
+    """Convert a parse error in the `with` block to an `EnvironmentFailure` about Docker's response on `subject`."""
     try:
         yield
     except (LookupError, TypeError, ValueError, AttributeError, RecursionError) as exc:

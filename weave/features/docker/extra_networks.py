@@ -69,7 +69,7 @@ class SecondaryNetworks:
             del self._stored[key]
 
     async def handle_event(self, event: ContainerEvent) -> None:
-        """Connect a container that has started, or clean up after a container that was removed."""
+        """Create the secondary interfaces of a container that has started, or delete those of a removed container."""
         if event.kind == "start":
             await self._connect(event.container)
         elif event.kind == "destroy":
@@ -77,7 +77,7 @@ class SecondaryNetworks:
             await self.detached(event.container)
 
     async def connect_all(self) -> None:
-        """Connect the containers that started while Docker's events were not being watched."""
+        """Create the secondary interfaces of the containers whose start events were missed."""
         labelled = set(await containers_with_label(self._engine, LABEL))
         for container in sorted(labelled | {container for container, _ in self._stored}):
             await self._connect(container)

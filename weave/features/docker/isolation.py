@@ -1,7 +1,7 @@
 """Load the rules that isolate Docker networks from each other (tables `weave_walls`).
 
 The rules for a network are loaded before its first container is connected. A container's bridge port is added to the
-rules within a second; only multicast needs it.
+rules within a second; only the rules for multicast and link-local IPv6 match on ports.
 """
 
 import socket
@@ -57,7 +57,7 @@ class NetworkIsolation:
         return Part(name="isolation of Docker networks", tasks=(self._table.run,), explain=self._explain)
 
     def changed(self) -> None:
-        """Request an update, because networks, containers or exposed subnets may have changed."""
+        """Reconcile the isolation rules, because networks, containers or exposed subnets may have changed."""
         self._table.trigger()
 
     async def isolate(self) -> None:

@@ -70,7 +70,7 @@ def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: Host) -> 
 
 
 def _bridged(ports_of: Ports) -> Iterator[str]:
-    """Yield the rules for frames that the bridge forwards."""
+    """Yield the network isolation rules for frames that the bridge forwards."""
     for version, family in IP.items():
         of_family = [subnet for subnet in ports_of if subnet.version == version]
         if not of_family:
@@ -97,7 +97,7 @@ def _from_subnet(subnet: IPNetwork, ports: Collection[str]) -> Iterator[str]:
 
 
 def _link_local(isolated: Collection[IPNetwork], ports_of: Ports, local: Collection[str]) -> Iterator[str]:
-    """Yield the rules for link-local IPv6 addresses, which do not identify a container's network."""
+    """Yield the rules that isolate link-local IPv6 traffic by bridge port: its addresses identify no network."""
     yield f"ip6 saddr fe80::/10 {_NEIGHBOURS}"
     for subnet in isolated:
         if ports_of[subnet]:
@@ -107,7 +107,7 @@ def _link_local(isolated: Collection[IPNetwork], ports_of: Ports, local: Collect
 
 
 def _routed(isolated: Collection[IPNetwork], host: Host) -> Iterator[str]:
-    """Yield the rules for packets that the host routes. With br_netfilter, bridged packets pass these rules too."""
+    """Yield the isolation rules for routed packets. With br_netfilter, bridged packets traverse these rules too."""
     yield f'oifname != "{host.bridge}" accept'
     yield rule(f'iifname "{host.bridge}" ether daddr != {host.mac} accept', "bridged, not routed")
     yield "ct state established,related accept"

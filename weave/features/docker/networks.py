@@ -63,7 +63,7 @@ class DockerNetwork:
 
 
 class Networks:
-    """Publishes this peer's entries in the channel `networks`, and holds the entries of all peers."""
+    """Gossips this host's Docker networks in the channel `networks`, and stores the networks of all hosts."""
 
     def __init__(self, store: Store, mesh: MeshService, me: PeerName) -> None:
         self.on_changed: list[Callable[[], None]] = []
@@ -84,7 +84,7 @@ class Networks:
 
     @property
     def refused(self) -> int:
-        """Return the number of invalid entries received from other peers."""
+        """Return the number of invalid gossip entries received in the channel `networks`."""
         return self._gossip.refused
 
     async def recover(self) -> None:

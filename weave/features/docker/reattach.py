@@ -2,7 +2,8 @@
 
 A container gets a new network namespace at each start, and its interface is deleted with the old namespace. The state
 file therefore keeps the attach request until the container is detached or removed. Docker's events report each start,
-and all containers are resynced after Docker was unavailable. Docker itself reconnects containers in driver networks.
+and all containers are resynced after Docker was unavailable. Docker itself reconnects containers that use the weave
+driver.
 """
 
 import logging
@@ -67,7 +68,7 @@ class Reattacher:
                                      fqdns=present.fqdns, labels=present.labels))
 
     async def detached(self, container: str) -> None:
-        """Update the stored requests after interfaces or addresses of a container were removed."""
+        """Update a container's stored attach requests after some of its interfaces or addresses were removed."""
         present = {attachment_key(row): row for row in self._containers.attachments()}
         for key, spec in self._of(container):
             if key not in present:
@@ -102,7 +103,7 @@ class Reattacher:
                                        display_name(found, container))
 
     async def _attach_one(self, spec: AttachSpec, name: str) -> None:
-        """Attach an interface unless it exists. Retry until the kernel has removed the previous interface."""
+        """Attach an interface unless it exists. Retry while it conflicts with the container's pre-restart interface."""
         started_at = trio.current_time()
         with trio.fail_after(DEADLINE_S):
             while await self._datapath.inspect(spec.container, spec.interface, spec.netns) is None:

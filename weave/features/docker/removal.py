@@ -11,7 +11,7 @@ from weave.features.docker.networks import Networks
 
 
 async def remove_networks(daemon: Daemon, networks: Networks, *, force: bool) -> list[str]:
-    """Remove all networks of the weave driver, and return one line for each network.
+    """Remove all networks of the weave driver, and return messages that describe the result to the user.
 
     Without `force`, raise `Conflict` and remove nothing if a container uses a network or Docker does not respond.
     """

@@ -34,7 +34,7 @@ class ServiceLabels:
         """The warning for each container whose label has no effect."""
 
     def warnings(self) -> list[str]:
-        """Return a warning for each attached container whose label has no effect."""
+        """Return a warning for each attached container whose label `weave.service` has no effect."""
         attached = {item.container for item in self._containers.attachments()} if self._failures else ()
         return sorted(text for container, text in self._failures.items() if container in attached)
 

@@ -89,7 +89,7 @@ class BypassDetector:
 
     @property
     def containers(self) -> frozenset[str]:
-        """Return the containers that bypass weave."""
+        """Return the containers whose default route does not use the weave interface."""
         return frozenset(container for container, (bypasses, _) in self._results.items() if bypasses)
 
     async def check(self, egress_ips: Mapping[str, IPAddress], attachments: Iterable[ContainerAttachment]) -> None:
@@ -200,7 +200,7 @@ class Egress:
                               self._me, outdated, self._bypass.containers)
 
     async def prepare(self, attachment: ContainerAttachment) -> None:
-        """Add a container to the tables before it is attached; raise `EnvironmentFailure` if that fails."""
+        """Add a container to the egress tables before it is attached; raise `EnvironmentFailure` if that fails."""
         endpoint = endpoint_of(attachment)
         if egress_ips(self._rules.current().values(), endpoint) is None:
             return
@@ -211,7 +211,7 @@ class Egress:
                                            "add the container to the egress tables", ADVICE)
 
     def trigger(self) -> None:
-        """Reconcile the tables, because a container, a peer or the owner of a VIP has changed."""
+        """Reconcile the egress tables, because a container, a peer or the owner of a VIP has changed."""
         if self._is_used:
             self._tables.trigger()
 

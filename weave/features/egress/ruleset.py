@@ -71,7 +71,7 @@ class Bridge:
 
 
 def egress_tables(state: EgressState, bridge: Bridge) -> list[Table]:
-    """Return the bridge table and the inet table."""
+    """Return the bridge table, which redirects packets to an egress IP's owner, and the inet table, which does SNAT."""
     redirect_sets, snat_sets = list[NftSet](), list[NftSet]()
     for version in IP:
         kind = f"ipv{version}_addr"
@@ -105,7 +105,7 @@ def _set(name: str, definition: str, elements: Iterable[object]) -> NftSet:
 
 
 def _per_family(*rules: str) -> list[str]:
-    """Return each rule for IPv4 and IPv6, with `{ip}` as the protocol and `{v}` as the version."""
+    """Expand each rule template for IPv4 and IPv6: `{ip}` becomes `ip` or `ip6`, and `{v}` becomes 4 or 6."""
     return [rule.format(ip=ip, v=version) for rule in rules for version, ip in IP.items()]
 
 

@@ -29,7 +29,7 @@ def check_support(netfilter: Netlink) -> None:
 
 
 def relax(netfilter: Netlink, flows: Sequence[Flow]) -> None:
-    """Disable the window check of the TCP connections among these flows, and clear their stale flags."""
+    """Disable conntrack's window check for these TCP flows; clear its highest-ACK and unacknowledged-data flags."""
     _update(netfilter, [conntrack.relax_tcp(flow.five_tuple) for flow in flows if flow.protocol == TCP])
 
 

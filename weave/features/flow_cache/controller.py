@@ -1,7 +1,7 @@
 """Run the flow cache if it is enabled and the host supports it, and report its state.
 
 The cache exists only while the router runs. Without the cache, every packet takes the normal path.
-The programs are loaded when a container port first becomes busy, so an idle host only polls its ports' counters.
+The eBPF programs are loaded when a container port first becomes busy, so an idle host only polls its ports' counters.
 """
 
 import errno
@@ -35,7 +35,7 @@ DEVICE_COUNTERS = Path("/proc/self/net/dev")
 
 
 def reason_unsupported() -> str:
-    """Return why this host cannot run the flow cache, or an empty string. The check does not load the programs."""
+    """Return why this host cannot run the flow cache, or an empty string. The check loads no flow cache program."""
     if not bpf.is_supported_machine():
         return "weave has no eBPF loader for this CPU architecture"
     try:

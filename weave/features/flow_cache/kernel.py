@@ -87,7 +87,7 @@ class KernelCache:
             self.set_devices((), ())
 
     def set_devices(self, ports: Collection[int], nics: Collection[int]) -> None:
-        """Attach the programs to these bridge ports and NICs, and detach them from all other devices. Blocks."""
+        """Attach the eBPF programs to these bridge ports and NICs, and detach them from all other devices. Blocks."""
         desired = self._desired_links(ports, nics)
         for key in self._links.keys() - desired.keys():
             os.close(self._links.pop(key))
@@ -118,7 +118,7 @@ class KernelCache:
         return self._maps["proposals"].descriptor
 
     def take_proposals(self) -> list[tuple[bytes, int]]:
-        """Return the key and the egress port of each busy flow that the programs have proposed since the last call."""
+        """Return the key and egress port of each busy flow that the eBPF programs have proposed since the last call."""
         return [state.PROPOSAL.unpack(record) for record in self._ring.take()]
 
     def qdisc_changes(self) -> int:

@@ -111,7 +111,7 @@ class FlowStore:
         self._forget(now)
 
     def add_cached(self, cached: Mapping[FiveTuple, int], now: float) -> None:
-        """Add bytes that bypassed the kernel's counters in the flow cache. Call this after `update`."""
+        """Add the bytes that the flow cache forwarded, which the nftables counters miss. Call this after `update`."""
         for (source, destination, protocol, source_port, destination_port), byte_count in cached.items():
             counted = self.seen.get("carried4" if len(source) == 4 else "carried6", {})
             request = write_key(source, destination, protocol, destination_port)

@@ -99,7 +99,7 @@ def flows_file(control_socket: Path) -> Path:
 
 
 class FlowCollector:
-    """Reads the kernel's counters into the flow store."""
+    """Polls the nftables counters of this host's flows, and adds them to the flow store."""
 
     def __init__(self, *, ends: EndpointNames, endpoints: Callable[[], Sequence[EndpointReport]],
                  changes: ChangeCounter,
@@ -225,7 +225,7 @@ class FlowCollector:
         return FlowStore(self._names)
 
     def _read_counters(self, store: FlowStore, cached: Mapping[FiveTuple, int]) -> None:
-        """Read the kernel's flow counters into `store`, evict idle flows from nearly full sets, and save when due."""
+        """Read the flow counters into `store`, evict idle flows from nearly full sets, and save `store` when due."""
         started = time.thread_time()
         totals = read_counters()
         if totals is None:

@@ -20,7 +20,7 @@ UPDATE_BATCH = 128
 
 
 class EndpointNames:
-    """Maps addresses to names."""
+    """Maps the IP addresses in flows to the names of containers and hosts."""
 
     def __init__(self, ranges: Sequence[IPNetwork], domain: str,
                  names: Callable[[IPAddress], Sequence[str]] | None) -> None:

@@ -55,7 +55,7 @@ class HistoryFile:
             log.warning("cannot read the flow history; starting with an empty history", extra=fields(reason=exc))
 
     def merge(self, store: FlowStore) -> None:
-        """Merge the flows that were counted since the last call."""
+        """Add the flows that `store` has counted since the last call to the flow history."""
         now = time.monotonic()
         self._history.update((*store.past, *store.flows.values()), self._merged_at, time.time() - now)
         self._history.forget(time.time())
@@ -66,7 +66,7 @@ class HistoryFile:
         return list(self._history.reports(time.time(), since_s, self._nickname, counted))
 
     def save(self) -> None:
-        """Rewrite the file if the history has changed. A failure is logged only once."""
+        """Rewrite the history file if the flow history has changed. A repeated failure is logged only once."""
         flows = list(self._history.flows.values())
         if flows == self._saved:
             return

@@ -105,7 +105,7 @@ def read_totals(name: str, elements: Iterable[Counted]) -> dict[bytes, int]:
 
 
 def read_key(key: bytes) -> FlowKey:
-    """Decode a flow's nftables set key: client IP and server IP, then protocol and port, each padded to four bytes."""
+    """Decode a flow's nftables set key: client IP, server IP, protocol (padded to 4 bytes) and port (likewise)."""
     size = (len(key) - 8) // 2
     return FlowKey(ip_address(key[:size]), ip_address(key[size:2 * size]), key[2 * size],
                    int.from_bytes(key[-4:-2]))

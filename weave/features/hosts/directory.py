@@ -57,7 +57,7 @@ def _without_port(target: str) -> str:
 
 
 def decode_host(row: bytes) -> Host:
-    """Decode a row of the state file; raise `WireError` if the row is invalid."""
+    """Decode a host's nickname and addresses from a row of the state file; raise `WireError` if the row is invalid."""
     body = expect_map(unpack(row), "a host")
     return Host(expect_str(body.get("n"), "a nickname"), _decode_addresses(expect_list(body.get("a"), "addresses")))
 
@@ -88,7 +88,7 @@ class HostDirectory:
         return rows
 
     def with_targets(self, targets: Iterable[str]) -> Mapping[str, Host]:
-        """Return the hosts by peer name. While only one host is known, also list each IP in `targets` as a host."""
+        """Return the hosts by peer name. Until a second host is known, also list each IP in `targets` as a host."""
         found: dict[str, Host] = {str(name): host for name, host in self.hosts.items()}
         if len(found) > 1:
             return found

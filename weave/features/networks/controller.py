@@ -87,7 +87,7 @@ class ExtraInterfaces:
         self._records = {record.key: record for record in sorted(found, key=lambda record: record.number)}
 
     def records(self) -> list[ExtraRecord]:
-        """Return all interfaces that exist or may exist, in creation order."""
+        """Return all secondary interfaces in creation order, including those whose CNI ADD or DEL has not completed."""
         return list(self._records.values())
 
     def attachments(self) -> list[ExtraAttachment]:
@@ -163,7 +163,7 @@ class ExtraInterfaces:
             return found
 
     async def check(self, container: str, owner: str) -> None:
-        """Run CNI CHECK for the interfaces of one CNI request. Raise `CniError` if a plugin reports a difference."""
+        """Run CNI CHECK for the interfaces of one CNI request. Raise `CniError` if a plugin's check fails."""
         for record in self.records():
             chain = record.extra.chain
             if (record.place.container, record.place.owner) == (container, owner) and chain.is_checked \

@@ -1,4 +1,4 @@
-"""Store the network selections of this node's pods, as the Kubernetes agent reports them.
+"""Store the networks that this node's pods select with their annotations. The Kubernetes agent reports them.
 
 The kubelet may start a pod before the agent has reported it, so CNI ADD waits briefly for the agent. A pod that the
 agent has not reported does not start, because an annotation may give it an egress IP, a subnet or another interface.
@@ -49,7 +49,7 @@ NOTHING = PodSelection("")
 
 
 class PodInterfaces:
-    """Holds the network selections of the pods on this node."""
+    """Stores the networks that each pod on this node selects with its annotations."""
 
     def __init__(self, store: Store, node: str = "", *, expects_agent: bool = False) -> None:
         """With `expects_agent`, CNI ADD waits for the agent to report a pod, even if the agent has never connected."""
@@ -66,11 +66,11 @@ class PodInterfaces:
 
     @property
     def part(self) -> Part:
-        """Return the recovery step that the router runs at startup."""
+        """Return the startup step that loads the pods' networks from the state file."""
         return Part(name="networks of pods", recover=self.recover)
 
     async def recover(self) -> None:
-        """Load the pods' network selections that the previous router process stored."""
+        """Load from the state file the networks that each pod selects with its annotations."""
         rows = await self._store.read(TABLE)
         self._is_used = USED in rows
         for key in rows.keys() - {USED}:
@@ -81,9 +81,9 @@ class PodInterfaces:
                             extra=fields(pod=key.decode(), reason=exc))
 
     async def update(self, data: bytes) -> bool:
-        """Apply an update from the agent. Return whether a full sync has completed since the router started.
+        """Apply an update from the Kubernetes agent. Return whether a full sync has completed since the router started.
 
-        An update has `changed` (pods), `gone` (names of deleted pods) and `used` (the agent reports every pod).
+        Its keys are `changed` (pods), `gone` (names of deleted pods) and `used` (true if the agent reports every pod).
         A full sync is one or more updates; the first has `begins` and the last has `ends`.
         """
         top = decode(data)
@@ -115,7 +115,7 @@ class PodInterfaces:
             await self._store.commit(rows)
 
     async def selected(self, args: Mapping[str, str]) -> PodSelection:
-        """Return the network selection of the pod in `CNI_ARGS`; raise `CniError` if it is unknown or invalid."""
+        """Return the networks that the pod in `CNI_ARGS` selects; raise `CniError` if they are unknown or invalid."""
         namespace, name, uid = (args.get(f"K8S_POD_{key}", "") for key in ("NAMESPACE", "NAME", "UID"))
         if not namespace or not name:
             return NOTHING

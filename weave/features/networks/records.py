@@ -80,7 +80,7 @@ def record_key(record: ExtraRecord) -> bytes:
 
 
 def encode_record(record: ExtraRecord) -> bytes:
-    """Encode a record for the state file."""
+    """Encode a secondary interface as a row of the state file."""
     place = record.place
     return json.dumps({
         "container": place.container, "netns": place.netns, "owner": place.owner, "owner_network": place.owner_network,

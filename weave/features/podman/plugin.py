@@ -34,7 +34,7 @@ class NetavarkPlugin:
         self._ports = ports
 
     async def perform(self, request: Request) -> str:
-        """Perform a request; return the output of the plugin."""
+        """Handle a netavark `create`, `setup` or `teardown` request; return the output of the plugin."""
         if request.environment.get("CNI_COMMAND") == netavark.CREATE:
             return json.dumps(netavark.created_network(decode(request.stdin), self._host))
         call = read_variables(request, NetConf("", ""))

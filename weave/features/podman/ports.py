@@ -1,7 +1,7 @@
 """Publish the ports of Podman containers (`podman run --publish`).
 
 The port mappings are stored, so that a restarted router keeps them. A mapping is in effect only while its container is
-attached. The table exists only while a port is published.
+attached. The nftables table exists only while a port is published.
 """
 
 import json
@@ -54,11 +54,11 @@ class PublishedPorts:
 
     @property
     def part(self) -> Part:
-        """Return the recovery step and the task for the router. Container recovery must run first."""
+        """Return the startup step and the task that publish ports. The router must recover its containers first."""
         return Part(name="published ports", recover=self._recover, tasks=(self._table.run,))
 
     def containers_changed(self) -> None:
-        """Request an update, because a container with published ports may have been detached."""
+        """Request an update of the DNAT rules, because a container with published ports may have been detached."""
         if self._mappings:
             self._table.trigger()
 

@@ -26,7 +26,7 @@ Published = tuple[IPAddress, PortMapping]
 
 
 def published_table(published: Sequence[Published], ranges: Sequence[IPNetwork], bridge: str) -> Table:
-    """Return the table for these ports. If a host port is listed twice, the later entry wins."""
+    """Return the nftables table that publishes these ports. If a host port is listed twice, the later entry wins."""
     to_host = ["fib daddr type local jump published"]
     return Table(PUBLISHED, [item for kind in KINDS for item in _sets(published, *kind)], [
         Chain("published", (

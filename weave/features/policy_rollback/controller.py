@@ -116,7 +116,7 @@ class _PendingChange:
 
 
 class PolicyChanges:
-    """Owns the pending change and its journal on disk."""
+    """Owns the unconfirmed policy change, and the journal on disk from which that change is rolled back."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -129,7 +129,7 @@ class PolicyChanges:
 
     @property
     def part(self) -> Part:
-        """Return the recovery step and the task that the router runs for policy rollback."""
+        """Return the startup step that resumes a pending policy change, and the task that rolls changes back."""
         return Part(name="policy changes", recover=self.recover, tasks=(self.run,))
 
     async def recover(self) -> None:
@@ -141,7 +141,7 @@ class PolicyChanges:
             self._latest = _PendingChange(journal, Lease(now + left_s, now + RENEW_S))
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Roll back each change whose lease expires, until cancelled."""
+        """Roll back each policy change whose client has exited or whose deadline has passed, until cancelled."""
         task_status.started()  # the first pass may wait for the Kubernetes API server
         await self._reconciler.run()
 
@@ -152,7 +152,7 @@ class PolicyChanges:
     # -- API requests ------------ ----------------------------------------------------------------------------------
 
     async def begin(self, change: PolicyChange) -> str:
-        """Apply a change and return its id. Raise `Conflict` while another change is pending."""
+        """Apply a policy change and return its id. Raise `Conflict` while another policy change is pending."""
         async with self._lock:
             if self._pending is not None:
                 raise Conflict("another policy change is pending; try again after it is confirmed or rolled back")
@@ -175,7 +175,7 @@ class PolicyChanges:
         return journal.name
 
     async def wait(self, name: str) -> PolicyChangeReport:
-        """Long-poll for the outcome of a change. If the caller is cancelled, the change is rolled back."""
+        """Long-poll for the outcome of a policy change. If the caller is cancelled, the change is rolled back."""
         change, is_broken = self._named(name), True
         change.lease.poll_started()
         try:
@@ -188,7 +188,7 @@ class PolicyChanges:
         return change.report
 
     async def end(self, name: str, *, keep: bool) -> PolicyChangeReport:
-        """Confirm a change, or roll it back."""
+        """Confirm the policy change `name` if `keep` is true; otherwise roll it back."""
         change = self._named(name)
         async with self._lock:
             if change.ended.is_set():

@@ -175,7 +175,7 @@ class Revocations:
             inter_cluster.set_feature(HIDDEN_PEER, hidden)
 
     def _confirmed(self) -> set[PeerName]:
-        """Return the peers that have stored the current record and removed the tunnels of evicted peers."""
+        """Return the peers that have stored the current revocation record and removed the tunnels of evicted peers."""
         current = self._gate.keyring.password_id
         return {view.name for view in self._views() if view.features.get(PASSWORD_ID) == current}
 

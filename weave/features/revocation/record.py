@@ -53,7 +53,7 @@ class Record:
     """The keys of replaced passwords. The first is the key that the members used before the revocation."""
 
     def encode(self) -> bytes:
-        """Encode the record for the wire and the state file."""
+        """Encode the revocation record for the wire and the state file."""
         return pack({"i": b"".join(sorted(self.ids)), "p": self.secret.password, "k": self.secret.psk,
                      "m": b"".join(sorted(self.members)), "o": b"".join(self.retired),
                      "r": b"".join(map(peer_name_to_bytes, sorted(self.revoked)))})
@@ -80,7 +80,7 @@ class Record:
 
 
 class Order(Enum):
-    """How a received record relates to the local record."""
+    """How a received revocation record relates to the local revocation record."""
 
     NOT_NEWER = auto()
     NEWER = auto()
@@ -88,7 +88,7 @@ class Order(Enum):
 
 
 def compare(received: Record, local: Record) -> Order:
-    """Order two records. Two merges of the same revocations have different passwords; the lower password ID wins."""
+    """Order two revocation records. Between two merges of the same revocations, the lower password ID wins."""
     if received.ids.isdisjoint(local.ids) and (local.retired[0] not in received.retired
                                                or received.secret.psk in local.retired):
         return Order.NOT_NEWER  # an outdated record, or the record of another network that is being joined
@@ -100,7 +100,7 @@ def compare(received: Record, local: Record) -> Order:
 
 
 def merge(local: Record, received: Record, secret: Secret) -> Record:
-    """Combine concurrent records; raise `LocalError` if the result is too large.
+    """Combine two concurrent revocation records; raise `LocalError` if the result is too large.
 
     Each record's password may have reached a host that the other record revokes. So the result has a third password,
     sent only to peers that both records list.

@@ -22,7 +22,7 @@ class JoinedClusters(Protocol):
     """The operations on joined clusters that the revocation of a cluster needs."""
 
     def reports(self) -> list[ClusterReport]:
-        """Return one row for each cluster."""
+        """Return the name, IP ranges, state and host counts of each cluster."""
 
     def hosts(self, name: str) -> list[PeerName]:
         """Return the known peers of a cluster."""
@@ -32,7 +32,7 @@ class JoinedClusters(Protocol):
 
 
 def _cluster_hosts(clusters: JoinedClusters | None, name: str) -> list[PeerName]:
-    """Return the known hosts of a cluster, which may have left already."""
+    """Return the known hosts of a cluster, even if the cluster has left the network."""
     if clusters is None:
         raise FeatureOff(UNNAMED)
     if all(row["Name"] != name for row in clusters.reports()):

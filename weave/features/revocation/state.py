@@ -4,7 +4,8 @@ The revocation record lists retired passwords and one new password, which replac
 restart with the old password file. A configured password that is not retired is used unchanged. If the record's
 password is not in use, the record is *inactive*: it is not sent, and it refuses no peer.
 
-Invariant: a retired key admits only the record's members, which the handshake authenticates by their identity keys.
+Invariant: the key of a retired password admits only the record's members, which the handshake authenticates by their
+identity keys.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -75,7 +76,7 @@ class Keyring:
         return self.psks[0]
 
     def order(self, received: Record) -> Order:
-        """Compare a received revocation record with the local record. An inactive local record loses to any other."""
+        """Compare a received revocation record with the local one, which loses if its password is not in use."""
         if received.secret.id == self.password_id:
             return Order.NOT_NEWER
         record = self.active

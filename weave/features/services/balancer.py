@@ -4,7 +4,7 @@ Containers and the host's processes are load-balanced in their own namespace. Th
 external clients that are routed to a service IP through this host. It prefers local backends: their replies pass
 this host anyway, so the client's source IP is preserved.
 
-A pass recomputes only the services that have changed, unless the reachable hosts have changed.
+A reconcile recomputes only the services that have changed, unless the reachable hosts have changed.
 """
 
 import logging
@@ -88,7 +88,7 @@ class ClientBalancer:
             self.backends.must_scan = True
 
     async def apply(self) -> None:
-        """Update the tables of all containers, and end stale connections."""
+        """Update the load balancer tables of all containers, and reset or rebalance connections to former backends."""
         async with self._lock:
             containers = self._containers() if self._all_pools.pools or not self.tables.is_empty else []
             await self.tables.track(containers, is_complete=True)

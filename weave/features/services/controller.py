@@ -204,7 +204,7 @@ class Services:
                          for address in (*service.external_ips, *(item.ip for item in service.addresses)))
 
     async def wait_until_ready(self) -> None:
-        """Wait until the tables have been reconciled for the first time, with all local backends checked."""
+        """Wait until all local backends are health-checked and the load balancer tables have been reconciled once."""
         await self._is_ready.wait()
 
     async def prepare(self, attachment: ContainerAttachment) -> None:
@@ -217,7 +217,7 @@ class Services:
     # --- events --------------------------------------------------------------------------------------------------
 
     def containers_changed(self) -> None:
-        """Reconcile, because a local container or an address of the bridge has changed."""
+        """Reselect the backends and reconcile the load balancers after a container or a bridge address changes."""
         if self._state.definitions.all_keys():
             self._select_all()
             self._sync.trigger()
@@ -252,7 +252,7 @@ class Services:
     # --- reconciliation ------------------------------------------------------------------------------------------
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Check the local backends and keep the tables up to date, until cancelled."""
+        """Health-check the local backends and keep the load balancer tables up to date, until cancelled."""
         async with trio.open_nursery() as nursery:
             for table in (self._balancer.host, self._balancer.inbound):
                 table.adopt()

@@ -132,7 +132,7 @@ class Drains:
         await self.replica.put(stale, None)
 
     async def _confirm(self, service: str, peer: PeerName, address: IPAddress, *, is_drained: bool) -> None:
-        """Wait until a backend's host has published the new state; raise `RemoteError` after the timeout."""
+        """Wait until a backend's host gossips that it applied a drain or undrain; on timeout raise `RemoteError`."""
         outdated = State.UP if is_drained else State.DRAINING
         with trio.move_on_after(CONFIRM_TIMEOUT_S):
             while any((item.address, item.state) == (address, outdated)  # noqa: ASYNC110 - a rare, bounded wait

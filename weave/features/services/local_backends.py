@@ -97,9 +97,10 @@ class LocalBackends:
         on_result()
 
     def take_changes(self, is_drained: Callable[[str, str], bool]) -> dict[str, tuple[Backend, ...]]:
-        """Return the backends of each changed service. Omit backends that have not had a health check yet.
+        """Return the local backends of each service that has changed since the last call.
 
-        `is_drained` takes a service name and a container ID. A drained backend that is up is reported as draining.
+        Backends that have not had a health check yet are omitted. `is_drained` takes a service name and a container ID.
+        A drained backend that is up is reported as draining.
         """
         def backend(name: str, address: IPAddress, member: _Member) -> Backend:
             is_draining = member.health.state == State.UP and is_drained(name, member.attachment.container)

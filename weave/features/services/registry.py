@@ -84,7 +84,7 @@ class Registry:
             await self._release_unused()
 
     async def collect_garbage(self) -> None:
-        """Compact the service definitions, resolve harmless version conflicts, and release unused service IPs."""
+        """Compact the service definitions, resolve conflicts between identical labels, and release unused IPs."""
         async with self._lock:
             await self._replica.compact()
             for name in self._state.harmless_conflicts(self._me):

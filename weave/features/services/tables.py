@@ -81,11 +81,11 @@ class ClientTables:
 
     @property
     def clients(self) -> list[Client]:
-        """Return the containers whose table is loaded."""
+        """Return the containers whose load balancer table is loaded."""
         return [client for client, table in self._tables.items() if table.loaded is Loaded.YES]
 
     def content(self, client: Client) -> Content:
-        """Return the content of a container's table."""
+        """Return the frontends and backends in a container's load balancer table."""
         return self._tables[client].content
 
     def is_current(self, client: Client) -> bool:
@@ -128,7 +128,7 @@ class ClientTables:
             await self._load(changes)
 
     async def repair(self) -> None:
-        """Reload each table that another program has deleted or changed, or that could not be loaded before."""
+        """Reload each container's load balancer table if another program has changed it, or an earlier load failed."""
         async with self._lock:
             checks = await in_each(self.clients, lambda client, netlink: _is_intact(self._tables[client], netlink))
             for client in [client for client, is_intact in checks.items() if is_intact is False]:

@@ -14,7 +14,7 @@ from weave.names import PeerName
 
 
 class Claims:
-    """Publishes this host's claims and MACs, and stores those of its peers."""
+    """Gossips this host's MACs and its claims in the VIP election, and stores the MACs and claims of its peers."""
 
     def __init__(self, mesh: MeshService, me: PeerName, on_changed: Callable[[], None]) -> None:
         self._me, self._on_changed = me, on_changed
@@ -58,7 +58,7 @@ class Claims:
         return [peer for peer, host in self._hosts.entries(HOST_KEY).items() if host.is_drained]
 
     def receive(self, changes: Sequence[ChannelChange]) -> None:
-        """Merge entries from the mesh."""
+        """Merge the VIP claims, MACs and drain flags that peers have gossiped."""
         self._host_gossip.receive([change for change in changes if change.key == HOST_KEY])
         self._claim_gossip.receive([change for change in changes if change.key != HOST_KEY])
 

@@ -39,7 +39,7 @@ class StaleConnections:
     async def update(self, owners: Owners) -> None:
         """Remember this host's conntrack entries for each VIP that has moved to another host.
 
-        Those entries are deleted from conntrack when the VIP changes its owner again.
+        The entries become outdated, so they are deleted from conntrack when the VIP changes its owner again.
         """
         before, self._owners = self._owners, self._with_last_owner(owners)
         moved = {address for address, owner in self._owners.items() if owner != before.get(address)}

@@ -122,7 +122,7 @@ class VipController:
         self._publish_host()
 
     def keep_at_shutdown(self, vips: Collection[IPAddress]) -> None:
-        """Mark VIPs that this host owns to stay on this host while the router restarts.
+        """Keep these VIPs on this host while the router restarts. VIPs that this host does not own are ignored.
 
         VIPs on kube-proxy's `kube-ipvs0` cannot stay, because only a running router answers ARP for them.
         """

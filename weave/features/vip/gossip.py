@@ -86,7 +86,7 @@ def encode_owners(policy: OwnerPolicy) -> dict[str, Plain]:
 
 
 def decode_owners(body: Mapping[str, object]) -> OwnerPolicy:
-    """Decode the owner policy in the map of a service or an egress rule; raise `WireError` if it is invalid."""
+    """Decode the preferred and excluded VIP owners of a service or an egress rule; raise `WireError` if invalid."""
     preferred, excluded = ([expect_str(item, "a nickname", most=MAX_NICKNAME_CHARACTERS)
                             for item in expect_list(body.get(key, []), "nicknames", most=MAX_NAMED_HOSTS)]
                            for key in ("hp", "hx"))

@@ -62,7 +62,7 @@ class Interfaces:
 
     @contextmanager
     def running(self, nursery: trio.Nursery) -> Iterator[None]:
-        """Keep the netlink and packet sockets open. The ARP and NDP responder and announcements run in `nursery`."""
+        """Keep the netlink and packet sockets open. Tasks in `nursery` send ARP and NDP replies and announcements."""
         self._nursery, self._responder = nursery, Responder(nursery, self._should_answer)
         with ExitStack() as self._cleanup, Netlink() as self._netlink:
             self._cleanup.callback(self.prober.retain, ())
@@ -218,7 +218,7 @@ class Interfaces:
         self._expires_at = trio.current_time() + LEASE_S - EXPIRY_MARGIN_S
 
     def _sync(self) -> None:
-        """Make the kernel and the responder match the owned VIPs."""
+        """Make the kernel's routes and proxy neighbour entries, and the ARP and NDP responder, match the owned VIPs."""
         if self._owned:
             self._renew_lease()
         lan.add_vips(self._netlink, self._owned, self.lan.bridge_index)

@@ -56,7 +56,7 @@ def has_changed(listener: socket.socket) -> bool:
 
 
 def is_change(notification: KernelReply) -> bool:
-    """Return whether a notification requires a resync of the VIPs. Lease renewals and unrelated routes do not."""
+    """Return whether a netlink notification requires a VIP resync. Lease renewals and unrelated routes do not."""
     if notification.kind in (nl.RTM_NEWROUTE, nl.RTM_DELROUTE):
         protocol: int = read_fixed(messages.ROUTE, notification.body)[5]
         return notification.kind == nl.RTM_DELROUTE and protocol == messages.PROTOCOL
@@ -114,7 +114,8 @@ def routed_vips(netlink: Netlink) -> dict[IPAddress, int]:
 def remove_others(netlink: Netlink, keep: Mapping[IPAddress, Nic], bridge: int, legacy: Sequence[Address]) -> None:
     """Remove the routes and proxy neighbour entries of all VIPs except `keep`. Also remove the `legacy` addresses.
 
-    VIPs that are routed to another bridge are left unchanged, because they belong to a second router on this host.
+    `legacy` are VIPs that an earlier router process configured as addresses of a NIC. VIPs that are routed to another
+    bridge are left unchanged, because they belong to a second router on this host.
     """
     routed = routed_vips(netlink)
     proxies = (read_neighbour(body) for version in _versions()

@@ -1,6 +1,6 @@
-"""Parse the agent's LoadBalancer services, and derive their VIP requests and backend pools. No I/O.
+"""Parse the Kubernetes agent's LoadBalancer services, and derive their VIP requests and backend pools. No I/O.
 
-`weave.kube.loadbalancers.destinations` describes the documents.
+`weave.kube.loadbalancers.destinations` describes the format in which the agent sends a service.
 """
 
 from collections import defaultdict
@@ -54,7 +54,7 @@ class BalancedService:
 
 
 def read_service(item: Fields) -> BalancedService:
-    """Parse the document of a service; raise `LocalError` if it is invalid."""
+    """Parse a LoadBalancer service that the Kubernetes agent has sent; raise `LocalError` if it is invalid."""
     ports = {}
     for port in (*item.objects("ports"), *item.objects("extended_ports")):
         protocol = port.text("protocol")
@@ -109,7 +109,7 @@ def vip_requests(services: Iterable[BalancedService], nodes: Mapping[PeerName, s
 
 
 def virtual_servers(services: Iterable[BalancedService]) -> Iterator[VirtualServer]:
-    """Yield one virtual server for each VIP and TCP or UDP port. Each port of a service can have other pods."""
+    """Yield one virtual server for each VIP and TCP or UDP port. The ports of a service can have different pods."""
     for service in services:
         for address, ((protocol, port), pods) in product(service.addresses, service.ports.items()):
             usable = [pod for pod in pods if pod.address.version == address.version]

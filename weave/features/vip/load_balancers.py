@@ -80,9 +80,10 @@ class LoadBalancers:
     async def update(self, data: bytes) -> Mapping[str, object]:
         """Apply an update of the LoadBalancer services from the Kubernetes agent.
 
-        `changed` lists services, and `gone` lists the names of deleted services. A full sync consists of one or more
-        messages, the first with `begins` and the last with `ends`. Return whether a full sync has arrived (`complete`),
-        the VIPs that this host owns (`held`), and why other VIPs have no eligible host (`vacant`).
+        In the message `data`, the key `changed` lists services, and `gone` lists the names of deleted services. A full
+        sync consists of one or more messages, the first with `begins` and the last with `ends`. Return whether a full
+        sync has arrived (`complete`), the VIPs that this host owns (`held`), and why other VIPs have no eligible host
+        (`vacant`).
         """
         message = decode(data)
         if message.flag("begins"):

@@ -84,7 +84,7 @@ class Prober:
         self._sent = 0
 
     def send_probe(self, nic: Nic, address: IPAddress, *, with_dad: bool = False) -> int:
-        """Send a query for an address, and return the probe's number. `with_dad` sends a DAD query as well."""
+        """Send an ARP or NDP query for an address, and return the probe's number. `with_dad` adds a DAD query."""
         self._read_replies(nic)
         self._sent += 1
         for source in (nic.address, None) if with_dad else (nic.address,):

@@ -38,7 +38,7 @@ class Relay:
 
 
 def relay_tables(relays: Collection[Relay], ranges: Collection[IPNetwork], bridge: str) -> list[Table]:
-    """Return a table for each IP version that has relays."""
+    """Return the nftables tables that copy packets to other ingress hosts: one per IP version in `relays`."""
     tables = []
     for version, name in RELAYS.items():
         own = [relay for relay in relays if relay.frontend.address.version == version]

@@ -60,7 +60,7 @@ class ReplyRoutes:
         self._reconciler.trigger()
 
     async def _watch_kernel(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Resync after a link flap, or after a program such as systemd-networkd has deleted routes or rules."""
+        """Resync reply routes after a link flap, or when a program like systemd-networkd deletes routes or rules."""
         with listen(nl.NETLINK_ROUTE, _GROUPS) as listener:
             task_status.started()
             while True:

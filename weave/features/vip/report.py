@@ -51,7 +51,7 @@ def ineligible_everywhere(reports: Iterable[VipReport]) -> dict[str, str]:
 
 
 def explain_ownerless(reports: Iterable[VipReport], address: IPAddress) -> Iterator[StepReport]:
-    """Yield a trace step if the address is a VIP that no host owns or advertises by BGP."""
+    """Yield a failed step of a connection trace if the address is a VIP that no host owns or advertises by BGP."""
     for report in reports:
         if report["Address"] == str(address) and all(
                 host["State"] not in ("holds", "by BGP") for host in report["Hosts"]):

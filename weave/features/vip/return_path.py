@@ -1,4 +1,4 @@
-"""Track the hosts that can no longer reverse the NAT of replies to external clients. No I/O."""
+"""Track unreachable hosts, to stop sending replies for external clients through a failed ingress host. No I/O."""
 
 from collections.abc import Collection
 

@@ -195,8 +195,8 @@ def _flow_hash(ip: str, client: str, backend: str, prefix: str = "") -> str:
 def _connection_chains(version: int) -> list[Chain]:
     """Return the chains that record a request's source MAC as the next hop, and send the replies to that MAC.
 
-    The entries of UDP flows and closed TCP connections get a short timeout. The set `learned` keeps the final ACK of a
-    connection from restoring the long timeout. A SYN does restore it, because a new connection is reusing the port.
+    The next hop of a UDP flow or a closed TCP connection gets a short timeout. The set `learned` keeps the final ACK of
+    a connection from restoring the long timeout. A SYN does restore it, because a new connection is reusing the port.
     """
     ip, hops, recent, learned = IP[version], f"@next_hops{version}", f"@recent_hops{version}", f"@learned{version}"
     request, reply = _flow_hash(ip, "s", "d"), _flow_hash(ip, "d", "s")

@@ -1,7 +1,7 @@
 """Assign a subnet from weave's IPAM range to each new Docker network.
 
 Weave can allocate addresses only in networks that also use its IPAM driver, which most compose files do not specify.
-Such a network is therefore deleted right after its creation, and recreated with the weave IPAM driver and this subnet:
+A network without that driver is therefore deleted right after its creation, and recreated with it and this subnet:
 
     created by compose, or internal     a dedicated subnet, derived from the name
     with a subnet in weave's range      that subnet
@@ -111,7 +111,7 @@ class NetworkProvisioner:
         return next((name for name, chosen in self._chosen.items() if set(chosen) == set(subnets)), "")
 
     async def provision(self, identity: str) -> None:
-        """Read the name of a new network from Docker, and recreate the network if it needs a different subnet."""
+        """Recreate a new Docker network if it needs weave's IPAM driver or another subnet; otherwise gossip it."""
         self.pending.add(identity)
         try:
             await self._provision(identity)

@@ -107,7 +107,7 @@ class DockerAddresses:
         self.update_exclusions()
 
     def update_exclusions(self) -> None:
-        """Exclude the dedicated subnets, static IPs and previous addresses from dynamic allocation."""
+        """Exclude from dynamic allocation the dedicated subnets, the static IPs, and each container's previous IPs."""
         last = [address for addresses in self._last.values() for address in addresses]
         if self._addressing.has_range:
             self._addressing.ipam.set_exclusions(self._networks.isolated_subnets(),
@@ -228,7 +228,7 @@ class DockerAddresses:
         return {}
 
     async def release_temporary(self, addresses: Collection[IPAddress]) -> None:
-        """Release the provisional IPAM allocations of these IPs, once the container joins or has failed to start."""
+        """Release the provisional IPAM allocations of these IPs, at Docker's `Join` or after a failed start."""
         for owner, held in self.held():
             if held.ip in addresses:
                 with suppress(NotFound):
@@ -246,7 +246,7 @@ class DockerAddresses:
                     await self._addressing.release(owner, interface.ip)
 
     def held(self) -> list[tuple[str, IPInterface]]:
-        """Return the provisional IPAM owner id and the IP of each container that has not joined yet."""
+        """Return the provisional IPAM owner id and the IP of each container for which Docker has not called `Join`."""
         owned = self._addressing.ipam.owned() if self._addressing.has_range else {}
         return [(owner, address) for owner, addresses in sorted(owned.items())
                 if owner.startswith(OWNER_PREFIX) for address in addresses]

@@ -75,7 +75,7 @@ class DockerDriver:
                  datapath: Datapath, names: DockerNames, networks: Networks, isolation: NetworkIsolation,
                  addresses: DockerAddresses, provisioner: NetworkProvisioner, hairpin: HairpinRule,
                  gateways: Callable[[], Sequence[IPInterface]]) -> None:
-        """`gateways` returns the exposed addresses of this host whose subnets are masqueraded."""
+        """`gateways` returns this host's `weave expose` addresses whose subnets are masqueraded."""
         self._me = me
         self._daemon = daemon
         self._addressing = addressing
@@ -120,7 +120,7 @@ class DockerDriver:
         }
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run background jobs, and resync with Docker periodically and after each outage, until cancelled."""
+        """Run background jobs, and resync with Docker periodically and whenever it responds again, until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             await self._addresses.recover()

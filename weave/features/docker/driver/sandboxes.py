@@ -109,7 +109,7 @@ class Sandboxes:
         self._known = {path: sandbox for path, sandbox in self._known.items() if sandbox.specs}
 
     async def complete(self, sandbox: Sandbox, endpoint: str) -> None:
-        """Complete an attachment as soon as Docker has moved the interfaces into the container."""
+        """Wait until Docker has moved an interface into its container, then register the container's names and IPs."""
         with trio.fail_after(START_DEADLINE_S):
             while not await self._add_subnet(sandbox, endpoint):  # noqa: ASYNC110 - there is no event for it
                 await trio.sleep(NAMESPACE_INTERVAL_S)
@@ -185,7 +185,7 @@ def policy_labels(labels: Mapping[str, str]) -> dict[str, str]:
 
 
 async def _in_namespace(netns: Path, job: Callable[[], object]) -> object:
-    """Run a blocking job in the network namespace of a container; return None if that fails or it does not exist."""
+    """Run a blocking job in a container's network namespace; return None if the job fails or the namespace is gone."""
     try:
         with suppress(LocalError), namespace(netns) as descriptor:
             return await run_there_async(descriptor, lambda _: job())
