@@ -115,7 +115,7 @@ class KubeClient:
         await self._json("DELETE", path)
 
     async def delete_if_present(self, path: str) -> None:
-        """Delete an object, unless it does not exist."""
+        """Delete an object; a missing object is not an error."""
         try:
             await self.delete(path)
         except ApiFailure as failure:

@@ -9,7 +9,7 @@ from weave.kube.resource import CONFIG_MAPS, mapping, text, version_of
 
 @dataclass(frozen=True, slots=True)
 class VersionedValue:
-    """The value of the key, and the resource version that is needed to replace it."""
+    """The value of a ConfigMap key, and the resource version that is needed to replace the value."""
 
     content: str
     """Empty if the key is not set."""
@@ -36,7 +36,7 @@ class ConfigMapKey:
         return VersionedValue(text(mapping(value.get("data")).get(self._key)), version_of(value))
 
     async def write(self, content: str, version: str) -> bool:
-        """Write `content` to the key if the ConfigMap still has this resource version; return False on a conflict."""
+        """Set the ConfigMap's only key to `content`; return False if the resource version is no longer `version`."""
         value: dict[str, object] = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": self._meta,
                                     "data": {self._key: content}}
         try:

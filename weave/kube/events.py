@@ -1,7 +1,7 @@
 """Create Kubernetes events, deduplicated across the cluster.
 
-Every node detects the same problem. An event's name contains a hash of its message and of the object's generation, so
-the API server accepts the first copy and rejects the others. Events over the rate limit are dropped.
+Several nodes may report the same event. An event's name contains a hash of its message and of the object's generation,
+so the API server accepts the first copy and rejects the others. Events over the rate limit are dropped.
 """
 
 import hashlib

@@ -46,7 +46,7 @@ def _exec_router(options: NodeOptions) -> None:
 
 
 def has_second_password(options: NodeOptions) -> bool:
-    """Return whether a second password is configured, as during a password rotation."""
+    """Return whether the router is to accept a second mesh password, as during a password rotation."""
     return bool((read_file(options.accept_file) or b"").strip())
 
 

@@ -90,12 +90,12 @@ class ObjectDeleted:
 
 @dataclass(frozen=True, slots=True)
 class Synced:
-    """The initial list is complete."""
+    """The reflector has delivered the complete initial list of objects."""
 
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """The health of the watch. The reflector reports this state after each change."""
+    """The health of the watch. The reflector reports it whenever the health changes."""
 
     is_healthy: bool
     message: str

@@ -66,7 +66,7 @@ class Timings:
 
 @dataclass(slots=True)
 class Controller:
-    """Compiles and enforces policy whenever the source or the router reports a change."""
+    """Compiles and enforces policy whenever the policy source (API server or files) or the router reports a change."""
 
     source: Source
     router_socket: Path

@@ -1,4 +1,4 @@
-"""Parse the router's endpoints, and keep remote endpoints valid while the router restarts. No I/O."""
+"""Parse the router's endpoints (interfaces on the weave network); keep remote ones during a router restart. No I/O."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -18,7 +18,7 @@ GRACE_S = 15.0
 
 @dataclass(frozen=True, slots=True)
 class RouterEndpoint:
-    """One interface on the network."""
+    """A container's or host's interface on the weave network, as the router lists it."""
 
     mac: str
     container: str
@@ -44,7 +44,7 @@ class RouterEndpoint:
 
     @property
     def is_host(self) -> bool:
-        """Return whether the endpoint is a host (its bridge or exposed addresses) rather than a container."""
+        """Return whether this interface belongs to a host (weave bridge, `weave expose`) rather than to a container."""
         return self.container == HOST
 
     @property
@@ -143,7 +143,7 @@ def _read(item: object) -> RouterEndpoint:
 
 @dataclass(slots=True)
 class EndpointStore:
-    """Stores the router's endpoints. After a router restart, remote endpoints are retained for `GRACE_S`."""
+    """Stores the interfaces that the router lists. Remote interfaces are kept for `GRACE_S` after a router restart."""
 
     is_synced: bool = False
     """The router has reported its endpoints at least once."""
@@ -162,22 +162,25 @@ class EndpointStore:
         self._until = now + GRACE_S
 
     def apply(self, endpoints: Sequence[RouterEndpoint]) -> None:
-        """Replace the endpoints with the router's current list."""
+        """Replace the stored endpoints with the router's current list."""
         self.is_synced = True
         self._current = {endpoint.mac: self._same(endpoint) for endpoint in endpoints}
 
     def deadline(self) -> float | None:
-        """Return when the remote endpoints retained from before a router restart expire; None if there are none."""
+        """Return the expiry time of the remote endpoints kept from before a router restart; None if there are none."""
         return self._until if self._before else None
 
     def endpoints(self, now: float) -> list[RouterEndpoint]:
-        """Return the router's endpoints, plus remote endpoints retained from before its restart, sorted by MAC."""
+        """Return the router's endpoints, sorted by MAC.
+
+        For `GRACE_S` after a router restart, the result includes remote endpoints that the router has not relearned.
+        """
         if now >= self._until:
             self._before = {}
         retained = {mac: endpoint for mac, endpoint in self._before.items() if mac not in self._current}
         return [endpoint for _, endpoint in sorted({**retained, **self._current}.items())]
 
     def _same(self, endpoint: RouterEndpoint) -> RouterEndpoint:
-        """Return the cached endpoint object if it equals `endpoint`, because the compiler compares by identity."""
+        """Return the cached object equal to `endpoint`, if there is one, because the compiler compares with `is`."""
         known = self._current.get(endpoint.mac)
         return known if known == endpoint else endpoint

@@ -25,7 +25,7 @@ class _ControllerCollector(Collector):
     """The number of HTTP requests, by policy and verdict."""
 
     def collect(self) -> Iterator[Metric]:
-        """Yield one metric family for each name."""
+        """Yield the policy controller's metrics as Prometheus metric families."""
         controller, done = self.controller, self.controller.enforcer.counts
         blocked = CounterMetricFamily("weavenpc_blocked_connections", "Denied packets that the kernel logged, at a "
                                       "bounded rate.", labels=["protocol", "dport"])

@@ -1,4 +1,7 @@
-"""Combine the policy source's pods with the router's endpoints, to find the local pods and their IPs. No I/O.
+"""Find the local pods and their IPs, by combining data from the policy source and from the router. No I/O.
+
+The source is the Kubernetes API or a directory of manifests. The router lists endpoints: interfaces on the weave
+network.
 
 The router learns a pod's addresses earlier and more reliably than the API server, so a local pod has the addresses of
 its endpoints. The pod also keeps its addresses from the source, unless another pod uses them: the pod may have moved to
@@ -54,7 +57,7 @@ class Placed:
 
 @dataclass(slots=True)
 class Placement:
-    """Merges the router's endpoints into a `Cluster`. Unchanged pods keep their object identity."""
+    """Adds the interfaces and IPs that the router lists to a `Cluster`. Unchanged pods keep their object identity."""
 
     mode: Mode
     _made: dict[Key, Pod] = field(default_factory=dict)
@@ -67,7 +70,7 @@ class Placement:
     """The cached result of `_merge_hosts` for `_node_inputs`."""
 
     def place(self, cluster: Cluster, endpoints: Sequence[RouterEndpoint], hosts: Sequence[MeshHost] = ()) -> Placed:
-        """Return the cluster with the actual addresses, and the pods of this host."""
+        """Return the cluster with the pod and node IPs that the router reports, and the pods of this host."""
         placed = (self._kubernetes if self.mode is Mode.KUBERNETES else self._containers)(cluster, endpoints)
         if (cluster.nodes, endpoints, hosts) != self._node_inputs:
             self._node_inputs = (cluster.nodes, endpoints, hosts)
@@ -114,7 +117,7 @@ class Placement:
         return Placed(everything, LocalPods(local, frozenset(others)))
 
     def _all_namespaces(self, cluster: Cluster, pods: Mapping[Key, Pod]) -> Mapping[str, Namespace]:
-        """Return all namespaces, including undeclared namespaces of pods. An unchanged result is the same object."""
+        """Return all namespaces, including undeclared namespaces of pods. Reuse the last result if nothing changed."""
         missing = sorted({key.namespace for key in pods} - cluster.namespaces.keys())
         if self._namespaces[0] is not cluster.namespaces or missing != list(self._implied):
             self._implied = {name: self._implied.get(name) or Namespace(name, {NAME_LABEL: name}) for name in missing}
@@ -127,7 +130,7 @@ class Placement:
 
 
 def _with_bridges(hosts: Sequence[MeshHost], endpoints: Sequence[RouterEndpoint]) -> list[MeshHost]:
-    """Add each host's bridge IPs to its addresses. Older routers list bridge IPs only as endpoints.
+    """Add each host's bridge IPs to its addresses. Older routers report them only in `endpoints`.
 
     An IP that belongs to a container is dropped from every host's addresses, because the bridge IP of a removed host
     may have been reallocated to a container.

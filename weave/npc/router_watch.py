@@ -1,4 +1,4 @@
-"""Watch the endpoints of the local router by long polling on its unix socket.
+"""Watch the local router's endpoints (the interfaces on the weave network) by long polling on its unix socket.
 
 The router responds to `GET /endpoints` when something has changed. While the router is down, the watch retries and the
 rules stay in force.
@@ -29,7 +29,7 @@ CHUNK = 1 << 18
 
 @dataclass(slots=True)
 class RouterWatch:
-    """Keeps the endpoint store in sync with the router."""
+    """Keeps an `EndpointStore` in sync with the router's list of interfaces on the weave network."""
 
     socket: Path
     endpoint_store: EndpointStore
@@ -43,7 +43,7 @@ class RouterWatch:
     """The generation of the endpoints of other clusters; None if the router has no `--cluster-name`."""
 
     async def run(self) -> None:
-        """Watch the router; never returns."""
+        """Long-poll the router for changes to its endpoints, retrying after errors; never returns."""
         while True:
             try:
                 self._update(await self._poll())
@@ -52,7 +52,7 @@ class RouterWatch:
                 await trio.sleep(RETRY_S)
 
     def _update(self, response: object) -> None:
-        """Store a response of the router; raise `RemoteError` and store nothing if the response is invalid."""
+        """Store the router's response to `GET /endpoints`; raise `RemoteError` and store nothing if it is invalid."""
         generation, endpoints = read_endpoints(response)
         hosts, identity = read_hosts(response), read_identity(response)
         joined_generation, joined = read_joined(response)

@@ -258,7 +258,7 @@ def _unmatched(controller: Controller, request: Request) -> object:
 
 
 def _selecting(controller: Controller, request: Request) -> object:
-    """Return the policies that select the pod with an IP, for each direction in evaluation order."""
+    """Return the policies that select the pod whose IP is `?address=`, by direction and in evaluation order."""
     policies = Policies(Cluster() if controller.placed is None else controller.placed.cluster)
     pod = policies.end(ip_address(request.query_params.get("address", ""))).pod
     return {"policies": [] if pod is None else [

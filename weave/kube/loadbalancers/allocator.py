@@ -1,7 +1,7 @@
 """Allocate external IPs to the services of type LoadBalancer.
 
     services ──> requests ──> decision ──> 1. remove the released IPs from the status of services
-      record ────────────────────┘         2. write the record, by compare-and-swap
+      record ────────────────────┘         2. write the record of allocated IPs, by compare-and-swap
                                            3. add the new IPs to the status of services, and create events
 
 The informer's cache may be stale, so a service is read again before its IP is released. If a write conflicts with
@@ -55,7 +55,7 @@ def if_load_balancer(service: Object) -> Object | None:
 
 
 def allocator_delay(node: str, nodes: Mapping[str, NodeView]) -> float | None:
-    """Return a node's delay before each allocation pass; None if the node does not run an allocator.
+    """Return how long a node waits before it allocates external IPs; None if the node does not run an allocator.
 
     The first ready node, in order of name, allocates immediately. The next few nodes are backups with increasing
     delays, in case the first node's agent is down.
@@ -65,7 +65,7 @@ def allocator_delay(node: str, nodes: Mapping[str, NodeView]) -> float | None:
 
 
 class Allocator:
-    """Reconciles the allocation record and the status of services, if this node is one of the allocators."""
+    """Allocates external IPs and writes them to the status of services, if this node is one of the allocators."""
 
     def __init__(self, offer: Offer, node: str, namespace: str, client: KubeClient, services: Informer[Object],
                  nodes: Informer[NodeView], events: EventPoster) -> None:
@@ -131,7 +131,7 @@ class Allocator:
             confirmed |= unconfirmed
 
     async def _set_status(self, services: _Services, change: StatusChange) -> bool:
-        """Write a service's external IPs to its status. On a conflict or HTTP 404, reread it and return False."""
+        """Write a service's external IPs to its status. On HTTP 409 or 404, reread the service and return False."""
         namespace, _, name = change.key.partition("/")
         patch = status_patch(services[change.key], change.addresses)
         try:
@@ -152,7 +152,7 @@ class Allocator:
             services.pop(key, None)
 
     def _report(self, services: _Services, requests: Mapping[str, Request], decision: Decision) -> None:
-        """Create an event for each new warning, and repeat the event after `REPEAT_EVENT_S`."""
+        """Create an event for each new allocation error or unsupported annotation; repeat it after `REPEAT_EVENT_S`."""
         events = [(key, failed(key, services[key], error)) for key, error in decision.problems.items()]
         events += [(key, unsupported(services[key], names)) for key in sorted(requests.keys() - decision.foreign)
                    if (names := unsupported_annotations(services[key]))]

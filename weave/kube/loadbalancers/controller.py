@@ -34,7 +34,7 @@ IMPACT = "cannot sync LoadBalancer services to the router"
 
 
 class LoadBalancers:
-    """Runs the allocator, and syncs the services that have external IPs to the local router."""
+    """Runs the external IP allocator, and sends the local router the services that have external IPs."""
 
     def __init__(self, options: NodeOptions, client: KubeClient, rng: random.Random, router: RouterClient,
                  nodes: Informer[NodeView]) -> None:
@@ -127,7 +127,7 @@ class LoadBalancers:
                 self._events.report(announced(service, self._options.node, str(trio.current_time())))
 
     def _report_unannounced(self, services: Mapping[str, Object], reasons: Mapping[str, str]) -> None:
-        """Create an event on each service whose IP has had no eligible node for `UNANNOUNCED_S`."""
+        """Create an event on each service whose external IP no node has been able to announce for `UNANNOUNCED_S`."""
         now = trio.current_time()
         self._unannounced_since = {address: self._unannounced_since.get(address, now) for address in reasons}
         for service in services.values() if reasons else ():

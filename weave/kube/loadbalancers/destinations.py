@@ -1,4 +1,4 @@
-"""Build the document for the router that lists a service's external IPs and backends. No I/O.
+"""Describe a service's external IPs and backends in a JSON document for the router. No I/O.
 
     {"service": "shop/web", "addresses": ["192.168.1.50"], "local": false, "sticky": false, "nodes": ["n1"], "ports": [
         {"port": 80, "protocol": "tcp", "backends": [{"node": "n1", "port": 8080, "addresses": ["10.32.0.5"]}]}]}
@@ -52,9 +52,9 @@ def _free_ports(service: Object, taken: Collection[Port]) -> list[Object]:
 
 def destination(key: str, service: Object, slices: Sequence[Slice], offer: Offer, pods: Iterable[IPNetwork], *,
                 taken: Collection[Port] = ()) -> Document | None:
-    """Return the router's document with a service's external IPs and backends; None if weave allocated no IP.
+    """Return a service's external IPs and backends as a document for the router; None if weave allocated no IP.
 
-    Service ports that are in `taken` are omitted.
+    The ports in `taken`, which an older service uses on a shared IP, are omitted.
     """
     addresses = [str(address) for address in addresses_of(service) if address in offer.all_ranges]
     if not addresses or not is_managed(service, takes_all=offer.takes_all):

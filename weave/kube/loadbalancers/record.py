@@ -17,13 +17,13 @@ KEY = "addresses"
 
 
 def encode(record: Record) -> str:
-    """Return the allocation record as text, with one line for each service."""
+    """Return the record of allocated external IPs as text, with one line for each service."""
     return json.dumps({key: " ".join([entry.uid, *map(str, entry.addresses)]) for key, entry in sorted(record.items())},
                       indent=0)
 
 
 def decode(content: str) -> dict[str, Assignment]:
-    """Parse the allocation record, skipping invalid entries."""
+    """Parse the record of which external IPs are allocated to which services, skipping invalid entries."""
     try:
         document = mapping(json.loads(content)) if content else {}
     except (ValueError, RecursionError):

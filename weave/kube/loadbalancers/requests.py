@@ -88,7 +88,7 @@ def addresses_of(service: Object) -> tuple[IPAddress, ...]:
 
 
 def reserved_addresses(services: Mapping[str, Object], *, takes_all: bool) -> dict[IPAddress, str]:
-    """Map each IP that is used or requested through another load balancer to its service."""
+    """Map each IP that a service of another load balancer uses or requests to that service."""
     others = [_read(key, service) for key, service in sorted(services.items())
               if mapping(service.get("spec")).get("type") == LOAD_BALANCER
               and not is_managed(service, takes_all=takes_all)]

@@ -38,7 +38,7 @@ class Directive:
 
 @dataclass(frozen=True, slots=True)
 class ServerBlock:
-    """One server block, or a snippet."""
+    """One top-level block of a Corefile: a server block, or a reusable snippet such as `(name) { ... }`."""
 
     keys: tuple[str, ...]
     directives: tuple[Directive, ...]

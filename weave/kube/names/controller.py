@@ -133,7 +133,7 @@ async def run_dns(options: NodeOptions, client: KubeClient, router: RouterClient
 
 def _router_sync(name: str, impact: str, router: RouterClient, informers: Sequence[Informer[Object]],
                  sync: Callable[[], Awaitable[None]]) -> Reconciler:
-    """Return a reconciler that calls `sync` when an informer changes, if all are synced and the router is ready."""
+    """Return a reconciler that calls `sync` on informer changes, once all informers and the router are ready."""
     async def reconcile() -> None:
         if all(informer.is_synced for informer in informers) and await router.is_ready():
             await sync()
@@ -176,7 +176,7 @@ class ClusterServices:
         self.slices.subscribe(lambda updates: self._evict(service_of(each) for one in updates for each in one.values))
 
     async def run(self, client: KubeClient, rng: random.Random) -> None:
-        """Run until cancelled."""
+        """Watch services and EndpointSlices, and sync them to the router's DNS, until cancelled."""
         reconciler = _router_sync("cluster-dns", "cannot sync services to the router's DNS", self._router,
                                   [self.services, self.slices], self._sync)
         async with trio.open_nursery() as nursery:

@@ -32,7 +32,7 @@ class PodName:
 
 
 def names_of(pod: object) -> tuple[str, ...]:
-    """Return the shared names of a pod, with the namespace but without weave's domain."""
+    """Return a pod's DNS names that other pods can also have, with the namespace but without weave's domain."""
     meta, spec = metadata(pod), mapping(mapping(pod).get("spec"))
     namespace, hostname, subdomain = text(meta.get("namespace")), text(spec.get("hostname")), text(
         spec.get("subdomain"))
@@ -52,7 +52,7 @@ def is_ready(pod: object) -> bool:
 
 
 def desired_names(pods: Mapping[str, object], attachments: Iterable[object], domain: str) -> set[PodName]:
-    """Return the shared names of the ready pods that are attached to the weave bridge."""
+    """Return the DNS records of the ready pods on the weave bridge, for the names that several pods can share."""
     found = set()
     for attachment in map(mapping, attachments):
         labels = mapping(attachment.get("labels"))

@@ -117,10 +117,10 @@ def outdated_pods(pods: Mapping[str, object], statuses: Mapping[str, str]) -> Se
 
 
 async def create_crd(client: KubeClient) -> None:
-    """Create the CRD if it is missing and RBAC allows it, then wait until the API server serves it.
+    """Create the NetworkAttachmentDefinition CRD if it is missing and RBAC allows it; wait until the CRD is served.
 
-    Multus installs the same CRD, so both can use the same objects. The CRD is not in the manifest, because `kubectl
-    delete -f` would then delete all NetworkAttachmentDefinitions.
+    Multus installs the same CRD, so both can use the same objects. The CRD is not in weave's manifest, because
+    `kubectl delete -f` would then delete all NetworkAttachmentDefinitions.
     """
     if await _is_served(client):
         return
@@ -170,7 +170,7 @@ class PodNetworks:
             informer.subscribe(lambda _: self._interfaces.trigger())
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Sync the local pods' desired interfaces to the router and update their network status, until cancelled."""
         watch = partial(list_and_watch, self._client, rng=self._rng)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._interfaces.run)

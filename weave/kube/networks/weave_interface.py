@@ -27,7 +27,10 @@ LEAST_BURST_BITS = 1 << 20
 
 
 def weave_configuration(pod: object, namespace: object) -> Mapping[str, object]:
-    """Return the CNI configuration keys for the annotations; raise `LocalError` if an annotation is invalid."""
+    """Translate the `weave.network/` annotations of a pod and its namespace to CNI configuration keys.
+
+    Raise `LocalError` if an annotation is invalid.
+    """
     own, common = (mapping(metadata(item).get("annotations")) for item in (pod, namespace))
     given = {key: text(own.get(key)) or text(common.get(key)) for key in (SUBNET, BANDWIDTH, EGRESS)}
     given[ADDRESSES] = text(own.get(ADDRESSES))

@@ -75,7 +75,7 @@ class Agent:
         self._nodes.subscribe(self._nodes_changed)
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Watch the nodes and the local pods, and run all of the agent's controllers, until cancelled."""
         options, client, rng = self._options, self._client, self._rng
         remove_file(options.ready_file)
         pods = Informer(unparsed)

@@ -86,7 +86,7 @@ class RouterClient(_Socket):
         await self._call("POST", "services", body=message)
 
     async def send_load_balancers(self, message: Mapping[str, object]) -> ExternalIpState:
-        """Sync the services that have external IPs to the router, and return the state of these IPs."""
+        """Send the router the services that have external IPs; return the state of these IPs."""
         response = mapping(await self._value("POST", "load-balancers", message))
         return ExternalIpState(response.get("complete") is True, frozenset(map(str, sequence(response.get("held")))),
                             {address: str(why) for address, why in mapping(response.get("vacant")).items()})
@@ -131,7 +131,7 @@ class PolicyClient(_Socket):
     """A client of the policy controller's status API."""
 
     async def has_rules(self) -> bool:
-        """Return whether the policy controller has loaded the nftables rules that block unadmitted pods."""
+        """Return whether the policy controller has loaded the rules that block a new pod until its policies apply."""
         try:
             status = decode_json(await self._request("GET", "policy", "status"))
         except Unreachable:

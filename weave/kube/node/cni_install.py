@@ -66,7 +66,10 @@ def _versions(portmap_versions: Sequence[str] | None) -> dict[str, object]:
 
 
 def install(paths: CniPaths, *, hairpin: bool, portmap_versions: Sequence[str] | None) -> bool:
-    """Install or update the CNI plugins and configuration. Keep a manually edited configuration, and return False."""
+    """Install or update the CNI plugins and configuration.
+
+    If an operator has edited the configuration, keep it and return False.
+    """
     content = read_file(paths.source)
     if content is None:
         raise EnvironmentFailure(f"the CNI plugin {paths.source} is missing; the image is incomplete, or --cni-source "
@@ -93,13 +96,13 @@ def withdraw(paths: CniPaths) -> bool:
 
 
 def purge(paths: CniPaths) -> None:
-    """Remove the CNI configuration, even if an operator has edited it, and the plugins."""
+    """Remove the CNI plugins and the CNI configuration, even if an operator has edited the configuration."""
     for path in (paths.configuration / CONFLIST, *(paths.binaries / plugin for plugin in PLUGINS)):
         remove_file(path)
 
 
 def has_policy_table() -> bool:
-    """Return whether the policy controller's table is loaded; the table blocks new pods until they are admitted."""
+    """Return whether the table `bridge weave-npc` is loaded; it blocks each new pod until the pod's policies apply."""
     done = subprocess.run(["nft", "list", "table", ADMISSION.family, ADMISSION.name], stdin=subprocess.DEVNULL,
                           capture_output=True, check=False, timeout=NFT_DEADLINE_S)
     return done.returncode == 0

@@ -59,14 +59,14 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Start the router with this IPAM seed (the peers that share the initial allocation)."""
+    """A join step: start the router with this IPAM seed (the peers that share the initial allocation)."""
 
     seed: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class StartOver:
-    """Delete the router's state and join as a new peer."""
+    """A join step: delete the router's state and join as a new peer."""
 
     reason: str
 
@@ -112,7 +112,7 @@ def decide(now: Situation) -> Verdict:
 
 
 def _without_record(now: Situation, record: Record | None) -> Verdict:
-    """Create the record for a new cluster, or restore a lost record from this node's saved membership."""
+    """Return the step that creates a new cluster's membership record, restores a lost record, or waits for one."""
     if now.saved.seed:
         base = found(now.fresh_birth, now.range, now.saved.seed)
         if record is not None:  # other nodes created a new record, but it has no seed, so no router uses it yet

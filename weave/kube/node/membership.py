@@ -64,7 +64,7 @@ def found(birth: str, range_: str, seed: tuple[str, ...] = ()) -> Record:
 
 
 def admit(record: Record, peer: str, node: str) -> Record:
-    """Return the record with a new peer added. An earlier peer of the same node is marked as leaving."""
+    """Return the membership record with a new peer added. An earlier peer of the same node is marked as leaving."""
     before = record.members.get(peer)
     replaced = {other: member for other, member in record.members.items() if member.node == node and other != peer}
     members = {other: member for other, member in record.members.items() if other not in replaced}
@@ -74,14 +74,14 @@ def admit(record: Record, peer: str, node: str) -> Record:
 
 
 def seal(record: Record, nodes: Set[str]) -> Record:
-    """Return the cluster record with its IPAM seed fixed: the members whose nodes still exist."""
+    """Return the membership record with its IPAM seed set permanently to the members whose nodes still exist."""
     assert not record.seed, "the initial allocation is already sealed"
     present = sorted(peer for peer, member in record.members.items() if member.node in nodes)
     return replace(record, seed=tuple(present[: limits.MAX_SEED]))
 
 
 def claim(record: Record, peer: str, by: str) -> Record:
-    """Return the record with `peer` marked as leaving, and `by` as the peer that takes over its addresses."""
+    """Return the membership record with `peer` marked as leaving, and `by` as the peer that takes over its IPs."""
     member, leaving = record.members.get(peer), record.leaving.get(peer)
     node = member.node if member is not None else leaving.node if leaving is not None else ""
     term = 1 if leaving is None else leaving.term + 1
@@ -90,14 +90,14 @@ def claim(record: Record, peer: str, by: str) -> Record:
 
 
 def finish(record: Record, peer: str) -> Record:
-    """Return the record with a leaving peer removed, after the takeover of that peer's addresses."""
+    """Return the membership record with a leaving peer removed, after the takeover of that peer's addresses."""
     return replace(record, leaving={other: each for other, each in record.leaving.items() if other != peer})
 
 
 # --- as text ---------------------------------------------------------------------------------------------------------
 
 def encode(record: Record) -> str:
-    """Return the cluster record as canonical JSON."""
+    """Return the cluster's membership record as canonical JSON."""
     return json.dumps({
         "format": FORMAT,
         "birth": record.birth,
@@ -111,7 +111,7 @@ def encode(record: Record) -> str:
 
 
 def decode(content: str) -> Record:
-    """Parse the cluster record from JSON; raise `RemoteError` if it is invalid."""
+    """Parse the cluster's membership record from JSON; raise `RemoteError` if it is invalid."""
     if len(content) > MAX_RECORD_CHARS:
         raise RemoteError(f"the cluster record is longer than {MAX_RECORD_CHARS} characters")
     try:

@@ -162,7 +162,7 @@ class NodeOptions:
         return tuple(kept)
 
     def router_arguments(self, seed: Sequence[str], *, accepts_another: bool = False) -> list[str]:
-        """Return the arguments for `weave router`. With `accepts_another`, the router accepts a second password."""
+        """Return the arguments for `weave router`. `accepts_another` makes the router accept a second mesh password."""
         return ["--nickname", self.node, "--ipalloc-range", self.range, "--ipalloc-init", f"seed={','.join(seed)}",
                 "--state-dir", str(self.state_dir), "--socket", str(self.socket), "--expect-agent",
                 "--docker", "off",  # the pod has no access to Docker, and the driver uses memory

@@ -28,7 +28,7 @@ MAX_RESPONSE_BYTES = 64 * 1024
 
 
 async def supported_versions(binaries: Path) -> tuple[str, ...] | None:
-    """Return the versions that `portmap` supports: empty if it does not respond, None if it is not installed."""
+    """Return the CNI versions that `portmap` supports: empty if it does not respond, None if it is not installed."""
     plugin = binaries / NAME
     response, reason = b"", f"no response within {DEADLINE_S:g} s"
     try:
@@ -46,7 +46,7 @@ async def supported_versions(binaries: Path) -> tuple[str, ...] | None:
 
 
 def read_versions(response: bytes) -> tuple[str, ...]:
-    """Return the versions in a VERSION response that weave also supports, oldest first."""
+    """Return the CNI versions that both weave and a plugin's VERSION response support, oldest first."""
     try:
         supported = sequence(mapping(json.loads(response)).get("supportedVersions"))
     except (ValueError, RecursionError):

@@ -1,8 +1,8 @@
 """Elect exactly one agent to take over the IP ranges of a deleted node. The election tolerates crashes. No I/O.
 
-    1. claim    mark the peer as leaving in the record           (compare-and-swap; the peer cannot rejoin)
+    1. claim    mark the peer as leaving in the cluster record   (compare-and-swap; the peer cannot rejoin)
     2. take     the local router takes over the peer's blocks    (idempotent)
-    3. finish   remove the peer from the record                  (compare-and-swap)
+    3. finish   remove the peer from the cluster record          (compare-and-swap)
 
 A deleted node keeps its addresses while the router can still reach its peer. Claiming a reachable peer would disconnect
 the node's pods.
@@ -105,7 +105,7 @@ class Reclaimer:
         self._not_before[peer] = now + limits.REFUSED_RETRY_S
 
     def _observe(self, record: Record, now: float) -> None:
-        """Record when each takeover claim last changed, so that a stalled claim can expire."""
+        """Note when each claim on a deleted node's IP ranges last changed, so that a stalled claim can expire."""
         self._seen = {
             peer: (leaving, self._seen[peer][1] if peer in self._seen and self._seen[peer][0] == leaving else now)
             for peer, leaving in record.leaving.items()

@@ -1,8 +1,8 @@
 """Register a node in the cluster before its router starts: the first part of `weave-kube router`.
 
-This module executes the decisions of `join`. It runs at every start of the router's container, so a node that was
-removed from the cluster detects that before its router connects to peers. If the API server is unreachable, an existing
-member starts from its saved membership after a timeout: a reboot must not depend on the control plane.
+This module executes the decisions of `join`. It runs at every start of the router's container, so a node notices
+its removal from the cluster before its router connects to peers. If the API server is unreachable, an existing member
+starts from its saved membership after a timeout: a reboot must not depend on the control plane.
 """
 
 import logging
@@ -42,7 +42,7 @@ async def register(options: NodeOptions, client: KubeClient) -> tuple[str, ...]:
 
 
 class Registration:
-    """The registration of one node."""
+    """Registers this node in the cluster's membership record before its router starts."""
 
     def __init__(self, options: NodeOptions, client: KubeClient, registry: Registry) -> None:
         self._options = options
@@ -153,7 +153,7 @@ class Registration:
 
 
 def _saved_membership(options: NodeOptions) -> SavedMembership:
-    """Return the saved membership, which is empty at the first start."""
+    """Return the cluster membership that this node saved on its disk; empty at the first start."""
     saved = load_membership(options.state_dir)
     if saved is None:
         if has_state(options.state_dir):

@@ -1,4 +1,4 @@
-"""Read and write the cluster record in its ConfigMap, by compare-and-swap."""
+"""Read and write the cluster's membership record in its ConfigMap, by compare-and-swap."""
 
 from dataclasses import dataclass
 
@@ -13,7 +13,7 @@ KEY = "cluster"
 
 @dataclass(frozen=True, slots=True)
 class VersionedRecord:
-    """The cluster record, with its ConfigMap's resource version for the next compare-and-swap."""
+    """The cluster's membership record, with its ConfigMap's resource version for the next compare-and-swap."""
 
     record: Record | None
     """None if the ConfigMap contains no record."""
@@ -22,13 +22,13 @@ class VersionedRecord:
 
 
 class Registry:
-    """Reads and writes the cluster record."""
+    """Reads and writes the cluster's membership record in its ConfigMap."""
 
     def __init__(self, client: KubeClient, namespace: str) -> None:
         self._text = ConfigMapKey(client, namespace, NAME, KEY)
 
     async def read(self) -> VersionedRecord:
-        """Return the current cluster record, with its resource version."""
+        """Return the cluster's current membership record, with its ConfigMap's resource version."""
         stored = await self._text.read()
         try:
             return VersionedRecord(decode(stored.content) if stored.content else None, stored.version)
@@ -36,5 +36,5 @@ class Registry:
             raise EnvironmentFailure(f"cannot read the ConfigMap {self._text.name}: {exc}") from exc
 
     async def write(self, record: Record, version: str) -> bool:
-        """Write the record if the ConfigMap still has this resource version; return False on a conflict."""
+        """Write the membership record if the ConfigMap still has this resource version; return False on a conflict."""
         return await self._text.write(encode(record), version)

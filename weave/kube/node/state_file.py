@@ -13,7 +13,7 @@ FORMAT = 1
 
 
 def load_membership(state_dir: Path) -> SavedMembership | None:
-    """Return the saved membership, None if this node never joined a cluster."""
+    """Return the cluster membership that this node saved on its disk; None if this node never joined a cluster."""
     content = read_file(state_dir / FILE)
     if content is None:
         return None
@@ -48,7 +48,7 @@ def save_membership(state_dir: Path, saved: SavedMembership) -> None:
 
 
 def drop_membership(state_dir: Path) -> None:
-    """Delete the saved membership."""
+    """Delete the file in which this node saves its cluster membership."""
     remove_file(state_dir / FILE)
 
 

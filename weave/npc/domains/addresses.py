@@ -22,7 +22,7 @@ RECHECK_S = 60.0
 
 @dataclass(slots=True)
 class ResolvedAddresses:
-    """The learned addresses of each name and wildcard in the policies."""
+    """The IPs learned from DNS replies for each domain name and wildcard in the policies."""
 
     refused: int = 0
     """The number of addresses that were not learned, because their name has too many."""
@@ -70,7 +70,7 @@ class ResolvedAddresses:
         return any(until <= now for known in self._until.values() for until in known.values())
 
     def expire(self, in_use: Collection[IPAddress], now: float) -> bool:
-        """Remove expired addresses that have no connection; return whether any were removed."""
+        """Forget the learned IPs that have expired and are not in `in_use`; return whether any were forgotten."""
         is_less = False
         for name, known in self._until.items():
             due = [address for address, until in known.items() if until <= now]

@@ -179,7 +179,7 @@ class NameLearner:
             await trio.sleep(RENEW_INTERVAL_S)
 
     async def _expire(self) -> None:
-        """Periodically remove expired addresses that have no connection; never returns."""
+        """Periodically forget the learned IPs that have expired and have no open connection; never returns."""
         while True:
             await trio.sleep(EXPIRY_INTERVAL_S)
             if self.addresses.is_any_due(trio.current_time()):

@@ -106,7 +106,7 @@ def requests_text(found: Iterable[AllowedRequests], selected: tuple[Protocol | N
 
 
 def request_changes_text(changes: Sequence[RequestChange]) -> str:
-    """Format request changes as text."""
+    """Format as text how a policy change affects the allowed HTTP requests."""
     return "\n".join(f"{verb:<7} {change.source} → {change.destination}  tcp/{change.port} {', or '.join(requests)}"
                      for change in changes for verb, requests in (
                          ("limits", change.limits), ("opens", change.opens), ("closes", change.closes)) if requests)

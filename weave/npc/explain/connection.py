@@ -150,7 +150,7 @@ def _finding_lines(policies: Policies, direction: Direction, finding: PolicyFind
 
 
 def cluster_policy_name(name: str) -> str:
-    """Return the name of a tier policy, prefixed with its kind."""
+    """Return the name of a cluster-wide policy, prefixed with its kind, such as `ClusterNetworkPolicy`."""
     return name.replace("/", " ", 1) if "/" in name else f"ClusterNetworkPolicy {name}"
 
 

@@ -32,7 +32,7 @@ class Workload:
 
     @property
     def title(self) -> str:
-        """Return a display name: the value of the most preferred label, or the name of a pod."""
+        """Return a display name: the value of the selector's best label (ranked by `PREFERRED`), or a pod's name."""
         named = {requirement.key: requirement for requirement in self.selector.requirements
                  if requirement.operator is Operator.IN}
         return min(named[min(named, key=_preference)].values) if named else self.pods[0].name

@@ -115,8 +115,8 @@ def refused_by_change(before: Cluster, record: Iterable[FlowReport], denied: Seq
                       owners: Owners) -> list[FlowReport]:
     """Return the recorded flows that were allowed before the policy change and are denied now.
 
-    A flow counts only if `record` shows that it was once allowed. UDP flows are exempt from this check, because the
-    record of a UDP flow shows only the denial once the flow is denied.
+    A flow counts only if the flow history, `record`, shows that it was once allowed. UDP flows are exempt from this
+    check, because the history of a UDP flow shows only the denial once the flow is denied.
     """
     used = {_pair(flow) for flow in record if flow["Verdict"] != DENIED or flow["Protocol"] == "udp"}
     policies = Policies(before)
@@ -145,7 +145,7 @@ def _replayed(flow: FlowReport, direction: str = "", policies: tuple[str, ...] =
 
 
 def _deciding(before: Cluster, after: Cluster, stage: Stage, policies: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the names of the policies that deny a connection, limited to the changed policies if there are any."""
+    """Return the names of the policies that deny a connection; if some are changed NetworkPolicies, only those."""
     if stage in CLUSTER_STAGES:
         return tuple(map(cluster_policy_name, policies))
     keys = {name: Key(*name.split("/", 1)) for name in policies}

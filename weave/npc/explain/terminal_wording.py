@@ -31,7 +31,7 @@ _REWORDINGS = tuple((re.compile(released, re.MULTILINE), clearer) for released, 
 
 
 def for_terminal(text: str) -> str:
-    """Return a trace in the wording for terminals."""
+    """Return the output of `weave policy trace` in the wording for terminals."""
     for released, clearer in _REWORDINGS:
         text = released.sub(clearer, text)
     return text

@@ -38,7 +38,7 @@ class ProxyControl:
         return read_counts(await self.send(f"show table {COUNTS}"))
 
     async def replace(self, name: str, rows: Sequence[tuple[str, str]]) -> None:
-        """Replace a map atomically."""
+        """Replace the rows of a haproxy map atomically."""
         path = f"{FILES}/{name}.map"
         response = await self.send(f"prepare map {path}")
         version = response.rpartition(":")[2].strip()

@@ -1,4 +1,4 @@
-"""Check that this host can run the HTTP proxy, and inspect its links and processes."""
+"""Check that this host can run the HTTP proxy, list the host's network interfaces, and check a process's privileges."""
 
 import json
 import re

@@ -111,7 +111,7 @@ def _split(expression: str) -> Rule:
 
 
 def _batches(rules: Sequence[Rule]) -> Iterator[Sequence[Rule]]:
-    """Yield sorted rules in groups that fit into one expression."""
+    """Yield the sorted HTTP rules in batches that each fit into one regex of `MAX_JOINED_CHARACTERS`."""
     batch: list[Rule] = []
     length = 0
     for rule in rules:
@@ -126,7 +126,7 @@ def _batches(rules: Sequence[Rule]) -> Iterator[Sequence[Rule]]:
 
 
 def _joined(rules: Sequence[Rule]) -> str:
-    """Return one expression for all the sorted rules, with common prefixes and suffixes factored out."""
+    """Return one regex that matches any of the sorted HTTP rules, with common prefixes and suffixes factored out."""
     if len(rules) == 1 or not rules[0]:
         return "".join(rules[0])
     beginnings: dict[str, list[str]] = {}
@@ -172,7 +172,7 @@ def steps(old: Maps, new: Maps) -> Iterator[tuple[str, Rows]]:
 
 
 def _group(peers: Mapping[str, str], network: str) -> str:
-    """Return the id of a CIDR block's peer group. A block that is not in `peers` gets the id of the /0 block."""
+    """Return the group id that `peers` assigns to a CIDR block; default to the id of the /0 block."""
     return peers.get(network) or peers.get("::/0" if ":" in network else "0.0.0.0/0", "")
 
 
@@ -195,7 +195,7 @@ def read_counts(output: str) -> Mapping[tuple[str, str], int]:
 
 
 def latest_generation(maps: Maps) -> int:
-    """Return the highest generation number among the ids in the maps."""
+    """Return the highest generation number in the server and client ids of haproxy's maps; 0 if there are none."""
     return max((int(found) for rows in (maps.servers, maps.clients, maps.outside) for _, value in rows
                 for found in re.findall(r"[0-9]g([0-9]+)", value)), default=0)
 

@@ -69,7 +69,7 @@ def host_ips(endpoints: Sequence[RouterEndpoint]) -> dict[str, str]:
 
 def server_ports(plan: RequestPlan, endpoints: Sequence[RouterEndpoint],
                  links: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """Map each local server (`IP . TCP port`) to its container's bridge port, if that bridge port is in `links`.
+    """Map each local `IP . TCP port` with ingress HTTP rules to its container's bridge port, if found in `links`.
 
     A bridge port is found by its interface alias, which the router sets to `CONTAINER INTERFACE`.
     """

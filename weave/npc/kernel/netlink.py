@@ -85,7 +85,7 @@ class Kernel:
             raise
 
     def tables(self) -> States:
-        """Return the states of the policy table and the admission table."""
+        """Return the states of the tables `inet weave-npc` and `bridge weave-npc`."""
         return self.table(POLICY), self.table(ADMISSION)
 
 

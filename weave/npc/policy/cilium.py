@@ -84,7 +84,7 @@ class _Policy:
 
     @property
     def home(self) -> Selector:
-        """Return the namespace selector for peers that specify none: the policy's namespace, or all if it has none."""
+        """Return the default namespace selector of peers: the policy's namespace, or all for a cluster-wide policy."""
         if self.namespace is None:
             return EVERYTHING
         return make_selector([Requirement(NAMESPACE_NAME, Operator.IN, frozenset([self.namespace]))])
@@ -121,9 +121,9 @@ class _Policy:
 
 def parse_cilium_policy(namespace: str | None, name: str, spec: object,
                         where: str = "spec") -> NetworkPolicy | ClusterPolicy | CombinedPolicy:
-    """Parse the spec of a policy; `namespace` is None for a cluster-wide policy.
+    """Parse the spec of a Cilium policy; `namespace` is None for a cluster-wide policy.
 
-    This function never raises; errors are listed in `problems`.
+    This function never raises; errors are listed in the result's `problems`.
     """
     policy = _Policy(namespace, name, where)
     all_pods = "pods" if namespace is None else "pods in its namespace"
@@ -204,7 +204,7 @@ def _isolated(policy: _Policy, read: Fields) -> Mapping[str, bool]:
 
 def _combined(policy: _Policy, opened: Mapping[str, Sequence[PolicyRule]], denied: Mapping[str, Sequence[TierRule]],
               isolated: Mapping[str, bool]) -> NetworkPolicy | ClusterPolicy | CombinedPolicy:
-    """Translate a Cilium policy to a NetworkPolicy, cluster policies or both. The first result lists all errors."""
+    """Translate a Cilium policy to a NetworkPolicy, cluster policies or both. The first new policy lists all errors."""
     parts: list[NetworkPolicy | ClusterPolicy] = []
     if policy.namespace is None:
         reason = f"in a {CLUSTERWIDE_KIND}; write them as {CILIUM_KIND}"

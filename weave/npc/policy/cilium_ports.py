@@ -111,7 +111,7 @@ def _header_match(value: object, where: str) -> tuple[str, str | None]:
 
 
 def likely_mistakes(requests: Sequence[ContentPattern]) -> Iterator[str]:
-    """Yield warnings about patterns that are valid but likely mistakes."""
+    """Yield warnings about HTTP request patterns that are valid but probably mistakes."""
     for pattern in requests:
         if isinstance(pattern, RequestPattern):
             if pattern.path.endswith("/*"):

@@ -23,7 +23,7 @@ _NAME = re.compile(rf"({_LABEL}\.)+{_LABEL}", re.ASCII)
 
 
 def parse_domain(value: object, where: str) -> str:
-    """Parse a name or wildcard; raise `ManifestError` for anything else."""
+    """Parse a domain name, or a wildcard such as `*.example.org`; raise `ManifestError` for anything else."""
     written = text(value, where)
     name = written.lower().removesuffix(".")
     if not is_domain(name.removeprefix(WILDCARD)) or name.replace(".", "").isdecimal():
@@ -67,7 +67,7 @@ def is_glob(pattern: str) -> bool:
 
 
 def matches_domain(pattern: str, name: str) -> bool:
-    """Return whether a name, wildcard or pattern in its internal form matches a lower-case name."""
+    """Return whether a lower-case domain name matches `pattern`, a parsed name or wildcard from a policy."""
     if pattern in (name, ANY_NAME):
         return True
     globs, labels = pattern.replace("?", "*").split("."), name.split(".")

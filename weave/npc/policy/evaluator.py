@@ -133,7 +133,7 @@ def _baseline(policies: Policies, connection: PodConnection, direction: Directio
 
 def _tier(policies: Policies, connection: PodConnection, direction: Direction, tier: Tier,
           stage: Stage) -> PolicyFinding:
-    """Apply the first matching rule of a policy tier. A Pass rule continues with the next stage."""
+    """Apply the first matching rule of a policy tier. A Pass rule skips the rest of the tier."""
     subject, peer = _sides(connection, direction)
     assert subject.pod is not None
     for policy in policies.tier(subject.pod, direction, tier):

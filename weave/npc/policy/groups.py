@@ -43,7 +43,7 @@ from weave.npc.policy.services import backends_of
 
 
 class GroupKind(Enum):
-    """The type of a group's members. The values appear in JSON."""
+    """The type of an endpoint group's members. The values appear in JSON."""
 
     PODS = "pods"
     NODES = "nodes"
@@ -166,7 +166,7 @@ def _keys(selector: Selector) -> set[str]:
 # Endpoints
 
 def group_ends(cluster: Cluster, found: Mentions, family: int) -> list[EndGroup]:
-    """Return the endpoint groups of an IP family: pods, nodes (if policies mention any), and address blocks.
+    """Return the groups of pods, nodes (if policies mention any) and CIDR blocks that all policies treat alike.
 
     Each domain name in a policy forms a separate group, which can only be a destination.
     """
@@ -177,7 +177,7 @@ def group_ends(cluster: Cluster, found: Mentions, family: int) -> list[EndGroup]
 
 
 def group_resolved(cluster: Cluster, found: Mentions, family: int) -> list[EndGroup]:
-    """Group the learned addresses of the domain names in policies."""
+    """Return the IPs learned for the policies' domain names, in groups that all policies treat alike."""
     blocks = _Blocks(found.blocks, family)
     names: dict[IPAddress, list[str]] = {}
     for name in sorted(found.domains):
@@ -216,7 +216,7 @@ def _project(labels: Labels, keys: Sequence[str]) -> tuple[str | None, ...]:
 
 
 def group_node_addresses(cluster: Cluster, found: Mentions, family: int) -> list[EndGroup]:
-    """Group the addresses of nodes."""
+    """Return the nodes' IP addresses in groups that all policies treat alike."""
     return [EndGroup(GroupKind.ADDRESSES, tuple(str(ip_network(address)) for _, address in members),
                      ConnectionEnd(members[0][1]))
             for members in _nodes_alike(cluster, found, family, _Blocks(found.blocks, family))]

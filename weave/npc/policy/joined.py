@@ -40,9 +40,9 @@ def may_select_others(peer: ClusterPeer, identity: ClusterIdentity) -> bool:
 
 
 def listed_addresses(peer: ClusterPeer, cluster: Cluster) -> frozenset[IPAddress]:
-    """Return IPs of other clusters: for an allow rule those that the peer matches, for a deny rule the exceptions.
+    """Return the IPs of other clusters that a rule's peer matches.
 
-    The exceptions are the IPs that the peer is known not to match.
+    For the peer of a deny rule, return instead the IPs that the peer is known not to match.
     """
     matched: set[IPAddress] = set()
     others: set[IPAddress] = set()

@@ -110,7 +110,7 @@ class Policies:
         return found
 
     def nodes_at(self, address: IPAddress | None) -> Sequence[Node]:
-        """Return the nodes that have an address. Several nodes may have the same address, such as that of docker0."""
+        """Return the nodes that have this address. Several nodes may have the same address, such as that of docker0."""
         return self._nodes_by_address.get(address, ())
 
     def backends(self, peer: ServicePeer) -> ServiceBackends:
@@ -120,7 +120,7 @@ class Policies:
         return self._backends[peer]
 
     def listed(self, peer: ClusterPeer) -> frozenset[IPAddress]:
-        """Return the IPs of other clusters that `listed_addresses` computes for a peer; the result is cached."""
+        """Return, cached, the other clusters' IPs that a peer matches (allow rule) or does not match (deny rule)."""
         if peer not in self._listed:
             self._listed[peer] = listed_addresses(peer, self.cluster)
         return self._listed[peer]

@@ -1,8 +1,9 @@
 """Compute the reachability between all endpoint groups on all port groups at once. No I/O.
 
-The evaluator handles one connection. This module applies the same rules to all connections, using integers as bit sets
-of groups: for each group and direction, the set of peers that it allows. Tests compare matrix and evaluator. The matrix
-omits traffic from a node to its local pods, which is always allowed.
+The evaluator handles one connection. This module applies the same rules to all connections, in groups of endpoints and
+ports that all policies treat alike. For each endpoint group and direction, an integer is the bit set of allowed peer
+groups. Tests compare matrix and evaluator. The matrix omits traffic from a node to its local pods, which is always
+allowed.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -58,7 +59,7 @@ class Matrix:
 
     def requests_over(self, index: int, port: int,
                       direction: Direction) -> tuple[Bits, Sequence[tuple[str, ContentPattern, Bits]]]:
-        """Return the peer groups that HTTP rules filter on one TCP port of pod group `index`, and those rules.
+        """Return (filtered peer groups, HTTP rules that filter them) for one TCP port of the pod group `index`.
 
         The groups are a bit set. Each rule is (policy name, request pattern, peer groups to which the pattern applies).
         Call this only if a NetworkPolicy selects the pod group in this direction.
@@ -200,9 +201,9 @@ class Matrix:
 
     def _over(self, selected: Sequence[Port | Invalid] | None, index: int, ports: PortGroup,
               direction: Direction) -> Bits:
-        """Return the bit set of peer groups for which a rule's port list, `selected`, matches the port group `ports`.
+        """Match a rule's port list, `selected`, against the port group `ports`; return a bit set of peer groups.
 
-        The result depends on the peer only for named ports in an egress rule.
+        The result is all groups or none, except for a named port in an egress rule, which each peer resolves itself.
         """
         if selected is None:
             return self._all

@@ -179,7 +179,7 @@ def _compiled(pattern: str) -> re.Pattern[str]:
 
 
 def describe_request(pattern: ContentPattern) -> str:
-    """Describe a pattern for display."""
+    """Describe a policy's HTTP request pattern or TLS server name for display."""
     if isinstance(pattern, ServerNamePattern):
         return f"TLS to {pattern.name}"
     parts = [pattern.method or "any method", pattern.path or "any path"]

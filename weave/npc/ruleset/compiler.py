@@ -54,7 +54,7 @@ CLUSTER_NAME_SERVERS = PodAddresses("kube-system", None, Selector((
 
 @dataclass(frozen=True, slots=True)
 class LocalPods:
-    """The pods and the other endpoints on this host, with their IP addresses."""
+    """The IP addresses on this host's weave bridge: those of each pod, and those that belong to no pod."""
 
     pods: Mapping[Key, tuple[IPAddress, ...]] = field(default_factory=dict)
     """The local pods that the source has reported, with their actual addresses."""
@@ -74,7 +74,7 @@ class _Profile:
 
     @property
     def has_domains(self) -> bool:
-        """Return whether any policy in this profile has an egress rule with domain names."""
+        """Return whether any of these policies has an egress rule with domain names."""
         peers = (*(peer for tiered in (*self.admin, *self.baseline) for rule in tiered.egress for peer in rule.peers),
                  *(peer for policy in self.policies for rule in policy.egress or () for peer in rule.peers or ()))
         return any(isinstance(peer.addresses if isinstance(peer, OutsidePeer) else peer, DomainPeer) for peer in peers)
@@ -236,7 +236,7 @@ class Compiler:
                  shared: Container[int]) -> str:
         """Create the nftables chain for the policies that select a pod, and return the chain's name.
 
-        A policy's rules are inlined unless several profiles share the policy. Fewer chains make updates faster,
+        A policy's rules are inlined unless several of these chains use the policy. Fewer chains make updates faster,
         because the kernel checks all chains of the table for loops whenever a map element with a jump is added.
         """
         rules = [NftRule((), Jump(self._tier(made, profile.admin, direction, family)))] if profile.admin else []

@@ -46,7 +46,7 @@ class FirstPacket:
 
 @dataclass(frozen=True, slots=True)
 class DirectionOutcome:
-    """The result of the rules for one direction."""
+    """The result of simulating the ingress or the egress nftables rules for a packet."""
 
     allowed: bool
     profile: str | None = None

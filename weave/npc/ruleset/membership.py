@@ -113,7 +113,7 @@ class SetMembership:
         self._node = ""
 
     def update(self, cluster: Cluster, node: str) -> None:
-        """Update the sets with the objects that changed since the last call. `node` is the local node's name."""
+        """Update the set elements for the objects that changed since the last call. `node` is the local node's name."""
         old, self._cluster = self._cluster, cluster
         moved = {name for name in _changed(old.namespaces, cluster.namespaces)
                  if _labels(old, name) != _labels(cluster, name)}
@@ -248,7 +248,7 @@ class SetMembership:
 
 
 def _changed(old: Mapping[Name, Value], new: Mapping[Name, Value]) -> Iterator[Name]:
-    """Yield the keys whose values are different objects, in a stable order."""
+    """Yield the keys that were added, removed or bound to another object between `old` and `new`, in a stable order."""
     if old is new:
         return
     added = 0
@@ -268,7 +268,7 @@ def _remove(index: dict[Name, dict[Entry, Value]], place: Name, entry: Entry) ->
 
 
 def _hints(selector: Selector) -> tuple[Pair | None, ...]:
-    """Return the label pairs under which the pod index lists a selector's candidates; `(None,)` means all pods."""
+    """Return the (key, value) labels of which a pod needs one to match a selector; `(None,)` if any pod may match."""
     for requirement in selector.requirements:
         if requirement.operator is Operator.IN and requirement.key != SERVICE_ACCOUNT_LABEL:  # that label may be absent
             return tuple((requirement.key, value) for value in sorted(requirement.values))

@@ -284,7 +284,7 @@ def name_servers_name(family: int) -> str:
 
 
 def admitted_name(family: int) -> str:
-    """Return the name of the nftables set that lists the addresses admitted to the bridge."""
+    """Return the name of the nftables set of local IPs that may send and receive on the containers' bridge ports."""
     return f"admitted{family}"
 
 

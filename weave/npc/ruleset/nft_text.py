@@ -84,7 +84,7 @@ SAFE = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789
 
 
 def full_text(ruleset: PolicyRuleset, *, bridge: str, ports: str, multicast: bool, is_learning: bool = False) -> str:
-    """Return the transaction that replaces both tables completely.
+    """Return the nft transaction that replaces the tables `inet weave-npc` and `bridge weave-npc` completely.
 
     `bridge` is the name of the bridge, and `ports` the prefix of the containers' ports. `is_learning` is true while the
     controller reads DNS replies.
@@ -118,7 +118,7 @@ def without_reports(ruleset: PolicyRuleset) -> PolicyRuleset:
 
 
 def empty_text() -> str:
-    """Return the nft transaction that deletes the policy table and the admission table."""
+    """Return the nft transaction that deletes the tables `inet weave-npc` and `bridge weave-npc`."""
     return "\n".join(f"{verb} table {table}" for table in (POLICY, ADMISSION)
                      for verb in ("add", "delete")) + "\n"
 
@@ -214,7 +214,7 @@ def _multicast(chain: str, bridge: str, *, multicast: bool) -> Iterator[str]:
 
 
 def _admission(ruleset: PolicyRuleset, ports: str, *, multicast: bool) -> Iterator[str]:
-    """Yield the rules that limit container ports to ARP and to IP traffic of admitted addresses.
+    """Yield the rules that limit container ports to ARP and to the IP traffic of the addresses in `ruleset.admitted`.
 
     All other protocols are dropped, because policies cannot filter them.
     """

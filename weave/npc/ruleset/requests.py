@@ -51,7 +51,7 @@ class PortRequests:
 
 @dataclass(frozen=True, slots=True)
 class RequestPlan:
-    """The HTTP rules and peer groups that the HTTP proxy of this host enforces."""
+    """The HTTP rules that this host's proxy enforces, and the groups of clients and servers that they apply to."""
 
     servers: Mapping[tuple[IPAddress, int], PortRequests] = field(default_factory=dict)
     """The ingress rules, by pod address and TCP port."""
@@ -75,7 +75,7 @@ class RequestPlan:
 
 
 def without_requests(cluster: Cluster) -> Cluster:
-    """Return the cluster without its HTTP rules, so that a host without the HTTP proxy denies their traffic."""
+    """Return the cluster without the policy rules that filter HTTP, so a host without the proxy denies that traffic."""
     changed = {key: replace(policy, ingress=_without_requests(policy.ingress), egress=_without_requests(policy.egress))
                for key, policy in cluster.policies.items() if has_requests(policy)}
     return replace(cluster, policies={**cluster.policies, **changed}) if changed else cluster
@@ -100,7 +100,10 @@ _Peers = Mapping[IPNetwork, int]
 
 
 def _plan(everything: Policies, local: LocalPods, direction: Direction) -> tuple[_Ports, _Peers, frozenset[str]]:
-    """Return one direction's HTTP rules by pod IP and port, each CIDR's peer group, and the rules' domain names."""
+    """Compute the local pods' HTTP rules for one direction.
+
+    Return the rules by pod IP and port, the peer group id of each CIDR block, and the domain names in the rules.
+    """
     cluster = everything.cluster
     found: list[tuple[IPAddress, int, Pod]] = []
     relevant: dict[Key, NetworkPolicy] = {}
@@ -155,7 +158,7 @@ class _Family:
         self._matrix = Matrix(filtering, self._groups, ())
 
     def plan(self, found: Sequence[tuple[IPAddress, int, Pod]]) -> tuple[_Ports, _Peers]:
-        """Return the HTTP rules for each (address, port, pod) in `found`, and the peer groups that they refer to."""
+        """Return the HTTP rules for each (address, port, pod) in `found`, and the peer group id of each CIDR block."""
         places = {member: index for index, group in enumerate(self._groups) for member in group.members}
         alike: dict[tuple[int, int], PortRequests | None] = {}
         ports = {}
@@ -195,7 +198,7 @@ class _Family:
 
 
 def _merged(ports: _Ports, peers: _Peers, family: int) -> tuple[_Ports, _Peers]:
-    """Merge the peer groups that have the same access on every port."""
+    """Merge the groups of peer addresses that may send the same requests on every port."""
     distinct = list({id(requests): requests for requests in ports.values()}.values())
     numbers: dict[object, int] = {}
     merged = {group: numbers.setdefault(tuple(requests.opened.get(group, ()) for requests in distinct),

@@ -135,7 +135,7 @@ def _hooks(new: Steering) -> dict[str, str]:
 
 
 def _collections(new: Steering) -> dict[str, tuple[str, list[str]]]:
-    """Return the type and the elements of each static set and map."""
+    """Return the type and the elements of each nftables set and map that the controller fills, rather than packets."""
     found = {"tls_ports": ("inet_service", [str(port) for port in new.tls_ports])}
     for prefix, targets in (("direct", new.servers), ("proxied", new.clients)):
         found |= {f"{prefix}-{name}": (f"{ADDRESS[family_of(ranges[0])].value}; flags interval", list(ranges))

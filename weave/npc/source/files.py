@@ -3,8 +3,8 @@
 A file may contain several documents and lists. Objects that policies do not depend on are ignored. There are three
 kinds of error:
 
-* A possible policy cannot be parsed: the whole file is rejected (`ManifestError`), because omitting the policy would
-  allow traffic that it denies.
+* An object that may be a policy cannot be parsed: the whole file is rejected (`ManifestError`), because omitting a
+  policy would allow traffic that it denies.
 * Another relevant object, such as a namespace, cannot be parsed: it is skipped and listed in `faults`.
 * The input is a likely mistake, such as two policies with the same name: it is listed in `notes`.
 """
@@ -127,7 +127,7 @@ class _Reader:
         self.objects[identity] = FileObject(value, read(value))
 
     def _placed(self, value: Mapping[str, object]) -> Mapping[str, object]:
-        """Return the object with `metadata.namespace` filled in, if the object is namespaced and sets no namespace."""
+        """Return the object with the reader's default namespace, if the object is namespaced and sets no namespace."""
         metadata = value.get("metadata")
         if self._namespace == DEFAULT_NAMESPACE or value.get("kind") not in NAMESPACED \
                 or not isinstance(metadata, Mapping) or metadata.get("namespace"):

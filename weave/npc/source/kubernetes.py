@@ -46,7 +46,7 @@ SELECTIONS = {resource.ENDPOINT_SLICES: {
 
 @dataclass(slots=True)
 class KindProgress:
-    """Combines the watches of all kinds into one sync signal and one health state."""
+    """Tracks the watches of all resource kinds, to report when all are synced and whether all are healthy."""
 
     missing: set[str]
     """The kinds that are not synced yet."""
@@ -57,7 +57,7 @@ class KindProgress:
     """The kinds that are forbidden or not installed."""
 
     def translate(self, kind: Resource, changes: Sequence[reflector.Change]) -> list[SourceChange]:
-        """Convert the watch changes of one kind to source changes."""
+        """Convert the watch events of one resource kind to the `SourceChange` values that the policy store applies."""
         return [translated for change in changes for translated in self._translate(kind, change)]
 
     def _translate(self, kind: Resource, change: reflector.Change) -> list[SourceChange]:
@@ -110,7 +110,7 @@ class KubernetesSource:
     """The node name that appears as the source of events."""
 
     async def run(self, deliver: Deliver) -> None:
-        """Watch all kinds; never returns."""
+        """Watch every resource kind that policies depend on, and pass the changes to `deliver`; never returns."""
         progress = KindProgress({kind.plural for kind in KINDS})
         async with open_client(self.config, USER_AGENT) as client, trio.open_nursery() as nursery:
             poster = EventPoster(client, USER_AGENT, self.node)

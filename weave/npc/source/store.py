@@ -52,12 +52,12 @@ class ObjectRemoved:
 
 @dataclass(frozen=True, slots=True)
 class SourceSynced:
-    """The initial sync is complete."""
+    """The policy source has reported all objects that existed at its start."""
 
 
 @dataclass(frozen=True, slots=True)
 class SourceState:
-    """The health of the policy source, reported after each change."""
+    """The health of the policy source, which the source reports whenever the health changes."""
 
     is_healthy: bool
     message: str
