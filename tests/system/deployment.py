@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -144,10 +145,12 @@ class Deployment:
         self.wait(host, lambda report: {*addresses} <= _advertised(report),
                   f"does not advertise {', '.join(addresses)}")
 
-    def wait_for_withdrawal(self, host: str, addresses: list[str]) -> None:
-        """Wait until a host no longer advertises these addresses by BGP."""
-        self.wait(host, lambda report: _advertised(report).isdisjoint(addresses),
-                  f"still advertises {', '.join(addresses)}")
+    def wait_for_gateway(self, host: str, addresses: list[str]) -> None:
+        """Wait until the gateway routes these addresses through this host alone."""
+        for address in addresses:
+            probes.wait_for(partial(self.underlay.next_hops, address),
+                            lambda hops: len(hops) == 1 and hops <= self.underlay.addresses[host],
+                            f"the gateway does not route {address} through {host} alone", DEADLINE_S)
 
     def start_agent(self, name: str, netns: Path) -> None:
         self.agents[name] = AgentProcess(name, netns)

@@ -22,7 +22,7 @@ def add_spares(site: Deployment, event: Event) -> None:
         site.attach(name)
     site.wait_for_backends(*BACKENDS, *spares)
     if event is Event.SHUTDOWN:  # a stopping router withdraws only the routes that another host is known to advertise
-        site.wait_for_routes("h2", _routes_of_shop1(site))
+        site.wait_for_routes("h2", _routes_of_shop(site, 1))
         time.sleep(GOSSIP_S)
 
 
@@ -79,12 +79,20 @@ def restore(site: Deployment, event: Event) -> None:
     for name in ("spare1", "spare2"):
         site.detach(name)
     site.wait_for_backends(*BACKENDS)
-    site.wait_for_withdrawal("h2", _routes_of_shop1(site))  # or the next event's connections could still enter at h2
 
 
-def _routes_of_shop1(site: Deployment) -> list[str]:
-    """Return the addresses that a host advertises by BGP while it has a backend of shop1."""
-    return [*site.addresses["shop1"], *ANNOUNCED.addresses(BGP_VIP + 1)]
+def await_bgp(site: Deployment) -> None:
+    """Wait until the gateway routes each service to its backend's host.
+
+    Until then a connection works too, but it enters at another host, and ends when that host fails or its route goes.
+    """
+    for number in (1, 2):
+        site.wait_for_gateway(f"h{number}", _routes_of_shop(site, number))
+
+
+def _routes_of_shop(site: Deployment, number: int) -> list[str]:
+    """Return the addresses that a host advertises by BGP while it has a backend of this service."""
+    return [*site.addresses[f"shop{number}"], *ANNOUNCED.addresses(BGP_VIP + number)]
 
 
 def _reboot(site: Deployment, host: str, containers: tuple[str, ...]) -> None:

@@ -67,6 +67,7 @@ class Runner:
         site, batch = self._site, self._cases(event)
         by_phase = {phase: [case for case in batch if case.cell.phase is phase] for phase in Phase}
         if event is not Event.NONE:
+            events.await_bgp(site)
             evaluate(self._converge(self._working, 0.0, hold=True), self._verdict)
             events.add_spares(site, event)
         if event is Event.EXIT:

@@ -3,9 +3,11 @@
 The last number of an address is the same in both families, for example 198.51.100.3 and 2001:db8:1::3.
 """
 
+import json
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from ipaddress import ip_network
 from pathlib import Path
 
 from tests.system.matrix import HOSTS, OWNER, Nic, Setup
@@ -107,6 +109,12 @@ class Underlay:
         """Make the LAN machine and the gateway resolve every address again, as a new client would."""
         for machine in ("lan", "gateway"):
             self._ip(machine, ["neighbour flush all"])
+
+    def next_hops(self, address: str) -> set[str]:
+        """Return the next hops of the gateway's most specific route to an address."""
+        routes = self.run("gateway", "ip", "-6" if ":" in address else "-4", "-json", "route", "show", "match", address)
+        best = max(json.loads(routes), key=lambda route: ip_network(route["dst"]).prefixlen, default={"nexthops": []})
+        return {hop["gateway"] for hop in best.get("nexthops", [best])}
 
     def unplug(self, host: str) -> None:
         """Take down the switch ports of a host."""
