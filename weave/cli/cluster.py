@@ -94,7 +94,8 @@ def _check_destination(password_file: Path | None, root: Path, *, is_running: bo
             raise LocalError(f"cannot create {password_file}; specify a new file in a writable directory")
     elif not files.can_change_service(root, is_running=is_running):
         raise LocalError("cannot change the options of this router: it does not use the options and password files of "
-                         "`weave install`, or these files are not writable; run as root, or add --save-password FILE")
+                         "`weave install`, or these files are not writable; run as root, or add --save-password FILE "
+                         "to print the new options instead")
     elif root == Path("/"):
         files.check_host(files.installed_package())
 
@@ -153,5 +154,6 @@ def leave(name: str | None) -> None:
     found = client().value("POST", "clusters", "leave", body={} if name is None else {"name": name})
     assert isinstance(found, dict)
     if found["unreachable"]:
-        click.echo(f"weave: not notified yet, because they are unreachable: {', '.join(found['unreachable'])}; keep "
-                   "the cluster options of this router until they have reconnected", err=True)
+        click.echo(f"weave: these clusters are unreachable and have not been notified of the removal yet: "
+                   f"{', '.join(found['unreachable'])}; keep the cluster options of this router until they have "
+                   "reconnected", err=True)

@@ -50,8 +50,8 @@ def revoke(peers: Sequence[str], cluster: str | None, keep: Sequence[str], dry_r
     if report["Unconfirmed"]:
         hosts = ", ".join(host["NickName"] or host["Name"] for host in report["Unconfirmed"])
         raise EnvironmentFailure(f"these hosts have not confirmed the revocation, and may still accept the old "
-                                 f"password: {hosts}; check `weave status` on them. A host that was interrupted gets "
-                                 "the new password when it reconnects")
+                                 f"password: {hosts}; check `weave status` on them. A remaining host that missed "
+                                 "the revocation gets the new password when it reconnects")
     if not dry_run and not as_json:
         click.echo("The password was replaced. `weave password` prints the new password; write it to your password "
                    "files or to the Kubernetes Secret, for new and offline hosts. `weave rmpeer` reclaims the "

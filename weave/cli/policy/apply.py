@@ -104,7 +104,8 @@ def _destinations(policy_dir: Path | None, kubeconfig: Path | None, data: Mappin
 
     report = query_controller(controller_socket(), "status")
     if report.get("reports"):
-        raise LocalError(f"cannot watch the change: denied connections are not being reported: {report['reports']}")
+        raise LocalError(f"cannot check whether the new policies break traffic, because denied connections are "
+                         f"not being reported: {report['reports']}")
     if report.get("mode") == "kubernetes":
         if policy_dir is not None:
             raise LocalError("weave-npc on this host reads policies from Kubernetes; omit --policy-dir")
@@ -170,6 +171,7 @@ def _print_outcome(report: "PolicyChangeReport", denied_flows: "Sequence[FlowRep
             {"from": flow["From"]["Name"], "to": flow["To"]["Name"], "protocol": flow["Protocol"], "port": flow["Port"],
              "policy": flow["Policy"]} for flow in denied_flows]})
     elif report["State"] == "kept":
-        click.echo(f"kept: during {watch} of watching, the policies denied no connection used in the last hour")
+        click.echo(f"kept: in {watch} of watching, the new policies denied none of the connections that were in use "
+                   "in the last hour")
     if report["State"] != "kept":
         raise LocalError(f"{report['State']} after {age_s:.1f} s: {'; '.join(lines) or report['Reason']}")

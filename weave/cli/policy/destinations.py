@@ -36,10 +36,11 @@ def in_directory(directory: Path, data: Mapping[Path, bytes],
                           contents.objects.keys())
         where = (directory / place).resolve()
         if parsed(where, data[path], DEFAULT_NAMESPACE).objects != contents.objects:
-            raise LocalError(f"cannot copy {path} to {where}: the copy would define other objects; give each object a "
-                             "namespace, and use the destination file's format (YAML or JSON)")
+            raise LocalError(f"cannot copy {path} to {where}: the copy would be parsed differently from the original; "
+                             "give each object a namespace, and use the destination file's format (YAML or JSON)")
         if where.exists() and where.read_bytes() == data[path]:
-            raise LocalError(f"{where} has these policies already; apply changes from outside the policy directory")
+            raise LocalError(f"{where} has these policies already, so there is no change to apply; to change "
+                             "them, edit a copy outside the policy directory and apply the copy")
         if str(where) in found:
             raise LocalError(f"several input files would overwrite {where}; merge them into one file")
         found[str(where)] = data[path]
@@ -60,8 +61,8 @@ def in_kubernetes(changes: "Mapping[Path, FileContents]") -> dict[str, bytes]:
                 found[kind.path(key.namespace or None, key.name)] = json.dumps(
                     {**one.original, "metadata": _placed(one.original, key.namespace)}).encode()
             elif "Polic" in key.kind:
-                raise LocalError(f"{key} has the apiVersion {one.original.get('apiVersion')}, which weave-npc does not "
-                                 "read from Kubernetes")
+                raise LocalError(f"cannot apply {key}: weave-npc does not watch the apiVersion "
+                                 f"{one.original.get('apiVersion')} in Kubernetes, so it would not enforce this policy")
     return found
 
 

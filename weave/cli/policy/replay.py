@@ -91,8 +91,8 @@ def suggest(word: str, allow: Sequence[str], deny: Sequence[str], since: str, cl
     for source, destination, port in dict.fromkeys(
             (flow["From"]["Name"], flow["To"]["Name"], port_words(flow["Protocol"], flow["Port"]))
             for flow in found.restricted):
-        warn(f"no rule is suggested for {source} → {destination} {port}: the current policies deny or filter this "
-             "traffic, and an allow rule would lift that restriction")
+        warn(f"no rule is suggested for {source} → {destination} {port}: the current policies already restrict this "
+             "traffic, and suggestions never lift a restriction")
     if not found.policies:
         whose = f" of {word}" if word else ""
         raise LocalError(f"no connections{whose} were recorded in the last {since}, so nothing can be suggested")

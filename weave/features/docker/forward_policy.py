@@ -35,7 +35,7 @@ class ForwardPolicy:
                 await self._set("DROP")
                 self._has_set_early = True
         except EnvironmentFailure as exc:
-            log.warning("cannot set the FORWARD policy before Docker starts", extra=fields(reason=exc))
+            log.warning("cannot set the iptables FORWARD policy to DROP before Docker starts", extra=fields(reason=exc))
 
     async def docker_started(self) -> None:
         """Set the FORWARD policy to DROP if Docker manages iptables; otherwise undo this router's earlier DROP.
@@ -57,5 +57,5 @@ class ForwardPolicy:
 
     async def _set(self, policy: str) -> None:
         await self._iptables(f"-P FORWARD {policy}")
-        log.info("set the iptables FORWARD policy, because Docker does not set it when IP forwarding is already on",
-                 extra=fields(policy=policy))
+        log.info("changed the iptables FORWARD policy, because Docker does not set it to DROP when IP forwarding is "
+                 "already on", extra=fields(policy=policy))

@@ -143,8 +143,8 @@ class Drains:
         if is_drained:
             raise RemoteError(f"the drain request was saved, but the host {host} has not drained the backend {address} "
                               f"within {CONFIRM_TIMEOUT_S:g} s; run `weave status` on {host}")
-        raise RemoteError(f"the backend {address} is still draining although its own drain was undone; if its host is "
-                          f"drained, run `weave drain --undo` on {host}")
+        raise RemoteError(f"the drain request was removed, but the backend {address} is still draining; if the whole "
+                          f"host {host} is drained, run `weave drain --undo` on that host")
 
     def _nickname(self, peer: PeerName) -> str:
         return self._mesh.core.nicknames().get(peer) or peer

@@ -183,7 +183,8 @@ class Firewalld:
         with trio.move_on_after(PODMAN_LOCK_DEADLINE_S):
             names = (await self._podman("network", "ls", "--quiet")).split()
             return await self._podman("network", "inspect", *names) if names else ""
-        raise EnvironmentFailure("Podman is busy, so the reload of firewalld is postponed")
+        raise EnvironmentFailure("timed out listing Podman's networks; the reload of firewalld is postponed, because "
+                                 "it could remove Podman's rules")
 
     async def _podman(self, *arguments: str) -> str:
         done = await run_program(["podman", *arguments], b"", self._namespace, PODMAN_ADVICE, SLOW_PROGRAM_DEADLINE_S)

@@ -141,7 +141,8 @@ class HttpProxy:
                 await self._run_once()
             except (EnvironmentFailure, OSError) as exc:
                 if self.problem != str(exc):
-                    log.error("ports with HTTP rules stay closed", extra=fields(reason=exc))  # noqa: TRY400
+                    log.error("the HTTP proxy failed; ports with HTTP rules stay closed until it runs",  # noqa: TRY400
+                              extra=fields(reason=exc))
                 self.problem = str(exc)
             backoff_s = RETRY_S if self._has_run else min(2 * backoff_s, MAX_RETRY_S)
             self._has_tried.set()
