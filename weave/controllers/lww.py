@@ -86,7 +86,7 @@ class LwwMap(PeerTable[K, Versioned[V]]):
     """A map that any peer may change. Peers with the same entries compute the same values."""
 
     def __init__(self, is_conflict: Callable[[V, V], bool] = lambda _winner, _loser: False) -> None:
-        """`is_conflict(winner, loser)` decides whether `conflicts` returns a value that lost a concurrent write."""
+        """Report the loser of two concurrent writes as a conflict if `is_conflict(winner, loser)` is true."""
         super().__init__()
         self._is_conflict = is_conflict
 

@@ -396,7 +396,7 @@ class MeshCore(MeshStatus):
                 self._sender.send(other, item)
 
     def _handle_foreign(self, channel: str, received: Received) -> None:
-        """Determine whether a previous router process or a clone signed these gossip entries with the local key."""
+        """Handle gossip entries that have this peer's signature, but come from an earlier run or a cloned host."""
         self._effects.append(Foreign(channel, tuple(
             ChannelChange(each.owner, each.key, each.value) for each in received.foreign)))
         if received.is_from_clone:

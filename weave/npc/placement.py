@@ -47,7 +47,7 @@ class Mode(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Placed:
-    """The input of the ruleset compiler: the cluster with actual pod addresses, and the pods of this host."""
+    """The input of the ruleset compiler: all policies and pods, with the IPs that the router has assigned."""
 
     cluster: Cluster
     local: LocalPods

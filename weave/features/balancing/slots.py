@@ -45,7 +45,7 @@ class Assignment(NamedTuple):
 
 
 def assign(pool: Pool, client: IPAddress | None = None) -> Assignment:
-    """Assign a pool's ready backends to hash table slots. Pass `client` if the nftables table serves only that IP."""
+    """Assign a pool's ready backends to hash slots. `client` is the client's IP, if there is only one client."""
     return _assign({target.packed for target in pool.backends}, pool, client)
 
 

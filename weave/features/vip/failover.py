@@ -141,7 +141,7 @@ class FailureDetector:
     async def _is_only_slow(self, group: Watched, probes: _Probes) -> bool:
         """Return whether a VIP's owner is slow rather than dead.
 
-        The owner is only slow if it answers a probe for its own IP, and the VIP has been silent for at most `LEASE_S`.
+        A slow owner answers an ARP or NDP probe for its own IP, and has missed the VIP's probes for at most `LEASE_S`.
         """
         if probes.source is None or probes.source == group.vips[0] or probes.missed * RETRY_INTERVAL_S > LEASE_S:
             return False

@@ -130,7 +130,7 @@ class Sandboxes:
                 item.addresses for item in self._containers.attachments() if item.container == spec.container])
 
     async def _add_subnet(self, sandbox: Sandbox, endpoint: str) -> bool:
-        """Add the subnet to an interface that has a /32 or /128 address. Return False if the interface is not ready."""
+        """Add the subnet's route to an interface whose address is a /32 or /128. Return False if the link is not up."""
         async with sandbox.routing:
             if not await self._is_moved(sandbox):
                 return False
