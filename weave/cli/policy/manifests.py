@@ -10,7 +10,6 @@ import click
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
-    from weave.npc.endpoints import MeshHost, RouterEndpoint
     from weave.npc.policy.model import Cluster
     from weave.npc.source.files import FileContents
 
@@ -27,8 +26,18 @@ def read_directory(directory: Path, namespace: str) -> "Cluster":
     cluster = read_files([directory], namespace)
     if not any(pod.addresses for pod in cluster.pods.values()):
         cluster = _with_containers(cluster)
+    if not cluster.identity.name and _selects_clusters(cluster):
+        warn("joined clusters are ignored, as on a router without --cluster-name: --policy-dir includes them only if "
+             "the pods are the containers of a router with that option; to include them, omit --policy-dir")
     warn_of_ineffective_peers(cluster)
     return cluster
+
+
+def _selects_clusters(cluster: "Cluster") -> bool:
+    """Return whether a policy has a selector with the cluster label, other than those that `fromRequires` implies."""
+    from weave.npc.policy.groups import mentions_of
+
+    return any(peer.clusters.requirements or not peer.is_denied for peer in mentions_of([cluster]).cluster_peers)
 
 
 def warn_of_ineffective_peers(cluster: "Cluster") -> None:
@@ -158,30 +167,35 @@ def parsed(path: Path, data: bytes, namespace: str) -> "FileContents":
 
 
 def _with_containers(cluster: "Cluster") -> "Cluster":
-    """Return `cluster` with the running containers added as pods.
+    """Return `cluster` with the running containers added as pods, and with the router's joined clusters.
 
     If `cluster` has a pod that is not a running container, return `cluster` unchanged.
     """
+    import dataclasses
+
+    from weave.npc.endpoints import read_endpoints, read_hosts, read_identity, read_joined
     from weave.npc.placement import Mode, Placement
 
-    endpoints, hosts = _endpoints(is_needed=not cluster.pods)
+    response = _endpoints(is_needed=not cluster.pods)
+    endpoints = [] if response is None else read_endpoints(response)[1]
     running = {endpoint.key for endpoint in endpoints if not endpoint.is_host}
     if not running or not cluster.pods.keys() <= running:
         return cluster
     warn(f"the manifests define no pods with IPs, so the {len(running)} running containers are used as the pods")
-    return Placement(Mode.CONTAINERS).place(cluster, endpoints, hosts).cluster
+    placed = Placement(Mode.CONTAINERS).place(cluster, endpoints, read_hosts(response).hosts).cluster
+    return dataclasses.replace(placed, identity=read_identity(response),
+                               joined_endpoints=read_joined(response)[1] or ())
 
 
-def _endpoints(*, is_needed: bool) -> "tuple[Sequence[RouterEndpoint], Sequence[MeshHost]]":
+def _endpoints(*, is_needed: bool) -> object:
+    """Return the router's response to `GET /endpoints`; None if the router is unreachable and not needed."""
     from weave.api.client import Refused, Unreachable
     from weave.cli.common import client
-    from weave.npc.endpoints import read_endpoints, read_hosts
 
     try:
-        response = client().value("GET", "endpoints")
+        return client().value("GET", "endpoints")
     except (Refused, Unreachable) as exc:
         if is_needed:
             raise LocalError("the manifests define no pods, and the router cannot list its containers: "
                              f"{exc}") from exc
-        return (), ()
-    return read_endpoints(response)[1], read_hosts(response).hosts
+        return None

@@ -181,3 +181,33 @@ def test_policy_output_omits_other_networks(tmp_path, router):
     with controller(tmp_path / "npc.sock", [{"synced": True, "manifests": PODS}]):
         printed = run("--npc-socket", tmp_path / "npc.sock", "trace", "shop/db", "192.0.2.5", code=1)
     assert "192.0.2.5 is the address of the secondary interface net1 of shop/web in the network shop/cameras" in printed
+
+
+FROM_EAST = """
+apiVersion: cilium.io/v2
+kind: CiliumNetworkPolicy
+metadata: {name: from-east}
+spec:
+  endpointSelector: {}
+  ingress: [{fromEndpoints: [{matchLabels: {io.cilium.k8s.policy.cluster: east, app: web}}]}, {fromEntities: [world]}]
+"""
+
+
+def test_a_directory_without_pods_is_evaluated_with_the_routers_joined_clusters(tmp_path, router):
+    router.cluster = lambda: {"name": "west", "ranges": ["10.32.0.0/12"], "network_ranges": ["10.32.0.0/11"]}
+    router.joined_endpoints = lambda: [
+        {"cluster": "east", "addresses": [address], "labels": {"app": app}, "host": False, "kubernetes_labels": {}}
+        for address, app in (("10.48.0.1", "web"), ("10.48.0.2", "job"))]
+    (tmp_path / "policy.yaml").write_text(FROM_EAST)
+    [local, *_] = [row["Addresses"][0].partition("/")[0] for row in router.the_report["Endpoints"]]
+    for source, verdict in (("10.48.0.1", "allowed"), ("10.48.0.2", "denied")):
+        output = run("trace", source, local, "--policy-dir", tmp_path)
+        assert f"tcp/80: {verdict}" in output
+        assert "joined clusters are ignored" not in output
+
+
+def test_a_directory_with_pods_warns_that_joined_clusters_are_ignored(directory):
+    words = ("trace", "shop/web", "shop/db", "--policy-dir", directory)
+    assert "joined clusters are ignored" not in run(*words)
+    (directory / "policy.yaml").write_text(FROM_EAST)
+    assert "joined clusters are ignored" in run(*words)
