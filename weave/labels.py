@@ -6,6 +6,7 @@ are gossiped with the endpoint to every peer, so their number and total size are
 
 import re
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 
 from weave.errors import LocalError
 
@@ -16,6 +17,7 @@ MAX_LABELS_CHARACTERS = 8192
 """The maximum total length of one container's label keys and values. Labels are gossiped to every peer."""
 POD_NAMESPACE = "io.kubernetes.pod.namespace"
 POD_NAME = "io.kubernetes.pod.name"
+POD_UID = "io.kubernetes.pod.uid"
 """The labels that the CNI plugin sets for a pod. The kubelet uses the same keys for container runtimes."""
 NAMESPACE = "weave.local/namespace"
 """The namespace of containers that are not pods."""
@@ -29,6 +31,42 @@ _REPLICA = re.compile(rf"(-({_RANDOM}{{6,10}}|[0-9]{{8,10}}))?-{_RANDOM}{{5}}\Z"
 random characters."""
 
 Labels = Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class PodLabels:
+    """The labels that the Kubernetes API server has for a pod and for its namespace. None means unknown."""
+
+    pod: Labels | None = None
+    namespace: Labels | None = None
+
+    @property
+    def value(self) -> dict[str, Labels]:
+        """Return the form for JSON and for gossip, which omits unknown labels."""
+        both = {"namespace": self.namespace, "pod": self.pod}
+        return {key: labels for key, labels in both.items() if labels is not None}
+
+
+UNKNOWN_LABELS = PodLabels()
+
+
+def read_pod_labels(value: object) -> PodLabels:
+    """Parse `PodLabels.value`. A set of labels that is invalid or exceeds a limit is unknown.
+
+    A set is never truncated, because a selector with `NotIn` or `DoesNotExist` would match the remaining labels.
+    """
+    if not isinstance(value, dict):
+        return UNKNOWN_LABELS
+    return PodLabels(_valid_labels(value.get("pod")), _valid_labels(value.get("namespace")))
+
+
+def _valid_labels(value: object) -> Labels | None:
+    if not isinstance(value, dict) or not all(isinstance(text, str) for text in (*value, *value.values())):
+        return None
+    try:
+        return check_labels(value)
+    except LocalError:
+        return None
 
 
 def pod_of(labels: Labels) -> tuple[str, str] | None:

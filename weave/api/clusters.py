@@ -1,6 +1,6 @@
 """The status of each joined cluster, as JSON in the router's report and as text."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TypedDict
 
 from weave.api.flows import aligned
@@ -42,6 +42,8 @@ class JoinedEndpointReport(TypedDict):
     labels: dict[str, str]
     host: bool
     """The interface is a host's bridge."""
+    kubernetes_labels: Mapping[str, Mapping[str, str]]
+    """The labels of the interface's `pod` and of the pod's `namespace`. A key is missing if its labels are unknown."""
 
 
 def render_clusters(clusters: Sequence[ClusterReport]) -> str:

@@ -15,12 +15,12 @@ from weave.cni.netconf import NetConf, RequestedAddress, parse_wanted
 from weave.cni.reading import invalid
 from weave.cni.request import CniCall
 from weave.cni.result import Result, ResultRoute, has_default_route
-from weave.labels import POD_NAME, POD_NAMESPACE
+from weave.labels import POD_NAME, POD_NAMESPACE, POD_UID
 
 POD_LABELS = {
     "K8S_POD_NAMESPACE": POD_NAMESPACE,
     "K8S_POD_NAME": POD_NAME,
-    "K8S_POD_UID": "io.kubernetes.pod.uid",
+    "K8S_POD_UID": POD_UID,
 }
 
 

@@ -53,6 +53,10 @@ class Fields:
         """Return whether the key has a value."""
         return self.values.get(key) is not None
 
+    def without(self, key: str) -> "Fields":
+        """Return a copy of this object that lacks a key."""
+        return Fields({name: value for name, value in self.values.items() if name != key}, self._where)
+
     def text(self, key: str) -> str:
         """Return the string value of a JSON key; empty if the key is absent."""
         value = self.values.get(key)

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from weave.addresses import IPAddress, ip_address, ip_interface, ip_network
 from weave.errors import RemoteError
-from weave.labels import POD_NAME, namespaced, pod_of
+from weave.labels import POD_NAME, namespaced, pod_of, read_pod_labels
 from weave.npc.policy.model import ClusterIdentity, JoinedEndpoint, Key, Labels
 
 HOST = "weave:expose"
@@ -107,7 +107,8 @@ def read_joined(value: object) -> tuple[int | None, tuple[JoinedEndpoint, ...] |
         generation, listed = value.get("joined_generation"), value.get("joined_endpoints")
         return None if generation is None else int(generation), None if listed is None else tuple(JoinedEndpoint(
             str(item["cluster"]), tuple(ip_address(str(one)) for one in item["addresses"]),
-            {str(key): str(text) for key, text in item["labels"].items()}, bool(item["host"])) for item in listed)
+            {str(key): str(text) for key, text in item["labels"].items()}, bool(item["host"]),
+            read_pod_labels(item.get("kubernetes_labels"))) for item in listed)
     except (AssertionError, AttributeError, KeyError, TypeError, ValueError) as exc:
         raise RemoteError(f"the router sent an invalid endpoint of another cluster ({exc!r}); run the same version of "
                           "the router and weave-npc") from exc

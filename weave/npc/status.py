@@ -192,7 +192,9 @@ def _joined_clusters(cluster: Cluster) -> Mapping[str, object]:
     return {"cluster": {"name": identity.name, "ranges": list(map(str, identity.ranges)),
                         "network_ranges": list(map(str, identity.network_ranges))},
             "joined_endpoints": [{"cluster": one.cluster, "addresses": list(map(str, one.addresses)),
-                                  "labels": dict(one.labels), "host": one.is_host} for one in cluster.joined_endpoints]}
+                                  "labels": dict(one.labels), "host": one.is_host,
+                                  "kubernetes_labels": one.kubernetes_labels.value}
+                                 for one in cluster.joined_endpoints]}
 
 
 def _manifests(cluster: Cluster) -> Iterator[object]:

@@ -4,14 +4,16 @@ The feature is not imported on a router that has never run with `--cluster-name`
 """
 
 import secrets
+from functools import partial
 from typing import TYPE_CHECKING
 
 from weave.api.clusters import ClusterReport
 from weave.api.control import ContainerAttachment
 from weave.controllers.change_counter import ChangeCounter
-from weave.controllers.containers import names
+from weave.controllers.containers import endpoints, names
 from weave.controllers.part import Part
 from weave.features.docker.networks import Networks
+from weave.features.networks.pods import PodInterfaces
 from weave.router.controllers import GENERATION_BITS, Controllers
 from weave.router.state import SelfState
 
@@ -42,6 +44,12 @@ class JoinedClusters:
             from weave.features.clusters.cleanup import cleanup_part
 
             self.parts = [cleanup_part(_cluster_routes(router), router.disk, state.inter_cluster_rows)]
+
+    def share_labels(self, pods: PodInterfaces) -> None:
+        """Publish the labels of this node's pods to other clusters, if the router has a `--cluster-name`."""
+        if self.controller is not None:
+            self.controller.exporter.pod_labels = pods.labels_of
+            pods.watch_labels(partial(self.controller.exporter.channel_changed, endpoints.CHANNEL))
 
     async def prepare(self, attachment: ContainerAttachment) -> None:
         """Give a new container its routes to the joined clusters."""

@@ -98,6 +98,7 @@ class RouterComponents(Controllers):
         self.extras = ExtraInterfaces(self.disk, plugins, use_gateways, settings.socket, SecondaryLinks(),
                                       settings.plugin_mount_namespace)
         self.pods = PodInterfaces(self.disk, settings.nickname, expects_agent=settings.expect_agent)
+        self.clusters.share_labels(self.pods)
         pod_plugin = PodPlugin(plugins["weave-net"], self.extras, self.pods)
         self.ports = PublishedPorts(self.disk, self.announcer, datapath, settings)
         self.podman = PodmanNetworks(self.containers, self.announcer, settings.ipalloc_default_subnet,

@@ -5,6 +5,7 @@ from ipaddress import ip_address, ip_network
 
 from hypothesis import strategies as st
 
+from weave.labels import POD_NAME, POD_NAMESPACE, PodLabels
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
     SERVICE_ACCOUNT_LABEL,
@@ -57,6 +58,7 @@ REMOTE = (ip_address("10.48.0.1"), ip_address("fd00:0:0:1::1"), ip_address("10.5
 """Addresses in the ranges of other clusters."""
 
 labels = st.dictionaries(st.sampled_from(("app", "tier", SERVICE_ACCOUNT_LABEL)), st.sampled_from(("a", "b")))
+namespace_labels = st.dictionaries(st.sampled_from(("app", "ns")), st.sampled_from(("a", "x")))
 requirements = st.builds(
     lambda key, operator, values: Requirement(
         key, operator, frozenset(values) if operator in (Operator.IN, Operator.NOT_IN) else frozenset()),
@@ -89,8 +91,9 @@ cluster_selectors = st.lists(st.builds(
 joined_peers = st.builds(OutsidePeer, blocks, st.booleans(), st.booleans()) | st.builds(
     ClusterPeer, cluster_selectors, st.builds(PodPeer, st.just(Selector()) | selectors, selectors), st.booleans())
 joined_endpoints = st.lists(st.builds(
-    JoinedEndpoint, st.sampled_from(("east", "north")), st.sampled_from((REMOTE[:2], REMOTE[2:])), labels,
-    st.sampled_from((False, False, True))), max_size=3).map(tuple)
+    JoinedEndpoint, st.sampled_from(("east", "north")), st.sampled_from((REMOTE[:2], REMOTE[2:])),
+    labels | st.just({POD_NAMESPACE: "x", POD_NAME: "p"}), st.sampled_from((False, False, True)),
+    st.builds(PodLabels, st.none() | labels, st.none() | namespace_labels)), max_size=3).map(tuple)
 rules = st.builds(
     PolicyRule, st.none() | st.lists(pod_peers | other_peers, min_size=1, max_size=2).map(tuple),
     st.none() | st.lists(ports, min_size=1, max_size=2).map(tuple),

@@ -4,20 +4,36 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from tests.conformance.policy.runner import passes
+from tests.unit.npc.random_clusters import labels as pod_labels
+from tests.unit.npc.random_clusters import namespace_labels, selectors
 from tests.unit.npc.test_cilium_peers import ALL, manifest
 from weave.addresses import ip_address, ip_network
 from weave.errors import RemoteError
-from weave.labels import NAMESPACE, POD_NAME, POD_NAMESPACE
+from weave.labels import NAMESPACE, POD_NAME, POD_NAMESPACE, PodLabels
 from weave.npc.endpoints import read_identity, read_joined
 from weave.npc.explain.unmatched import ineffective_peers
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.groups import GroupKind, PortGroup, group_ends, mentions_of
 from weave.npc.policy.manifests import gather, parse, with_implied_namespaces
-from weave.npc.policy.matching import PodConnection, Policies
+from weave.npc.policy.matching import ConnectionEnd, PodConnection, Policies, matches_peer
 from weave.npc.policy.matrix import Matrix
-from weave.npc.policy.model import CLUSTER_LABEL, Cluster, Key, Protocol
+from weave.npc.policy.model import (
+    CLUSTER_LABEL,
+    SERVICE_ACCOUNT_LABEL,
+    Cluster,
+    ClusterPeer,
+    JoinedEndpoint,
+    Key,
+    Namespace,
+    Pod,
+    PodPeer,
+    Protocol,
+    Selector,
+)
 from weave.npc.ruleset.compiler import Compiler, LocalPods
 from weave.npc.ruleset.interpreter import FirstPacket
 
@@ -125,7 +141,7 @@ TEAM = {"io.cilium.k8s.namespace.labels.team": "a"}
     ({"matchLabels": {"app": "db"}}, {"db"}, ""),
     (EVERY_CLUSTER, {"db", "east db", "east job", "north db", "south pod"}, ""),
     ({"matchExpressions": [{"key": CLUSTER_LABEL, "operator": "NotIn", "values": ["west", "east"]},
-                           {"key": "app", "operator": "NotIn", "values": ["job"]}]}, {"north db"}, "Kubernetes pods"),
+                           {"key": "app", "operator": "NotIn", "values": ["job"]}]}, {"north db"}, "pod default/db"),
     (selector("east", **TEAM), set(), "namespace labels"), (selector("typo"), set(), "no selected cluster")])
 def test_selectors_with_a_cluster(peer: Any, matched: set[str], warning: str) -> None:
     known = cluster(cilium(egress=[{"toEndpoints": [peer]}]))
@@ -153,3 +169,54 @@ def test_without_a_cluster_name_a_selector_for_a_cluster_fails_closed() -> None:
     assert allowed(known) == allowed(cluster(cilium(egress=[ALL], egressDeny=[rule]), {})) == set()
     assert ["no --cluster-name" in text for _, text in ineffective_peers(known)] == [True]
     assert allowed(cluster(cilium(egress=[{"toEndpoints": [EVERY_CLUSTER]}]), {})) == {"db"}
+
+
+def south(*shared: Any) -> Any:
+    """Return a response with one endpoint at the address of "south pod" for each value of `kubernetes_labels`."""
+    return {**NAMED, "joined_endpoints": [{**NAMED["joined_endpoints"][-1], "kubernetes_labels": one}
+                                          for one in shared]}
+
+
+DB = {"pod": {"app": "db"}, "namespace": {"team": "a"}}
+JOB = {"pod": {"app": "job"}, "namespace": {"team": "b"}}
+
+
+@pytest.mark.parametrize(("conditions", "shared", "is_allowed", "is_denied", "warning"), [
+    ({"app": "db"}, [DB], True, True, ""), ({"app": "db"}, [JOB], False, False, ""),
+    (TEAM, [DB], True, True, ""), (TEAM, [JOB], False, False, ""),
+    ({"app": "db", POD_NAMESPACE: "shop"}, [{}], False, False, ""),
+    ({"app": "db"}, [{"pod": {}}], False, False, ""),
+    ({"app": "db"}, [{}], False, True, "labels of the pod default/db"),
+    ({"app": "db"}, [{"pod": {"app": "db", "count": 1}}], False, True, "labels of the pod default/db"),
+    (TEAM, [{"pod": {"team": "a"}}], False, True, "labels of the namespace default"),
+    ({"app": "db"}, [DB, JOB], False, True, ""), ({"app": "db"}, [DB, {}], False, True, "labels of the pod"),
+    ({POD_NAMESPACE: "shop"}, [{"namespace": {"kubernetes.io/metadata.name": "shop"}}], False, False, ""),
+    ({SERVICE_ACCOUNT_LABEL: "admin"}, [{"pod": {SERVICE_ACCOUNT_LABEL: "admin"}}], False, True, "service accounts")])
+def test_pods_of_other_clusters_are_selected_by_their_shared_labels(
+        conditions: Any, shared: Any, is_allowed: bool, is_denied: bool, warning: str) -> None:
+    rule, response = {"toEndpoints": [selector("south", **conditions)]}, south(*shared)
+    known = cluster(cilium(egress=[rule]), response)
+    assert allowed(known) == ({"south pod"} if is_allowed else set())
+    assert ("south pod" not in allowed(cluster(cilium(egress=[ALL], egressDeny=[rule]), response))) is is_denied
+    assert [warning in text for _, text in ineffective_peers(known)] == ([True] if warning else [])
+
+
+def test_shared_labels_do_not_select_the_cluster() -> None:
+    response = south({**DB, "pod": {"app": "db", CLUSTER_LABEL: "west"}})
+    for peer in ({"matchLabels": {"app": "db"}}, selector("west", app="db")):
+        assert allowed(cluster(cilium(egress=[{"toEndpoints": [peer]}]), response)) == {"db"}
+
+
+@given(st.builds(PodPeer, selectors, selectors), pod_labels, namespace_labels, st.booleans(), st.booleans(),
+       st.booleans())
+def test_a_remote_pod_matches_like_a_local_pod_or_fails_closed(
+        peer: PodPeer, of_pod: Any, of_namespace: Any, knows_pod: bool, knows_namespace: bool, is_denied: bool) -> None:
+    address = ip_address(ENDS["south pod"])
+    policies = Policies(Cluster(
+        namespaces={"default": Namespace("default", of_namespace)}, identity=read_identity(NAMED),
+        joined_endpoints=(JoinedEndpoint("south", (address,), LABELS["south pod"], kubernetes_labels=PodLabels(
+            of_pod if knows_pod else None, of_namespace if knows_namespace else None)),)))
+    local, remote = (matches_peer(policies, ClusterPeer(Selector(), peer, is_denied), end, own_namespace=None)
+                     for end in (ConnectionEnd(WEB, Pod("default", "db", of_pod, (WEB,))), ConnectionEnd(address)))
+    is_known = knows_pod and knows_namespace and all(one.key != SERVICE_ACCOUNT_LABEL for one in peer.pods.requirements)
+    assert remote in ({local} if is_known else {local, is_denied})

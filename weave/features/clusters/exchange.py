@@ -17,6 +17,8 @@ from weave.controllers.links import multicast
 from weave.dns import Catalogue
 from weave.dns.catalogue import COMMON
 from weave.dns.entry import decode_name_entry
+from weave.features.clusters.pod_labels import decode_pod_labels, with_pod_labels
+from weave.labels import UNKNOWN_LABELS, Labels, PodLabels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.inter_cluster import SHARED_CHANNELS
 from weave.mesh.service import MeshService
@@ -34,6 +36,8 @@ class Exporter:
                  network_of: Callable[[IPAddress], str]) -> None:
         self.reconciler = Reconciler("cluster-exports", self._export, debounce_s=DEBOUNCE_S,
                                      impact="other clusters do not receive this host's containers and names")
+        self.pod_labels: Callable[[Labels], PodLabels] = lambda _endpoint_labels: UNKNOWN_LABELS
+        """Returns the labels of a local endpoint's pod and namespace."""
         self._me, self._mesh, self._inter_cluster, self._network_of = me, mesh, inter_cluster, network_of
         self._stale = set(SHARED_CHANNELS)
 
@@ -47,6 +51,8 @@ class Exporter:
         for channel in sorted(self._stale):
             desired = {entry.key: entry.value for entry in self._mesh.core.entries_of(channel, self._me)
                        if channel != names.CHANNEL or self._is_public(entry)}
+            if channel == endpoints.CHANNEL:
+                desired = with_pod_labels(desired, self.pod_labels)
             present = {entry.key: entry.value for entry in self._inter_cluster.core.entries_of(channel, self._me)}
             for key in sorted(desired.keys() | present.keys()):
                 if desired.get(key) != present.get(key):
@@ -78,6 +84,11 @@ class Importer:
         self.refused: Counter[str] = Counter()
         self._inter_cluster, self._imports = inter_cluster, imports
         self._peers: Mapping[PeerName, Cluster] = {}
+        self._pod_labels: dict[tuple[PeerName, str], PodLabels] = {}
+
+    def pod_labels(self, peer: PeerName, mac: str) -> PodLabels:
+        """Return the labels of the pod and the namespace of an imported endpoint."""
+        return self._pod_labels.get((peer, mac), UNKNOWN_LABELS)
 
     def set_peers(self, peers: Mapping[PeerName, Cluster]) -> None:
         """Set the peers of the joined clusters. Call this also when their reachability changes."""
@@ -112,7 +123,8 @@ class Importer:
             catalogue.joined_changed()
 
     def _put_endpoint(self, change: ChannelChange) -> None:
-        endpoint = None
+        endpoint, mac = None, endpoints.mac_of(change.key)
+        self._pod_labels.pop((change.owner, mac), None)
         if change.value is not None:
             try:
                 found = endpoints.decode_endpoint(change.owner, change.key, change.value)
@@ -121,7 +133,9 @@ class Importer:
             else:
                 addresses = tuple(item for item in found.addresses if self._is_in_range(change.owner, item.ip))
                 endpoint = replace(found, addresses=addresses) if addresses else None
-        self._imports.endpoints.put(change.owner, endpoints.mac_of(change.key), endpoint)
+                if (labels := decode_pod_labels(change.value)) != UNKNOWN_LABELS:
+                    self._pod_labels[change.owner, mac] = labels
+        self._imports.endpoints.put(change.owner, mac, endpoint)
 
     def _put_name(self, catalogue: Catalogue, change: ChannelChange) -> None:
         catalogue.joined.remove(change.owner, change.key)

@@ -4,11 +4,13 @@ The kubelet may start a pod before the agent has reported it, so CNI ADD waits b
 agent has not reported does not start, because an annotation may give it an egress IP, a subnet or another interface.
 The selections are stored, so a reported pod can restart while the agent or the API server is down. A static pod starts
 even if it is unreported, because the API server itself may be a static pod.
+
+A router with a `--cluster-name` also stores the labels of the pods and of their namespaces, for joined clusters.
 """
 
 import json
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 import trio
@@ -20,6 +22,7 @@ from weave.cni.extra import ExtraInterface, read_extra
 from weave.cni.reading import Fields, decode, invalid
 from weave.controllers.part import Part
 from weave.errors import LocalError
+from weave.labels import POD_UID, UNKNOWN_LABELS, Labels, PodLabels, pod_of, read_pod_labels
 from weave.logs import fields
 
 TABLE = "router.pods"
@@ -43,6 +46,7 @@ class PodSelection:
     """The CNI configuration overrides for the weave interface."""
     problem: str = ""
     """The reason why the selected networks cannot be used; empty if they can be used."""
+    labels: PodLabels = field(default=UNKNOWN_LABELS, hash=False)
 
 
 NOTHING = PodSelection("")
@@ -58,6 +62,9 @@ class PodInterfaces:
         self._expects_agent = expects_agent
         self._pods: dict[str, PodSelection] = {}
         """The selections, by `namespace/name` of the pod."""
+        self._labels: dict[str, tuple[str, PodLabels]] = {}
+        """The UID and the labels of each pod. Unlike a selection, labels apply even if they cannot be stored."""
+        self._on_labels_changed: Callable[[], None] | None = None
         self._is_used = False
         self._is_complete = False
         self._listed: set[str] = set()
@@ -69,6 +76,15 @@ class PodInterfaces:
         """Return the startup step that loads the pods' networks from the state file."""
         return Part(name="networks of pods", recover=self.recover)
 
+    def watch_labels(self, on_changed: Callable[[], None]) -> None:
+        """Keep the labels that the agent reports, and call `on_changed` when they change."""
+        self._on_labels_changed = on_changed
+
+    def labels_of(self, endpoint_labels: Labels) -> PodLabels:
+        """Return the labels of an endpoint's pod. The UID must match, because a pod's name can be reused."""
+        uid, labels = self._labels.get("/".join(pod_of(endpoint_labels) or ()), ("", UNKNOWN_LABELS))
+        return labels if uid == endpoint_labels.get(POD_UID) else UNKNOWN_LABELS
+
     async def recover(self) -> None:
         """Load from the state file the networks that each pod selects with its annotations."""
         rows = await self._store.read(TABLE)
@@ -79,6 +95,7 @@ class PodInterfaces:
             except LocalError as exc:  # written by another version; the agent sends the pod again
                 log.warning("ignoring a pod's invalid network selection in the state file",
                             extra=fields(pod=key.decode(), reason=exc))
+        self._update_labels(self._pods, set())
 
     async def update(self, data: bytes) -> bool:
         """Apply an update from the Kubernetes agent. Return whether a full sync has completed since the router started.
@@ -89,13 +106,19 @@ class PodInterfaces:
         top = decode(data)
         if top.flag("begins"):
             self._listed = set()
-        changed = {item.text("pod"): (_read_selection(item), item) for item in top.objects("changed", MAX_PODS)}
+        items = top.objects("changed", MAX_PODS)
+        if self._on_labels_changed is None:
+            items = [item.without("labels") for item in items]
+        changed = {item.text("pod"): (_read_selection(item), item) for item in items}
         self._listed |= changed.keys()
-        gone = {*top.texts("gone"), *(self._pods.keys() - self._listed if top.flag("ends") else ())}
+        unlisted = {*self._pods, *self._labels} - self._listed if top.flag("ends") else ()
+        gone = {*top.texts("gone"), *unlisted}
         is_used = bool(top.flag("used"))
+        selections = {pod: selection for pod, (selection, _) in changed.items()}
+        self._update_labels(selections, gone)
         await self._store_changes({pod: item for pod, (selection, item) in changed.items()
                                    if selection != self._pods.get(pod)}, gone, is_used=is_used)
-        self._pods |= {pod: selection for pod, (selection, _) in changed.items()}
+        self._pods |= selections
         for pod in gone:
             self._pods.pop(pod, None)
         self._listed -= gone
@@ -104,6 +127,15 @@ class PodInterfaces:
         self._changed.set()
         self._changed = trio.Event()
         return self._is_complete
+
+    def _update_labels(self, changed: Mapping[str, PodSelection], gone: set[str]) -> None:
+        if self._on_labels_changed is None:
+            return
+        merged = self._labels | {pod: (selection.uid, selection.labels) for pod, selection in changed.items()}
+        labels = {pod: value for pod, value in merged.items() if pod not in gone}
+        if labels != self._labels:
+            self._labels = labels
+            self._on_labels_changed()
 
     async def _store_changes(self, changed: Mapping[str, Fields], gone: set[str], *, is_used: bool) -> None:
         rows: list[Change] = [Put(TABLE, pod.encode(), json.dumps(item.values).encode())
@@ -167,4 +199,5 @@ class PodInterfaces:
 
 def _read_selection(item: Fields) -> PodSelection:
     interfaces = tuple(read_extra(each) for each in item.objects("interfaces"))
-    return PodSelection(item.text("uid"), interfaces, item.fields("own").values, item.text("problem"))
+    return PodSelection(item.text("uid"), interfaces, item.fields("own").values, item.text("problem"),
+                        read_pod_labels(item.values.get("labels")))

@@ -4,8 +4,8 @@
     local pods, namespaces ────────┴──> a document for each pod ──> the router (CNI ADD waits for the document)
     the router's interfaces ──> the pod's network-status annotation
 
-There is no debounce, because the kubelet is already starting the pod. While the API server is unreachable, the router
-keeps the desired interfaces that it last received.
+A document also has the labels of the pod and of its namespace. There is no debounce, because the kubelet is already
+starting the pod. While the API server is unreachable, the router keeps the documents that it last received.
 """
 
 import json
@@ -23,7 +23,7 @@ from weave.kube.client import KubeClient
 from weave.kube.delta import Document, delta_messages
 from weave.kube.failure import CONFLICT, DENIED, NOT_FOUND, ApiFailure
 from weave.kube.informer import Informer, unparsed
-from weave.kube.networks.plans import Definitions, document_of, selects_networks
+from weave.kube.networks.plans import Definitions, document_of, selects_networks, with_labels
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.options import NodeOptions
 from weave.kube.resource import (
@@ -200,14 +200,15 @@ class PodNetworks:
 
     def _documents(self, pods: Mapping[str, Object], definitions: Definitions, *,
                    has_definitions: bool) -> dict[str, Document]:
-        """Return each pod's desired interfaces. This method reads files, so it can block.
+        """Return each pod's desired interfaces and labels. This method reads files, so it can block.
 
         A pod is omitted until the agent has cached its Namespace and, if the pod selects networks, the
         NetworkAttachmentDefinitions. An omitted pod does not start.
         """
         has_networks = self._options.has_networks and not has_multus(self._options.cni_conf)
-        return {key: document_of(pod, definitions, has_networks=has_networks) for key, pod in pods.items()
-                if key.partition("/")[0] in definitions.namespaces
+        return {key: with_labels(document_of(pod, definitions, has_networks=has_networks), pod, namespace)
+                for key, pod in pods.items()
+                if (namespace := definitions.namespaces.get(key.partition("/")[0])) is not None
                 and (has_definitions or not has_networks or not selects_networks(pod))}
 
     async def _annotate(self) -> None:

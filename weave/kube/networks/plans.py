@@ -16,6 +16,7 @@ from weave.errors import LocalError
 from weave.kube.delta import Document
 from weave.kube.networks.weave_interface import weave_configuration
 from weave.kube.resource import mapping, metadata, text
+from weave.labels import read_pod_labels
 
 ALL_NAMESPACES = "*"
 SYSTEM_NAMESPACE = "kube-system"
@@ -93,6 +94,12 @@ def document_of(pod: object, definitions: Definitions, *, has_networks: bool = T
         except LocalError as exc:
             return {**document, "problem": f"cannot apply the annotation {key} of pod {name}: {exc}"}
     return {**document, "interfaces": [interface.value for interface in interfaces]}
+
+
+def with_labels(document: Document, pod: object, namespace: object) -> Document:
+    """Add the labels of a pod and of its namespace to the pod's document, for the policies of joined clusters."""
+    labels = {key: metadata(value).get("labels") or {} for key, value in (("pod", pod), ("namespace", namespace))}
+    return {**document, "labels": read_pod_labels(labels).value}
 
 
 def _main_interface(annotation: str, namespace: str, definitions: Definitions) -> list[ExtraInterface]:

@@ -1,12 +1,14 @@
 """Resolve selectors with the label `io.cilium.k8s.policy.cluster` to local pods and to IPs of other clusters. No I/O.
 
-Routers announce the labels of containers, but not namespace labels, service accounts or the labels of Kubernetes pods.
-For another cluster's endpoints, a condition on unannounced data fails closed: it is false in an allow rule, and true in
+Routers announce the labels of containers, of Kubernetes pods and of the pods' namespaces, but no service accounts.
+For another cluster's endpoints, a condition on an unknown label fails closed: it is false in an allow rule, and true in
 a deny rule. A deny rule also matches every address of other clusters for which no endpoint is known yet.
 """
 
+from collections.abc import Iterator
+
 from weave.addresses import IPAddress
-from weave.labels import namespaced, pod_of
+from weave.labels import MAX_LABELS, Labels, PodLabels, namespaced, pod_of
 from weave.npc.policy.cilium_peers import ALL_PEERS, NAMESPACE_NAME
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
@@ -17,8 +19,9 @@ from weave.npc.policy.model import (
     JoinedEndpoint,
     Operator,
     Peer,
+    Requirement,
 )
-from weave.npc.policy.selectors import EVERYTHING, fulfils, selects
+from weave.npc.policy.selectors import fulfils, selects
 
 
 def local_peers(peer: ClusterPeer, identity: ClusterIdentity) -> tuple[Peer, ...]:
@@ -57,14 +60,23 @@ def why_unresolved(peer: ClusterPeer, cluster: Cluster) -> str:
         return "the router has no --cluster-name" if peer.clusters.requirements else ""
     if not may_select_others(peer, cluster.identity):
         return ""
-    if any(one.key != NAMESPACE_NAME for one in (peer.pods.namespaces or EVERYTHING).requirements):
-        return "the namespace labels of other clusters are unknown (select the namespace by name)"
     if any(one.key == SERVICE_ACCOUNT_LABEL for one in peer.pods.pods.requirements):
-        return "the service accounts of other clusters are unknown (select the namespace by name)"
+        return "the service accounts of other clusters are unknown (select pods by their labels)"
     selected = [endpoint for endpoint in cluster.joined_endpoints if _selects_cluster(peer, endpoint.cluster)]
-    if peer.pods.pods.requirements and any(pod_of(endpoint.labels) for endpoint in selected):
-        return "the labels of Kubernetes pods in other clusters are unknown (select only their namespace)"
+    undecided = next((endpoint for endpoint in selected if _evaluate(peer, endpoint) is None), None)
+    if undecided is not None:
+        return _why_unknown(undecided)
     return "" if selected or local_peers(peer, cluster.identity) else "no selected cluster has a known endpoint"
+
+
+def _why_unknown(endpoint: JoinedEndpoint) -> str:
+    pod = pod_of(endpoint.labels)
+    if pod is None:
+        return (f"containers outside Kubernetes in the cluster {endpoint.cluster} have no namespace labels (select "
+                "the namespace by name)")
+    kind, name = ("pod", "/".join(pod)) if endpoint.kubernetes_labels.pod is None else ("namespace", pod[0])
+    return (f"the cluster {endpoint.cluster} has not shared the labels of the {kind} {name} (check that its weave-net "
+            f"pods are up to date and ready, and that the {kind} has at most {MAX_LABELS} labels)")
 
 
 def _selects_cluster(peer: ClusterPeer, name: str) -> bool:
@@ -72,11 +84,26 @@ def _selects_cluster(peer: ClusterPeer, name: str) -> bool:
 
 
 def _matches(peer: ClusterPeer, endpoint: JoinedEndpoint) -> bool:
+    result = _evaluate(peer, endpoint)
+    return peer.is_denied if result is None else result
+
+
+def _evaluate(peer: ClusterPeer, endpoint: JoinedEndpoint) -> bool | None:
+    """Return whether a peer selects an endpoint; None if that depends on unknown labels."""
     if endpoint.is_host or not _selects_cluster(peer, endpoint.cluster):
         return False
+    results = {None if labels is None else fulfils(one, labels) for one, labels in _conditions(peer, endpoint)}
+    if False in results:
+        return False
+    return None if None in results else True
+
+
+def _conditions(peer: ClusterPeer, endpoint: JoinedEndpoint) -> Iterator[tuple[Requirement, Labels | None]]:
+    """Yield each condition of a peer with the endpoint's labels that it tests; None if these labels are unknown."""
     assert peer.pods.namespaces is not None, "the parser sets the policy's namespace"
-    namespace, has_labels = {NAMESPACE_NAME: namespaced(endpoint.labels, "")[0]}, pod_of(endpoint.labels) is None
-    return all(fulfils(one, namespace) if one.key == NAMESPACE_NAME else peer.is_denied
-               for one in peer.pods.namespaces.requirements) and all(
-        fulfils(one, endpoint.labels) if has_labels and one.key != SERVICE_ACCOUNT_LABEL else peer.is_denied
-        for one in peer.pods.pods.requirements)
+    known = PodLabels(endpoint.labels) if pod_of(endpoint.labels) is None else endpoint.kubernetes_labels
+    name = {NAMESPACE_NAME: namespaced(endpoint.labels, "")[0]}
+    for one in peer.pods.namespaces.requirements:
+        yield one, name if one.key == NAMESPACE_NAME else known.namespace
+    for one in peer.pods.pods.requirements:
+        yield one, None if one.key == SERVICE_ACCOUNT_LABEL else known.pod  # a pod can set this label on itself

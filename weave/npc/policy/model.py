@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from weave.addresses import IPAddress, IPNetwork
+from weave.labels import UNKNOWN_LABELS, PodLabels
 
 Labels = Mapping[str, str]
 SERVICE_ACCOUNT_LABEL = "io.cilium.k8s.policy.serviceaccount"
@@ -425,8 +426,9 @@ class JoinedEndpoint:
     cluster: str
     addresses: tuple[IPAddress, ...]
     labels: Labels
-    """The labels that the endpoint's router announces. For a Kubernetes pod, these are only its name and namespace."""
+    """The labels that the endpoint's router announces. For a Kubernetes pod, these only identify the pod."""
     is_host: bool = False
+    kubernetes_labels: PodLabels = UNKNOWN_LABELS
 
 
 @dataclass(frozen=True, slots=True)

@@ -114,7 +114,8 @@ async def test_clusters_share_endpoints_and_names_but_a_router_without_a_name_re
         assert {peer.nickname for peer in w1.linked.peers()} == {"w1", "w2", "old", "e1"}
         assert {entry.owner for entry in e1.mesh.core.entries("ipam")} == {e1.me}
         assert not old.core.refused
-        assert w2.clusters.endpoints() == [{"cluster": "east", "addresses": ["10.40.0.1"], "labels": {}, "host": False}]
+        assert w2.clusters.endpoints() == [{"cluster": "east", "addresses": ["10.40.0.1"], "labels": {}, "host": False,
+                                            "kubernetes_labels": {}}]
 
 
 async def test_addresses_outside_the_clusters_range_and_names_of_isolated_networks_are_not_shared() -> None:

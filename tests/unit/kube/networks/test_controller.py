@@ -11,11 +11,13 @@ from weave.cni.selections import NETWORKS
 from weave.kube import limits
 from weave.kube.networks.controller import CRD, STATUS
 from weave.kube.resource import CUSTOM_RESOURCE_DEFINITIONS, NETWORK_DEFINITIONS
+from weave.labels import MAX_LABELS
 
 KINDS, DEFINITIONS = CUSTOM_RESOURCE_DEFINITIONS.path(), NETWORK_DEFINITIONS.path()
 LAN = {"metadata": {"namespace": "shop", "name": "lan", "resourceVersion": "1"},
        "spec": {"config": json.dumps({"type": "macvlan"})}}
 SHOP = {"metadata": {"name": "shop", "resourceVersion": "1"}}
+NO_LABELS = {"pod": {}, "namespace": {}}
 
 
 def a_pod(name, **annotations):
@@ -42,7 +44,7 @@ async def test_router_learns_of_each_pod_and_again_after_its_restart(scene):
     async with scene.playing():
         pods = scene.control.pods
         await until(lambda: len(pods.told) == 2)
-        assert pods.told["shop/db"] == {"pod": "shop/db", "uid": "1-db"}
+        assert pods.told["shop/db"] == {"pod": "shop/db", "uid": "1-db", "labels": NO_LABELS}
         [interface] = pods.told["shop/web"]["interfaces"]
         assert (interface["interface"], interface["network"], pods.is_used) == ("net1", "shop/lan", True)
         pods.told, pods.is_complete = {}, False
@@ -98,7 +100,7 @@ async def test_only_the_weave_annotations_apply_with_multus_or_when_networks_are
     async with scene.playing():
         await until(lambda: scene.control.pods.is_complete)
         assert scene.control.pods.is_used
-        assert scene.control.pods.told["shop/web"] == {"pod": "shop/web", "uid": "1-web", "own": {
+        assert scene.control.pods.told["shop/web"] == {"pod": "shop/web", "uid": "1-web", "labels": NO_LABELS, "own": {
             "ipam": {"subnet": "10.40.0.0/24"},
             "args": {"cni": {"labels": [{"key": "weave.network/egress", "value": "192.168.1.60"}]}}}}
 
@@ -116,3 +118,44 @@ async def test_unreadable_definitions_delay_only_the_pods_that_select_networks(s
     async with scene.playing(lambda request: Reply(403, {}) if request.path == DEFINITIONS else scene.cluster(request)):
         await until(lambda: scene.control.pods.is_complete)
         assert list(scene.control.pods.told) == ["shop/db"]
+
+
+@pytest.mark.slow
+async def test_label_changes_reach_the_router_and_stay_during_an_api_server_outage(scene):
+    pods, namespaces, cluster = "/api/v1/pods", "/api/v1/namespaces", scene.cluster
+    events, failed = {pods: [], namespaces: []}, []
+
+    async def watch(path, version):
+        await until(lambda: events[path][version - 1:] or cluster.is_down)
+        if cluster.is_down:
+            failed.append(path)
+            return Reply(503, {})
+        return Reply(pieces=tuple(events[path][version - 1:]))
+
+    def script(request):
+        if request.path not in events:
+            return cluster(request)
+        if "watch" in request.query:
+            return watch(request.path, int(request.query["resourceVersion"]))
+        return Reply(value={"metadata": {"resourceVersion": str(len(events[request.path]) + 1)},
+                            "items": cluster.others[request.path]})
+
+    def relabel(path, value, labels):
+        changed = {"metadata": {**value["metadata"], "labels": labels, "resourceVersion": str(len(events[path]) + 2)}}
+        cluster.others[path] = [changed]
+        events[path].append(json.dumps({"type": "MODIFIED", "object": changed}).encode() + b"\n")
+
+    def sent():
+        return scene.control.pods.told.get("shop/db", {}).get("labels")
+
+    async with scene.playing(script):
+        relabel(pods, a_pod("db"), {f"key{number}": "" for number in range(MAX_LABELS + 1)})
+        await until(lambda: sent() == {"namespace": {}})
+        relabel(pods, a_pod("db"), {"app": "db"})
+        relabel(namespaces, SHOP, {"team": "a"})
+        last = {"pod": {"app": "db"}, "namespace": {"team": "a"}}
+        await until(lambda: sent() == last)
+        cluster.is_down = True
+        await until(lambda: set(failed) == {pods, namespaces})
+        scene.control.pods.told, scene.control.pods.is_complete = {}, False
+        await until(lambda: sent() == last)
