@@ -184,7 +184,8 @@ class RingMember:
             self._send(source, DenySpace(request.nonce, Denial.LATER))
 
     def _on_deny(self, source: PeerName, deny: DenySpace, now: float) -> None:
-        bounds = self.space_requests.answered(source, deny.nonce, granted=False)
+        bounds = self.space_requests.answered(source, deny.nonce, granted=False,
+                                              is_postponed=deny.reason is Denial.LATER)
         if bounds is None:
             was_expected = (self.takeovers.denied(source, deny.nonce)
                             or self.handover.answered(source, deny.nonce, stays=False))

@@ -36,9 +36,16 @@ class Search:
     deadline: float = inf
     denied: set[PeerName] = field(default_factory=set)
     is_silent: dict[PeerName, bool] = field(default_factory=dict)
-    """For each queried peer, whether it has never answered, or its latest request has timed out."""
+    """For each queried peer, whether its answer is outstanding. False means that the peer has denied the request."""
     retry_at: float = 0.0
     backoff: float = limits.SPACE_BACKOFF_S
+
+    def forget_denials(self, peers: Iterable[PeerName]) -> None:
+        """Let these peers be queried again, and await their answers, because they may have free addresses now."""
+        for peer in tuple(peers):
+            self.denied.discard(peer)
+            if self.is_silent.get(peer) is False:
+                del self.is_silent[peer]
 
     def wake(self, now: float) -> None:
         """Reset the backoff, so that this search for free addresses queries the peers again immediately."""
@@ -77,7 +84,7 @@ class SpaceRequests:
         """Ask these peers for address space again, because they may have free addresses now."""
         peers = set(peers)
         for search in self._searches.values():
-            search.denied -= peers
+            search.forget_denials(peers)
             search.wake(now)
 
     def step(self, weigh: Callable[[Bounds], Weights], now: float) -> list[SpaceStep]:
@@ -89,17 +96,20 @@ class SpaceRequests:
                 steps.append(step)
         return steps
 
-    def answered(self, peer: PeerName, nonce: int, *, granted: bool) -> Bounds | None:
-        """Process a peer's reply to a space request; return the requested interval, or None if no request matches."""
+    def answered(self, peer: PeerName, nonce: int, *, granted: bool, is_postponed: bool = False) -> Bounds | None:
+        """Process a peer's reply to a space request; return the requested interval, or None if no request matches.
+
+        A peer that postpones the request has not reported whether it has free addresses, so the peer stays awaited.
+        """
         bounds = self._sent.pop((peer, nonce), None)
         search = None if bounds is None else self._searches.get(bounds)
         if search is None:
             return bounds
-        search.is_silent[peer] = False
+        search.is_silent[peer] = is_postponed
         if search.nonce == nonce:
             search.queried = None
         if granted:
-            search.denied.clear()
+            search.forget_denials(search.is_silent)
             search.backoff = limits.SPACE_BACKOFF_S
         else:
             search.denied.add(peer)

@@ -1,0 +1,79 @@
+"""A peer counts as awaited until it has denied a space request. Only then does the status call a subnet full."""
+
+from ipaddress import ip_network
+from random import Random
+
+from tests.unit.ipam.cluster import peer
+from tests.unit.ipam.scenes import core_of, seeded, wait
+from tests.unit.ipam.test_status import two
+from weave.ipam.bootstrap.modes import Observer
+from weave.ipam.core import IpamCore
+from weave.ipam.encoding.messages import Denial, DenySpace, encode
+from weave.ipam.limits import SPACE_BACKOFF_MAX_S
+from weave.ipam.requests.space_requests import SpaceRequests
+from weave.names import PeerName
+
+BOUNDS = (0, 256)
+A, B = peer(1), peer(2)
+
+
+def searching() -> SpaceRequests:
+    requests = SpaceRequests(Random(1))
+    requests.keep([BOUNDS])
+    return requests
+
+
+def query(requests: SpaceRequests, owner: PeerName, now: float = 0.0) -> int:
+    """Send a request to the only owner that has free space, and return the nonce."""
+    [step] = requests.step(lambda _: {owner: 1.0}, now)
+    assert step.query is not None
+    return step.query.nonce
+
+
+def test_a_peer_is_awaited_while_a_burst_of_allocations_needs_a_second_grant() -> None:
+    cluster = seeded(1, [Observer()])
+    wait(cluster, 5)
+    for number in range(150):  # the first grant has at most 128 addresses
+        cluster.allocate(2, f"c{number}")
+    awaited = set()
+    for _ in range(1000):
+        view = core_of(cluster, 2).view()
+        if not view.pending_allocates:
+            break
+        awaited.add(len(view.awaited))
+        wait(cluster, 0.001)
+    assert (awaited, view.pending_allocates) == ({1}, ())
+
+
+def test_a_grant_makes_earlier_denials_obsolete() -> None:
+    requests = searching()
+    requests.answered(A, query(requests, A), granted=False)
+    requests.answered(B, query(requests, B), granted=True)
+    query(requests, A)
+    assert requests.awaited() == {A}
+
+
+def test_a_peer_that_has_denied_is_awaited_again_only_if_it_may_have_free_space() -> None:
+    requests = searching()
+    requests.answered(A, query(requests, A), granted=False)
+    requests.step(lambda _: {A: 1.0}, 0.0)
+    nonce = query(requests, A, SPACE_BACKOFF_MAX_S)
+    assert requests.awaited() == set()
+    requests.answered(A, nonce, granted=False)
+    requests.wake([A], SPACE_BACKOFF_MAX_S)
+    query(requests, A, SPACE_BACKOFF_MAX_S)
+    assert requests.awaited() == {A}
+
+
+def denied(reason: Denial) -> IpamCore:
+    """Return an allocator whose only request for space in the other peer's half was denied."""
+    core = two()
+    core.allocate(1, "c", ip_network("10.32.0.128/25"), 0.0)
+    assert core._member is not None
+    [(_, nonce)] = core._member.space_requests._sent
+    core.message(B, encode(core.address_range, core._member.ownership.initial.ring_id, DenySpace(nonce, reason)), 0.0)
+    return core
+
+
+def test_a_peer_that_postpones_its_answer_is_still_awaited() -> None:
+    assert (denied(Denial.NONE_FREE).view().awaited, denied(Denial.LATER).view().awaited) == ((), ("h2",))
