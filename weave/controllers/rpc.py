@@ -18,6 +18,7 @@ from weave.errors import RemoteError
 from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.names import PeerName
+from weave.system.concurrency import gather
 from weave.wire import Plain, WireError, expect_int, expect_map, pack, unpack
 
 log = logging.getLogger("weave.router")
@@ -45,10 +46,10 @@ async def call_all(hosts: Mapping[str, PeerName], call: Callable[[PeerName, str]
     responses: dict[str, T] = {}
     errors = dict.fromkeys(hosts, f"did not answer within {timeout_s:g} s")
 
-    async def call_host(host: str, peer: PeerName) -> None:
+    async def call_host(host: str) -> None:
         with trio.move_on_after(timeout_s):
             try:
-                responses[host] = await call(peer, host)
+                responses[host] = await call(hosts[host], host)
                 del errors[host]
             except* trio.TooSlowError:
                 log.debug("RPC to a peer timed out", extra=fields(host=host))
@@ -56,9 +57,7 @@ async def call_all(hosts: Mapping[str, PeerName], call: Callable[[PeerName, str]
                 log.warning("cannot parse the RPC response of a peer", extra=fields(host=host, reason=exc))
                 errors[host] = "answered in a form that this version does not understand"
 
-    async with trio.open_nursery() as nursery:
-        for host, peer in hosts.items():
-            nursery.start_soon(call_host, host, peer)
+    await gather(call_host, list(hosts))
     return responses, errors
 
 
