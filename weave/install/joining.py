@@ -77,7 +77,8 @@ def _handshake(token: str, features: Mapping[str, Plain], check: Check | None) -
                   uid=secrets.randbits(63), protocol_min=PROTOCOL_MIN, protocol_max=PROTOCOL_MAX, control_port=0,
                   trusts_remote=False, features=features)
     return Handshake(identity=identity, hello=hello, psks=[token_psk(token)], initiator=True,
-                     ephemeral=secrets.token_bytes(32), authorize=check or (lambda _hello: None))
+                     ephemeral=secrets.token_bytes(32),
+                     authorize=lambda remote, _psk: check(remote) if check else None)
 
 
 async def _receive(stream: trio.SocketStream, established: Established) -> bytes:

@@ -11,6 +11,7 @@ from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from functools import partial
 from math import floor
 
 import trio
@@ -122,7 +123,7 @@ class MeshService:
         """Awaited after a token is redeemed and before the join settings are sent; may raise `LinkClosed`."""
         self.hello_features: Mapping[str, Plain] = {}
         self.check_peer: Callable[[Hello], Refusal | None] = _refuse_inter_cluster
-        """Returns the reason to refuse a peer in the handshake."""
+        """Returns the reason to refuse a peer because of its cluster."""
         self.inter_cluster: MeshService | None = None
         """The mesh that spans the joined clusters (`weave.mesh.inter_cluster`); None without `--cluster-name`."""
         self.inbound_refusals: deque[InboundRefusal] = deque(maxlen=MAX_INBOUND_REFUSALS)
@@ -408,18 +409,21 @@ class MeshService:
                       **(features or {})},
         )
         return Handshake(identity=self._identity, hello=hello, psks=(*self.gate.psks(), *tokens),
-                         select_psk=self.gate.select_psk, check_psk=self.gate.refusal,
-                         initiator=initiator, ephemeral=secrets.token_bytes(32),
-                         authorize=lambda remote: self._authorize(remote) or (check or self.check_peer)(remote))
+                         select_psk=self.gate.select_psk, initiator=initiator, ephemeral=secrets.token_bytes(32),
+                         authorize=partial(self._authorize, check or self.check_peer))
 
     def trusts(self, address: IPAddress) -> bool:
         """Return whether container traffic may travel unencrypted to this underlay address."""
         return any(address in subnet for subnet in self._config.trusted_subnets)
 
-    def _authorize(self, hello: Hello) -> Reason | None:
-        """Refuse an authenticated peer if its name is pinned to another key."""
-        known = self.core.identity_of(hello.identity.name)
-        return Reason.DUPLICATE_NAME if known not in (None, hello.identity.encode()) else None
+    def _authorize(self, check_cluster: Callable[[Hello], Refusal | None], hello: Hello,
+                   psk: bytes) -> Reason | Refusal | None:
+        """Return the reason to refuse an authenticated peer: revocation, a name pinned to another key, its cluster."""
+        if (reason := self.gate.refusal(hello, psk)) is not None:
+            return reason
+        if self.core.identity_of(hello.identity.name) not in (None, hello.identity.encode()):
+            return Reason.DUPLICATE_NAME
+        return check_cluster(hello)
 
     def _log_rejected_entries(self, conn: int) -> None:
         """Log the gossip entries that were rejected since the last call. Rejected entries do not close a connection."""

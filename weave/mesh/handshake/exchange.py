@@ -96,15 +96,14 @@ class Handshake:
         psks: Sequence[bytes],
         initiator: bool,
         ephemeral: bytes,
-        authorize: Callable[[Hello], Reason | Refusal | None] = lambda _: None,
+        authorize: Callable[[Hello, bytes], Reason | Refusal | None] = lambda _hello, _psk: None,
         select_psk: Callable[[Hello], bytes] | None = None,
-        check_psk: Callable[[Hello, bytes], Reason | None] = lambda _hello, _psk: None,
     ) -> None:
         """Prepare a handshake; `ephemeral` must be 32 fresh random bytes.
 
         A responder accepts any of `psks`. An initiator uses `psks[0]`, or the key that `select_psk` returns for the
-        authenticated responder. `authorize` may reject an authenticated peer, based on state outside this handshake.
-        `check_psk` may reject a peer because of the key that the peer used.
+        authenticated responder. `authorize` may reject an authenticated peer, given the peer's hello and the key that
+        the peer used.
         """
         if hello.identity != identity.public:
             raise LocalError("the identity in the hello message differs from the local handshake identity")
@@ -112,7 +111,7 @@ class Handshake:
         self._initiator = initiator
         self._hello = hello
         self._authorize = authorize
-        self._select_psk, self._check_psk = select_psk, check_psk
+        self._select_psk = select_psk
         self._psks = tuple(psks[:1] if initiator else psks)
         self._identity = identity
         self._ephemeral = ephemeral
@@ -286,8 +285,7 @@ class Handshake:
     def _send_verdict(self, remote: Hello) -> None:
         """Send the handshake verdict: an empty record to accept the remote peer, or else a refusal."""
         assert self._ciphers is not None
-        reason = (self._reject_own_key(remote) or self._check_psk(remote, self._noise_state().psk)
-                  or self._authorize(remote))
+        reason = self._reject_own_key(remote) or self._authorize(remote, self._noise_state().psk)
         if isinstance(reason, tuple):
             raise self.refuse(*reason)
         if reason is not None:

@@ -51,7 +51,8 @@ class End:
     def handshake(self, *, initiator: bool) -> Handshake:
         return Handshake(
             identity=self.identity, hello=self.hello(), psks=[psk(word) for word in self.words],
-            initiator=initiator, ephemeral=secret(f"ephemeral {initiator}"), authorize=self.authorize,
+            initiator=initiator, ephemeral=secret(f"ephemeral {initiator}"),
+            authorize=lambda hello, _psk: self.authorize(hello),
         )
 
 
