@@ -14,7 +14,7 @@ FILES = sorted(path for package in ("weave", "store") for path in (ROOT / packag
 UNUSED = ("dnslib", "urllib.request", "weave.features.bgp.controller", "weave.features.bgp.session",
           "weave.features.clusters.controller",
           "weave.features.diagnosis.findings", "weave.features.diagnosis.service",
-          "weave.features.docker.controller", "weave.net.crypt.service")
+          "weave.features.docker.controller", "weave.features.revocation.controller", "weave.net.crypt.service")
 """Modules that a router imports only for a password, Docker, BGP, joined clusters or `weave check`."""
 
 

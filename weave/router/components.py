@@ -45,7 +45,6 @@ from weave.features.podman.ports import PublishedPorts
 from weave.features.policy_rollback import routes as policy_routes
 from weave.features.policy_rollback.controller import PolicyChanges, journal_file
 from weave.features.revocation import routes as revocation_routes
-from weave.features.revocation.controller import Revocations, Tunnels
 from weave.features.services import routes as service_routes
 from weave.features.services.controller import Services
 from weave.features.vip import routes as vip_routes
@@ -65,6 +64,7 @@ if TYPE_CHECKING:
     from weave.features.bgp.controller import BgpSpeaker
     from weave.features.diagnosis.service import DiagnosisService
     from weave.features.docker.controller import DockerService
+    from weave.features.revocation.controller import Revocations
     from weave.net import SecureLinks
 
 
@@ -114,9 +114,7 @@ class RouterComponents(Controllers):
         self.hosts = Hosts(self.mesh, self.me, settings.bridge, targets=self.targets, store=self.disk,
                            persister=self.persister, synced=self.synced, ring_owners=self._ring_owners,
                            on_changed=self.endpoint_watch.advance)
-        self.revocations = Revocations(
-            self.me, settings.passwords, [self.mesh, *filter(None, [self.inter_cluster])], self.disk,
-            Tunnels(self.link_manager.set_psks, self.link_manager.remove_unknown), former_hosts=self.hosts.nicknames)
+        self.revocations = self._revocations() if settings.passwords else None
         self._name_rows = NameRows()
         self.ready = False
 
@@ -142,6 +140,13 @@ class RouterComponents(Controllers):
         return BgpSpeaker(self.settings.bgp, self.settings.bgp_asn, self.me, routes=sources.routes,
                           host_addresses=self.datapath.addresses_by_stability, rng=SystemRandom(),
                           ready=sources.wait_until_ready, anycast=Anycast(self.mesh, self.me))
+
+    def _revocations(self) -> "Revocations":
+        from weave.features.revocation.controller import Revocations, Tunnels  # imported late: needs a password
+
+        return Revocations(
+            self.me, self.settings.passwords, [self.mesh, *filter(None, [self.inter_cluster])], self.disk,
+            Tunnels(self.link_manager.set_psks, self.link_manager.remove_unknown), former_hosts=self.hosts.nicknames)
 
     def _ring_owners(self) -> set[PeerName]:
         return {owner.peer for view in ([] if self.ipam is None else self.ipam.views()) for owner in view.owners}
@@ -214,7 +219,7 @@ class RouterComponents(Controllers):
             self.multicast.part,
             Part(name="sleeve", tasks=(self.sleeve.run,), metrics=partial(sleeve_metrics, self.sleeve),
                  warnings=lambda: [] if self.sleeve.failure is None else [self.sleeve.failure]),
-            self.revocations.part,
+            *([] if self.revocations is None else [self.revocations.part]),
             Part(name="routes", tasks=(self.range_watch.reconciler.run,), warnings=lambda: self.range_watch.warnings),
             self.diagnosis.part,
             self.flow_cache.part,
@@ -229,7 +234,8 @@ class RouterComponents(Controllers):
         base_parts, other_parts = [host_lock, *self.clusters.base_parts, *self._base_parts()], self._other_parts()
         self.all_parts = Parts([*base_parts, *other_parts])
         self._connect()
-        await self.revocations.load()
+        if self.revocations is not None:
+            await self.revocations.load()
         await _start_tasks(nursery, base_parts)
         self.mesh.connect(self.targets)
         if self.ipam is not None and not self.targets:
@@ -273,7 +279,8 @@ class RouterComponents(Controllers):
     def _connect(self) -> None:
         super()._connect()
         self.mesh.join_settings = lambda: join_settings(
-            replace(self.settings, passwords=self.revocations.passwords), self.mesh.core.peers()).encode()
+            replace(self.settings, passwords=() if self.revocations is None else self.revocations.passwords),
+            self.mesh.core.peers()).encode()
         if self.catalogue is not None:
             self.catalogue.network_of = self.networks.network_of
             self.networks.on_changed.append(self.catalogue.networks_changed)

@@ -266,3 +266,14 @@ def test_an_endpoint_watcher_gets_the_current_state_when_nothing_changes() -> No
     response, waited_s = trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
     assert (response.json["generation"], len(response.json["endpoints"])) == (7, 2)
     assert waited_s == pytest.approx(25)
+
+
+@pytest.mark.parametrize(("method", "target", "body", "status"), [
+    ("POST", "/revoke", {"peer": ["h2"]}, 409), ("GET", "/password", None, 404)])
+async def test_a_router_without_a_password_cannot_revoke_or_print_one(
+        method: str, target: str, body: object, status: int) -> None:
+    control = FakeControl()
+    control.revocations = None  # type: ignore[assignment]
+    response = await ask_app(control, method, target, body)
+    assert response is not None
+    assert (response.status, "this network has no password" in response.text) == (status, True)

@@ -53,7 +53,7 @@ class Tunnels:
 
 
 class Revocations:
-    """Owns the passwords of a running router."""
+    """Owns the passwords of a running router. A router without a password has no `Revocations`."""
 
     def __init__(self, me: PeerName, passwords: Sequence[str], meshes: Sequence[MeshService], store: Store,
                  tunnels: Tunnels, *, former_hosts: Callable[[], Mapping[PeerName, str]] = dict) -> None:
@@ -90,7 +90,7 @@ class Revocations:
 
     async def load(self) -> None:
         """Load the revocation record from the state file. Call this before the mesh accepts connections."""
-        rows = await self._store.read(TABLE) if self.passwords else {}
+        rows = await self._store.read(TABLE)
         if RECORD_KEY not in rows:
             return
         try:
@@ -142,9 +142,6 @@ class Revocations:
 
     def _remaining(self, peers: Collection[PeerName], keep: Collection[PeerName] | None) -> frozenset[PeerName]:
         """Return the peers that receive the new password; raise `Conflict` if the revocation is impossible."""
-        if not self.passwords:
-            raise Conflict("this network has no password, so a revoked host could join again with a new identity; "
-                           "restart all other routers with --password-file instead")
         if self._me in peers:
             raise Conflict("a host cannot revoke itself; run `weave revoke` on a host that stays in the network")
         views = self._views()

@@ -1,19 +1,21 @@
 """The API operations that revoke hosts and invitations."""
 
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import trio
 
 from weave.api.clusters import LEFT, UNNAMED, ClusterReport
-from weave.api.errors import FeatureOff, NotFound
+from weave.api.errors import Conflict, FeatureOff, NotFound
 from weave.api.revocation import OpenInvitation, render_invitations, render_revocation
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldShape, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
-from weave.features.revocation.controller import Revocations
 from weave.mesh.invitations import Invitations
 from weave.names import PeerName
+
+if TYPE_CHECKING:
+    from weave.features.revocation.controller import Revocations
 
 _PEERS = "Each item has one or more comma-separated peer names or nicknames."
 
@@ -40,11 +42,14 @@ def _cluster_hosts(clusters: JoinedClusters | None, name: str) -> list[PeerName]
     return clusters.hosts(name)
 
 
-def _peers(controller: Revocations, call: ApiCall, name: str) -> set[PeerName]:
+def _peers(controller: "Revocations", call: ApiCall, name: str) -> set[PeerName]:
     return {controller.resolve(word) for words in call.texts(name) for word in words.split(",")}
 
 
-async def _revoke(controller: Revocations, clusters: JoinedClusters | None, call: ApiCall) -> ApiReply:
+async def _revoke(controller: "Revocations | None", clusters: JoinedClusters | None, call: ApiCall) -> ApiReply:
+    if controller is None:
+        raise Conflict("this network has no password, so a revoked host could join again with a new identity; "
+                       "restart all other routers with --password-file instead")
     peers, keep = _peers(controller, call, "peer"), _peers(controller, call, "keep") or None
     cluster = call.text("cluster")
     if cluster is not None:
@@ -60,8 +65,8 @@ async def _revoke(controller: Revocations, clusters: JoinedClusters | None, call
     return ApiReply(render_revocation(report), report)
 
 
-async def _password(controller: Revocations, _call: ApiCall) -> ApiReply:
-    if not controller.passwords:
+async def _password(controller: "Revocations | None", _call: ApiCall) -> ApiReply:
+    if controller is None:
         raise NotFound("this network has no password; --password-file sets one")
     return ApiReply(controller.passwords[0], {"password": controller.passwords[0]})
 
@@ -81,9 +86,9 @@ async def _revoke_invitations(invitations: Invitations, call: ApiCall) -> ApiRep
     return DONE
 
 
-def operations(controller: Revocations, invitations: Invitations,
+def operations(controller: "Revocations | None", invitations: Invitations,
                clusters: JoinedClusters | None) -> tuple[Operation, ...]:
-    """Return the API operations of this feature."""
+    """Return the API operations of this feature. `controller` is None on a router without a password."""
     revoke_invitations = partial(_revoke_invitations, invitations)
     return (
         Operation("POST", "/revoke", "Revoke hosts", partial(_revoke, controller, clusters),

@@ -16,7 +16,6 @@ from weave.controllers.disk import Disk
 from weave.controllers.part import Parts
 from weave.features.revocation import controller
 from weave.features.revocation.controller import PENDING_KEY, RECORD_KEY, TABLE, Revocations, Tunnels
-from weave.mesh.handshake.password import OPEN_PSK
 from weave.mesh.handshake.reasons import Reason
 from weave.mesh.identity import Identity
 from weave.mesh.inter_cluster import InterClusterService
@@ -44,14 +43,14 @@ class Host:
         self.seed = secrets.token_bytes(32) if previous is None else previous.seed
         self.store = MemoryStore() if previous is None else previous.store
         self.name = Identity.from_seed(self.seed).name
-        self.mesh = make_service(nickname, psk=stretch(password) if password else OPEN_PSK, seed=self.seed)
+        self.mesh = make_service(nickname, psk=stretch(password), seed=self.seed)
         self.meshes = [self.mesh]
         if has_clusters:
             self.meshes.append(InterClusterService(self.mesh, make_service(nickname, seed=self.seed).core))
             self.mesh.check_peer = lambda _hello: None
         self.tunnel_psks: tuple[bytes, ...] = ()
         self.removals = 0
-        self.revocations = Revocations(self.name, [password] if password else [], self.meshes, Disk(self.store),
+        self.revocations = Revocations(self.name, [password], self.meshes, Disk(self.store),
                                        Tunnels(self._set_psks, self._remove_unknown))
         self.mesh.on_peers_changed = lambda: Parts([self.revocations.part]).peers_changed(self.mesh.core.reachable())
 
@@ -232,11 +231,9 @@ async def test_an_older_router_blocks_a_revocation_unless_it_is_revoked() -> Non
 
 
 async def test_impossible_revocations_are_refused() -> None:
-    a, open_ = Host("a"), Host("o", "")
+    a = Host("a")
     with pytest.raises(Conflict, match="cannot revoke itself"):
         await a.revocations.revoke({a.name})
-    with pytest.raises(Conflict, match="has no password"):
-        await open_.revocations.revoke({a.name})
     with pytest.raises(NotFound, match="there is no host b"):
         a.revocations.resolve("b")
 
