@@ -25,7 +25,7 @@ from tests import programs
 from tests.system.matrix import FINAL_EVENTS, Event
 from tests.system.plan import DEFAULT_SEED, LABS, SETTINGS, Scenario, chaos, parse_setup, plan, replay_command, soak
 from tests.system.runner import GRACE_S, run
-from tests.system.verdict import Verdict, cases, cause
+from tests.system.verdict import MAX_SHOWN, Verdict, cases, cause
 
 
 def report(grace_s: float, checks_all: bool, job: tuple[str, Scenario]) -> bool:
@@ -39,7 +39,8 @@ def report(grace_s: float, checks_all: bool, job: tuple[str, Scenario]) -> bool:
 
     verdict = run(scenario, grace_s, show_progress, checks_all=checks_all)
     print(f"{'FAILED' if verdict.failures else 'passed'} in {time.monotonic() - started:.0f} s, {verdict.cells} cells, "
-          f"{verdict.checked} compared with `weave check`: {scenario}",
+          f"{verdict.checked} compared with `weave check` ({len(verdict.rechecked)} more than once): {scenario}",
+          *(f"    compared again: {line}" for line in verdict.rechecked[:MAX_SHOWN]),
           *(f"    known ({count}): {name}" for name, count in sorted(verdict.known.items())),
           *([verdict.describe_failures(command)] if verdict.failures else []), sep="\n", flush=True)
     return not verdict.failures
@@ -85,7 +86,7 @@ def main() -> int:
     parser.add_argument("--cells", default="", metavar="REGEX",
                         help="probe only the cells whose description matches, and skip plain `weave check`")
     parser.add_argument("--check-all", action="store_true",
-                        help="compare every cell with `weave check FROM TO`; takes minutes for each event")
+                        help="compare every cell with `weave check FROM TO`; takes about a minute for each event")
     parser.add_argument("--list", action="store_true", help="run nothing")
     parser.add_argument("--jobs", type=int, default=3, help="labs that run at the same time (3)")
     parser.add_argument("--grace", type=float, default=GRACE_S, metavar="SECONDS",

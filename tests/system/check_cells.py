@@ -1,18 +1,23 @@
 """Compare `weave check FROM TO` with the packets, cell by cell.
 
 A cell is named by its client, its target and its port. The clients `lan` and `remote` are not in the mesh, so another
-host sends their probes. Two kinds of traffic cannot be named: a large datagram, and a forbidden HTTP request.
+host sends their probes. The check opens new connections, so it cannot be compared with a connection that was opened
+before an event (`Phase.OPEN`) or during an event (`Phase.RACING`).
+
+To save time, cells with the same FROM, TO and port share one check. A check without a port probes all ports of a
+service or all TCP ports of a container, so it stands for each port that its report lists.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 from tests.system import prober
 from tests.system.deployment import Deployment
-from tests.system.matrix import FINAL_EVENTS, Case, Client, Event, Phase, Traffic
+from tests.system.matrix import BALANCED, CONTAINER_TARGETS, DATAGRAMS, FINAL_EVENTS, Case, Client, Event, Phase
 from tests.system.model import Outcome, expect
 from tests.system.underlay import MACHINES, WAN
 from tests.system.verdict import Result, disagreement
@@ -21,8 +26,7 @@ from weave.lab.lab import ETC_NETNS
 from weave.lab.state import make_directory
 
 CHECK_HOST = "h3"
-NAMED_TRAFFIC = (Traffic.GET, Traffic.STREAM, Traffic.UDP)
-CONCURRENT_CHECKS = 8
+CONCURRENT_CHECKS = 12
 """A check mostly waits for its probes."""
 TIMEOUT_S = 90.0
 LOAD_SUBJECTS = ("cpu", "link", "probe")
@@ -35,6 +39,16 @@ class Answer:
 
     state: str
     text: str
+    ports: Mapping[str, str] = field(default_factory=dict)
+    """The verdict on each port, as far as the report shows it."""
+
+
+class Route(NamedTuple):
+    """The host on which a check runs, and its arguments FROM and TO."""
+
+    host: str
+    source: str
+    destination: str
 
 
 def run_check(site: Deployment, host: str, query: Mapping[str, str], ignored: Collection[str] = ()) -> Answer:
@@ -49,31 +63,53 @@ def run_check(site: Deployment, host: str, query: Mapping[str, str], ignored: Co
     counted = [item for item in report["Findings"]
                if item["State"] == "broken" or (item["State"] == "doubt" and item["Subject"] not in ignored)]
     return Answer(report["Verdict"]["State"] if counted or report["Silent"] else "ok", "; ".join(
-        [report["Verdict"]["Text"], *(item["Text"] for item in report["Findings"] if item["State"] != "note")]))
+        [report["Verdict"]["Text"], *(item["Text"] for item in report["Findings"] if item["State"] != "note")]),
+        _port_states(report))
 
 
 def select(cases: Iterable[Case], count: int | None) -> list[Case]:
-    """Return the cases that `weave check` can name: all, or a seeded sample of those with a defined outcome.
-
-    A partition between the hosts separates the host that plays an external client, but not the real client.
-    """
-    named = sorted((case for case in cases if case.cell.phase is Phase.NEW and case.cell.traffic in NAMED_TRAFFIC
-                    and (case.cell.client.host or case.event is not Event.PARTITION)
+    """Return the cases of new connections: all, or a seeded sample of those with a defined outcome."""
+    named = sorted((case for case in cases if case.cell.phase is Phase.NEW
                     and (count is None or expect(case).outcome is not Outcome.ANY)), key=str)
     return named if count is None or count >= len(named) else Random(str(named[0])).sample(named, count)
 
 
-def disagreements(site: Deployment, results: Mapping[Case, Result]) -> dict[Case, str]:
-    """Check each case, and describe the verdicts that contradict the packets."""
-    def compare(case: Case) -> str | None:
-        query = _query(site, case)
-        answer = run_check(site, _host(case), query)
-        wrong = disagreement(answer.state, results[case])
-        return wrong and f"{case}: `weave check {' '.join(query.values())}` {wrong}: {answer.text}"
+def disagreements(site: Deployment, results: Mapping[Case, Result], *, shares_ports: bool) -> dict[Case, str]:
+    """Check each case, and describe the verdicts that contradict the packets.
 
+    With `shares_ports`, one check without a port answers for all ports that it probes.
+    """
+    def compare(route: Route) -> dict[Case, str]:
+        cases, query = by_route[route], {"from": route.source, "to": route.destination}
+        answers: dict[str, Answer] = {}
+        if shares_ports and cases[0].cell.target in (*BALANCED, *CONTAINER_TARGETS):
+            shared = run_check(site, route.host, query)
+            answers = {port: replace(shared, state=state) for port, state in shared.ports.items()}
+        for port in sorted({_port(case) for case in cases} - answers.keys()):
+            answers[port] = run_check(site, route.host, {**query, "port": port})
+        return {case: f"{case}: {route.host}# `weave check {' '.join(query.values())}` for {_port(case)} {wrong}: "
+                      f"{answers[_port(case)].text}"
+                for case in cases if (wrong := disagreement(answers[_port(case)].state, results[case]))}
+
+    by_route: dict[Route, list[Case]] = defaultdict(list)
+    for case in results:
+        by_route[_route(site, case)].append(case)
     _write_resolvers(site)
-    with ThreadPoolExecutor(CONCURRENT_CHECKS) as pool:
-        return {case: wrong for case, wrong in zip(results, pool.map(compare, results), strict=True) if wrong}
+    with ThreadPoolExecutor(CONCURRENT_CHECKS) as pool:  # in random order, to spread the checks over the routers
+        found = pool.map(compare, Random(0).sample(list(by_route), len(by_route)))
+        return {case: text for some in found for case, text in some.items()}
+
+
+def _port_states(report: Any) -> dict[str, str]:
+    """Return the verdict on each port that a check has probed. A port that worked has the verdict of the whole check.
+
+    If the check is broken although a port worked, the verdict on that port is unknown.
+    """
+    if not report["Paths"]:
+        return {}
+    path, state = report["Paths"][0], report["Verdict"]["State"]
+    return {row["Flow"]: "broken" if row["Verdict"]["State"] == "broken" else state for row in path["Packets"]
+            if row["Flow"] in path["Services"] and (state != "broken" or row["Verdict"]["State"] == "broken")}
 
 
 def _write_resolvers(site: Deployment) -> None:
@@ -86,13 +122,21 @@ def _write_resolvers(site: Deployment) -> None:
 
 
 def _host(case: Case) -> str:
-    """Return the host on which to run the check: for IPv6 h3, which then asks the client's host to send the probes."""
+    """Return the host on which to run the check: for IPv6 h3, which then asks the client's host to send the probes.
+
+    A partition does not affect external clients, so their check runs on the backend's side of the partition.
+    """
+    if case.event is Event.PARTITION and case.cell.client.host is None:
+        return case.backend_host or CHECK_HOST
     is_local = case.cell.family == 4 or case.event in FINAL_EVENTS  # h3 may not reach the client's host
     return (case.cell.client.host if is_local else None) or CHECK_HOST
 
 
-def _query(site: Deployment, case: Case) -> dict[str, str]:
+def _route(site: Deployment, case: Case) -> Route:
     cell = case.cell
     source = WAN.address(MACHINES["remote"], cell.family) if cell.client is Client.REMOTE else cell.client.value
-    return {"from": source, "to": prober.destination(site, cell),
-            "port": f"{'udp' if cell.traffic is Traffic.UDP else 'tcp'}/{prober.port(cell)}"}
+    return Route(_host(case), source, prober.destination(site, cell))
+
+
+def _port(case: Case) -> str:
+    return f"{'udp' if case.cell.traffic in DATAGRAMS else 'tcp'}/{prober.port(case.cell)}"

@@ -6,6 +6,7 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 
 from tests.system import busy, check_cells, events, faults, invariants, prober
 from tests.system.deployment import Deployment, deployment
@@ -167,9 +168,11 @@ class Runner:
     def _check_cells(self, event: Event, results: Mapping[Case, Result]) -> None:
         """Compare `weave check FROM TO` with the packets. After a disagreement, repeat both until the deadline."""
         chosen = check_cells.select(results, None if self._checks_all else SAMPLED_CELLS if event is Event.NONE else 1)
-        wrong = check_cells.disagreements(self._site, {case: results[case] for case in chosen})
+        compare = partial(check_cells.disagreements, self._site, shares_ports=self._checks_all)
+        wrong = compare({case: results[case] for case in chosen})
+        self._verdict.rechecked += wrong.values()
         deadline = time.monotonic() + self._grace_s
         while wrong and time.monotonic() < deadline:
-            wrong = check_cells.disagreements(self._site, prober.probe(self._site, wrong, MAX_PROBE_TIMEOUT_S))
+            wrong = compare(prober.probe(self._site, wrong, MAX_PROBE_TIMEOUT_S))
         self._verdict.checked += len(chosen)
         self._verdict.failures += wrong.values()

@@ -32,6 +32,8 @@ class Verdict:
     cells: int = 0
     checked: int = 0
     """The number of cells that were compared with `weave check FROM TO`."""
+    rechecked: list[str] = field(default_factory=list)
+    """The cells whose first comparison disagreed. They are failures only if the disagreement lasts."""
     failures: list[str] = field(default_factory=list)
     known: Counter[str] = field(default_factory=Counter)
     """The number of failed cells for each known cause."""
@@ -124,7 +126,10 @@ def evaluate_check(state: str, event: Event, losses: Iterable[Case]) -> str | No
 
 
 def disagreement(state: str, result: Result) -> str | None:
-    """Return how the verdict of `weave check FROM TO` contradicts the packets of that cell; None if they agree."""
-    if any(reply.error for reply in result):
+    """Return how the verdict of `weave check FROM TO` contradicts the packets of that cell; None if they agree.
+
+    The check sends no HTTP request. The status 403 shows that the connection works.
+    """
+    if any(reply.error not in ("", "HTTP 403") for reply in result):
         return None if state == "broken" else f"says {state} although the client gets no answer"
     return None if state in ("ok", "doubt") else f"says {state} although the client gets an answer"
