@@ -68,7 +68,8 @@ BREAKS = [
           f"BROKEN route on h1: this host routes packets for h2 at {H2} via lo, although the peer is on-link on eth0"),
     # other firewalls
     filtered("a firewall in the container", "db", "input", "tcp dport 80 drop", "web db tcp/80",
-             "BROKEN firewall on h2: a rule in chain c (inet userfw) drops tcp/80 from web in db: `tcp dport 80 drop`"),
+             "BROKEN firewall on h2: in db, a rule in chain c (inet userfw) drops tcp/80 from web: "
+             "`tcp dport 80 drop`"),
     filtered("a firewall on the bridge", "h1", "forward", "ip daddr {db} drop", "web db",
              "BROKEN firewall on h1: a rule in chain c (bridge userfw) drops tcp/80 between", family="bridge"),
     filtered("DNS queries are dropped", "h1", "input", "udp dport 53 drop", "web db",
@@ -187,6 +188,8 @@ def test_check_reports_a_denying_policy(place: Place, rules: object, other: str,
     place.running.set(rules)
     try:
         place.sees(_filled(expected, place), *(["web", other] if other else []))
+        if expected.startswith("BROKEN"):
+            assert "db" not in place.net.weave("h1", "flows", "--denied"), "the probes are listed as denied connections"
     finally:
         place.running.set()
 
@@ -227,6 +230,8 @@ def test_check_probes_a_service_at_the_addresses_that_its_clients_use(place: Pla
             place.sees(f"ok: lan reaches shop ({vip})\ntried: lan ({underlay_address(3)})", "lan", "shop")
             with broken(place, filtered("", "h1", "forward", "tcp dport 9999 drop", "", "")):
                 place.sees(f"BROKEN firewall on h1: the external IP {vip} of shop does not work: a rule in chain c")
+            with broken(place, filtered("", "h1", "prerouting", f"ip daddr {vip} meta length > 1000 drop", "", "")):
+                place.sees("tcp/80: connections from h3 to shop open, but large packets are lost", "lan", "shop")
     finally:
         net.weave("h1", "service", "rm", "shop")
         for host in ("h1", "h2"):

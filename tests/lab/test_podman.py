@@ -135,6 +135,15 @@ def test_a_container_gets_address_and_name_and_leaves_nothing(podman: Podman) ->
                     lambda owned: f'"{address}/' not in owned, "address of a container that is gone")
 
 
+def test_check_reports_a_container_that_has_lost_its_interface(podman: Podman) -> None:
+    hosts = podman.hosts
+    with hosts.containers("h2", "client"), podman.running("cut", "--cap-add=NET_ADMIN"):
+        podman.run("exec", "cut", "ip", "link", "delete", "eth0")
+        hosts.until(lambda: hosts.lab.execute("h2", "weave", "check", "client", "cut").stdout,
+                    lambda seen: "BROKEN container on h1: cut has lost its interface eth0" in seen, "is silent")
+    assert "lost its interface" not in hosts.lab.execute("h1", "weave", "check").stdout
+
+
 def test_address_aliases_and_ports_are_as_requested(podman: Podman) -> None:
     hosts = podman.hosts
     options = ("--ip=10.40.9.9", "--mac-address=02:42:ac:11:00:09", "--network-alias=shop", "--publish=8080:80")

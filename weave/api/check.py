@@ -6,7 +6,7 @@ and the fix; routers of earlier versions send only `Text`.
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Literal, TypedDict, cast
+from typing import Literal, NotRequired, TypedDict, cast
 
 from weave.api.trace import BROKEN, WARNING, State, StepReport, TraceReport, sentence
 
@@ -19,6 +19,13 @@ PACKETS = "packets"
 THIS_HOST = "this host"
 """The `Host` that a feature gives to a finding about its own host. A finding without a host is about the network."""
 _COMMAND = re.compile(r"`([^`]+)`")
+
+
+class ContainerRef(TypedDict):
+    """Identifies the container of a finding."""
+
+    ID: str
+    Name: str
 
 
 class FindingReport(TypedDict):
@@ -42,6 +49,8 @@ class FindingReport(TypedDict):
     """The remote host, if the finding is about a link."""
     Safe: bool
     """`weave check --fix` may run the command on this host."""
+    Container: NotRequired[ContainerRef]
+    """The container that has lost its interface, and that therefore no longer appears in the router's report."""
 
 
 class HopReport(TypedDict):

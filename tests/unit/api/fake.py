@@ -310,7 +310,7 @@ class FakeControl:
         state: Literal["ok", "broken"] = "ok" if destination in (None, "c2") else "broken"
         packets: PacketsReport = {
             "Flow": port or "tcp/80", "Sent": 3, "Answered": 3 if state == "ok" else 0, "RTTms": 0.25, "Hops": [
-                {"Host": "h1", "Place": "the port of c1", "There": 3, "Back": 0}],
+                {"Host": "h1", "Place": "the veth of c1", "There": 3, "Back": 0}],
             "Verdict": {"Step": "packets", "State": state, "Text": "three packets"}}
         paths: list[PathReport] = [] if destination is None else [
             {"Trace": a_trace(str(source), destination, state), "Packets": [packets], "Names": [],

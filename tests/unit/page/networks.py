@@ -104,8 +104,8 @@ class Network(FakeControl):
                             summary=overview(known, len(self.hosts)))
         self.checks.append((source, destination, port, repair))
         hops = [{"Host": host, "Place": place, "There": there, "Back": 0} for host, place, there in (
-            ("h1", "the port of the client", 3), ("h1", "tunnel vxlan", 3), ("h2", "tunnel vxlan", 3),
-            ("h2", "the port of the server", 0))]
+            ("h1", "the veth of the client", 3), ("h1", "tunnel vxlan", 3), ("h2", "tunnel vxlan", 3),
+            ("h2", "the veth of the server", 0))]
         cause = finding("broken", "policy", "h2", "tcp/5432: ingress is denied: default/db-clients",
                         "to show the matching rules, run", f"weave policy trace {source} {destination} {port}")
         return conclude([cause], hosts=self.hosts, silent=[], summary="", paths=[{

@@ -1,19 +1,24 @@
-"""Render the result of a check as plain text, one finding per line, for scripts and `grep`. No I/O.
+"""Render the result of a check as plain text, for scripts and `grep`. No I/O.
 
+The cause and the fix of a finding share one line. The evidence follows in an indented line.
 `weave.cli.diagnosis.check_page` renders the result for terminals.
 """
 
 from collections.abc import Iterable, Sequence
 
-from weave.api.check import LABELS, CheckReport, FindingReport, HopReport, PathReport
+from weave.api.check import LABELS, PACKETS, CheckReport, FindingReport, HopReport, PathReport
 from weave.api.trace import BROKEN, end_text
 
 
 def render_check(report: CheckReport) -> str:
     """Render the verdict, the findings and the probe results as text."""
     lines = [] if report["Verdict"]["State"] == BROKEN else [verdict_line(report)]
-    lines += map(line, report["Findings"])
-    lines += [text for path in report["Paths"] for text in tried(path)]
+    probes = [text for path in report["Paths"] for text in tried(path)]
+    for item in report["Findings"]:
+        lines.append(line(item))
+        if item["Seen"] and f"  {item['Seen']}" not in probes:
+            lines.append(f"  seen: {item['Seen']}")
+    lines += probes
     return "".join(f"{text}\n" for text in lines)
 
 
@@ -24,10 +29,10 @@ def verdict_line(report: CheckReport) -> str:
 
 
 def line(item: FindingReport) -> str:
-    """Return a finding as one line."""
+    """Return the cause and the fix of a finding as one line."""
     where = f" on {item['Host']}" if item["Host"] else ""
-    seen = f"; seen: {item['Seen']}" if item["Seen"] else ""
-    return f"{LABELS[item['State']]} {item['Subject']}{where}: {item['Text']}{seen}"
+    subject = "connectivity" if item["Subject"] == PACKETS else item["Subject"]
+    return f"{LABELS[item['State']]} {subject}{where}: {item['Text']}"
 
 
 def tried(path: PathReport) -> Iterable[str]:
@@ -37,16 +42,16 @@ def tried(path: PathReport) -> Iterable[str]:
     for packets in path["Packets"]:
         is_lossy = packets["Answered"] < packets["Sent"]
         if is_lossy and shown == packets["Hops"] != []:
-            yield f"  {packets['Flow']}: the same"
+            yield f"  {packets['Flow']}: lost at the same place"
             continue
         yield f"  {packets['Verdict'].get('Cause', packets['Verdict']['Text'])}"
         if is_lossy:
             shown = packets["Hops"]
-            yield from _hops(shown)
+            yield from _hops(shown) if shown else ()
 
 
 def _hops(hops: Sequence[HopReport]) -> Iterable[str]:
     width = max((len(hop["Place"]) + len(hop["Host"]) + 4 for hop in hops), default=0)
-    yield f"    {'SEEN AT':<{width}}  THERE  BACK"
+    yield f"    {'SEEN AT':<{width}}  PROBES  REPLIES"
     for hop in hops:
-        yield f"    {hop['Place'] + ' on ' + hop['Host']:<{width}}  {hop['There']:>5}  {hop['Back']:>4}"
+        yield f"    {hop['Place'] + ' on ' + hop['Host']:<{width}}  {hop['There']:>6}  {hop['Back']:>7}"

@@ -69,8 +69,8 @@ def require_not_suspended(router: Client) -> None:
     except Unreachable:
         return  # the error of the request itself is clearer
     if found.state in ("T", "t"):
-        raise LocalError(f"the router does not respond: its process {found.pid} is stopped (state T), as by SIGSTOP; "
-                         f"`kill -CONT {found.pid}` resumes it")
+        raise LocalError(f"the router does not respond: its process {found.pid} is stopped (state T), for example by "
+                         f"SIGSTOP; `kill -CONT {found.pid}` resumes it")
 
 
 def check_without_router(why: FindingReport) -> CheckReport:

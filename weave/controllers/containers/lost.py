@@ -64,7 +64,7 @@ def _finding(item: ContainerAttachment) -> FindingReport:
     name = item.fqdns[0].partition(".")[0] if item.fqdns else short_id(item.container)
     cause = (f"{name} has lost its interface {item.interface} and is no longer attached (it had "
              f"{', '.join(str(address.ip) for address in item.addresses)})")
-    if item.network is None:
-        return finding(BROKEN, "container", THIS_HOST, cause, "", f"weave attach {quote(item.container)}", safe=True)
-    return finding(BROKEN, "container", THIS_HOST, cause,
-                   "restart the container, so that its runtime attaches it again")
+    fix = (("", f"weave attach {quote(item.container)}") if item.network is None
+           else ("restart the container, so that its runtime attaches it again", ""))
+    return {**finding(BROKEN, "container", THIS_HOST, cause, *fix, safe=item.network is None),
+            "Container": {"ID": item.container, "Name": name}}

@@ -4,7 +4,7 @@ A request to another router names its operation in the key "o":
 
     host  "v": 2 for structured findings   response  "g" or "f": findings; "i": shared settings (see `trace.messages`)
     alive                                  response  empty; proves that the router is responsive
-    path, ports, lan, watch, count, bundle see `path_check`, `lan_check`, `prober` and `bundles`
+    others                                 see `path_check`, `lan_check`, `prober`, `retraction` and `bundles`
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -44,6 +44,7 @@ from weave.features.diagnosis.lan_check import LanPaths
 from weave.features.diagnosis.link_quality import is_changing
 from weave.features.diagnosis.path_check import MAX_SERVICES, Paths
 from weave.features.diagnosis.prober import Captures, Prober
+from weave.features.diagnosis.retraction import Retractor
 from weave.features.diagnosis.trace.endpoints import (
     End,
     at_address,
@@ -52,10 +53,12 @@ from weave.features.diagnosis.trace.endpoints import (
     is_known,
     is_registered_here,
     named_end,
+    names_container,
 )
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import decode_findings, decode_settings, encode_findings, encode_settings
 from weave.features.diagnosis.trace.path import PING, Flow
+from weave.features.diagnosis.trace.policy import PolicyController
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.features.diagnosis.vip_check import probe_findings
 from weave.mesh.service import MeshService
@@ -93,12 +96,13 @@ class Checker:
 
     def __init__(self, settings: Settings, *, mesh: MeshService, reader: KernelReader, tracer: Tracer,
                  report: Callable[[], Report], host_checker: HostChecker, tunnels: Sequence[str], flows: Flows,
-                 parts: Parts) -> None:
+                 parts: Parts, policy: PolicyController) -> None:
         self.calls = RpcChannel(mesh, CHECK, self._respond)
         self.captures = Captures(reader, report, tunnels)
         prober = Prober(mesh, self.calls, reader, self.captures)
         self._paths = Paths(tracer, prober, reader, self.calls, report, parts)
         self._lan = LanPaths(mesh, self.calls, self._paths, prober, tracer, report)
+        self._retractor = Retractor(self.calls, policy)
         self._parts = parts
         self.bundles = Bundles(settings, self.calls, report)
         self._host_checker = host_checker
@@ -138,7 +142,10 @@ class Checker:
         """Check paths, and check them again after an unexplained loss: links may have changed in the meantime."""
         async def check(pair: tuple[End, End]) -> list[PathReport]:
             is_fallback = pair[1].address.version != pairs[0][1].address.version
-            return await self._check(*pair, flow, is_fallback=is_fallback, is_thorough=is_thorough and not is_fallback)
+            started = trio.current_time()
+            paths = await self._check(*pair, flow, is_fallback=is_fallback, is_thorough=is_thorough and not is_fallback)
+            await self._retractor.retract(report, paths, pair[1], started)
+            return paths
 
         async def check_all() -> CheckReport:
             found = await gather(check, pairs)
@@ -204,8 +211,8 @@ class Checker:
         if any("." in arg for arg in args):
             return None  # an external name
         report = await self.everywhere()
-        found = [item for item in report["Findings"] if item["Subject"] == "container"
-                 and any(arg in (item["Cause"].split()[0], item["Command"].rpartition(" ")[2]) for arg in args)]
+        found = [item for item in report["Findings"] if "Container" in item
+                 and any(names_container(arg, item["Container"]) for arg in args)]
         return conclude(found, hosts=report["Hosts"], silent=(), summary="") if found else None
 
     async def _resolve_external(self, report: Report, source: str, name: str) -> tuple[End, End] | CheckReport:
@@ -307,6 +314,8 @@ class Checker:
                 return await self.captures.begin(request)
             case "count":
                 return await self.captures.end(request)
+            case "retract":
+                return await self._retractor.respond(request)
             case "bundle":
                 return await self.bundles.respond(request)
             case _:

@@ -125,8 +125,8 @@ def _findings(path: PathReport) -> Iterator[FindingReport]:
     lost = [found for item in _decisive(path) if (found := _finding(item["Verdict"], near)) is not None]
     lost = [{**item, "State": WARNING} for item in lost[:1]] if is_proven else lost[:1]
     for item in lost:  # for an external destination, state how the packets left the weave network
-        item["Seen"] = "".join(step["Text"] for step in path["Trace"][DIRECTIONS][0]["Steps"]
-                               if (step["Step"], step["State"]) == ("forward", "ok"))
+        item["Seen"] += "".join(step["Text"] for step in path["Trace"][DIRECTIONS][0]["Steps"]
+                                if (step["Step"], step["State"]) == ("forward", "ok"))
     if is_proven and quality:
         lost = []  # the probe bursts measure loss more accurately
     symptoms = quality if is_proven else [*lost, *quality]

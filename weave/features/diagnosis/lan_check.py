@@ -11,10 +11,9 @@ from functools import partial
 
 import trio
 
-from weave.addresses import IPAddress, ip_interface
+from weave.addresses import IPAddress
 from weave.api.check import PACKETS, PacketsReport, PathReport
 from weave.api.report import Report
-from weave.api.text.hosts import EXPOSE
 from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, TraceReport, step
 from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
 from weave.errors import LocalError
@@ -23,7 +22,7 @@ from weave.features.diagnosis.findings.packets import NO_ROUTE
 from weave.features.diagnosis.path_check import TIMEOUT_S, Paths, is_denied, untraced
 from weave.features.diagnosis.prober import Prober
 from weave.features.diagnosis.trace import messages
-from weave.features.diagnosis.trace.endpoints import End, at_address, named_end
+from weave.features.diagnosis.trace.endpoints import End, at_address, bridge_of, named_end
 from weave.features.diagnosis.trace.path import Flow
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.mesh.service import MeshService
@@ -133,11 +132,3 @@ class LanPaths:
                 return {"v": messages.encode_packets(found[:1]), "x": messages.encode_verdicts(found[:1]),
                         "f": found[1].packed}
         return {}
-
-
-def bridge_of(report: Report, host: str, near: End) -> End | None:
-    """Return a host's bridge address in the address family of `near`, if possible in the same subnet."""
-    found = [(near.address not in address.network, End(host, address.ip, row)) for row in report["Endpoints"]
-             if row["ContainerID"] == EXPOSE and row["NickName"] == host
-             for address in map(ip_interface, row["Addresses"]) if address.version == near.address.version]
-    return min(found, key=lambda item: item[0])[1] if found else None

@@ -98,7 +98,7 @@ class Paths:
         if failed and (reasons := [*_unserved(dst, failed[0])] or self._parts.explain(src.endpoint, dst.address)):
             path["Trace"][DIRECTIONS][0]["Steps"] += reasons
             return path
-        is_healthy = all(item["Step"] != QUALITY for item in path["Names"])
+        is_healthy = flows[0].title in answered and all(item["Step"] != QUALITY for item in path["Names"])
         traces: dict[str, TraceReport] = {}
         for flow in failed or [replace(flows[0], is_healthy=is_healthy)]:
             traces[flow.title] = await trace(flow)

@@ -1,6 +1,7 @@
 """Send probes from a local endpoint or from the LAN interface, and count them along the path on both hosts.
 
 The destination's router gets two requests: `watch` starts a capture before the first probe, and `count` ends it.
+The owner of an egress IP gets the same requests, with the egress IP as the destination.
 
     watch  "f", "t": addresses; "p": protocol; "m": probe ids  response  "w": capture id; "u": MTU of the port
     count  "w": capture id                                     response  "c": list of [interface, probes, replies]
@@ -8,23 +9,24 @@ The destination's router gets two requests: `watch` starts a capture before the 
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
 from functools import partial
 
 import trio
 
-from weave.addresses import IPAddress, is_address
+from weave.addresses import IPAddress, ip_address, is_address
 from weave.api.check import HopReport, PacketsReport
 from weave.api.report import Report
 from weave.clock import sleep_about
 from weave.controllers.rpc import Body, RpcChannel
 from weave.features.diagnosis.facts import Quality
-from weave.features.diagnosis.findings.host import EXTERNAL
-from weave.features.diagnosis.findings.packets import evaluate_probes, lan_fault
+from weave.features.diagnosis.findings.host import EXTERNAL, underlay_addresses
+from weave.features.diagnosis.findings.packets import ANSWERS, evaluate_probes, lan_fault, large_fault
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.gather.bursts import EchoBurst
 from weave.features.diagnosis.gather.frames import Count, PacketCounter, ProbePacket
-from weave.features.diagnosis.gather.probes import Attempt, AttemptOutcome, open_attempts
-from weave.features.diagnosis.trace.endpoints import End, at_address
+from weave.features.diagnosis.gather.probes import Attempt, AttemptOutcome, is_syn_answered, open_attempts
+from weave.features.diagnosis.trace.endpoints import End, at_address, bridge_of, egress_rule, is_external
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import decode_address
 from weave.features.diagnosis.trace.path import Flow
@@ -64,15 +66,17 @@ class Captures:
 
     async def begin(self, request: Body) -> Mapping[str, Plain]:
         """Start a packet capture that counts another router's probes on this host."""
-        probe = _probe(request)
-        end = at_address(self._report(), probe.destination)
-        if end.endpoint is None or not end.is_local or len(self._counters) >= MAX_CAPTURES:
+        probe, report = _probe(request), self._report()
+        end = at_address(report, probe.destination)
+        is_egress = any(rule["Address"] == str(end.address) for rule in report.get("Egress", ()))
+        if not (end.is_local or is_egress) or len(self._counters) >= MAX_CAPTURES:
             raise WireError(f"cannot count packets for {probe.destination}: it is not an endpoint on this host, or too "
                             "many packet captures are running")
-        counter = PacketCounter(probe, self.places(end, is_first=False))
+        counter = (PacketCounter(replace(probe, source=end.address), {f"the egress IP {end.address}": ""}) if is_egress
+                   else PacketCounter(probe, self.places(end, is_first=False)))
         self._number += 1
         self._counters[self._number] = trio.current_time() + CAPTURE_S, counter
-        return {"w": self._number, "u": kernel.device_mtus().get(self._reader.port_of(end), 0)}
+        return {"w": self._number, "u": 0 if is_egress else kernel.device_mtus().get(self._reader.port_of(end), 0)}
 
     async def end(self, request: Body) -> Mapping[str, Plain]:
         """Stop a packet capture that another router started, and return its probe counts."""
@@ -110,15 +114,17 @@ class Prober:
     async def probe(self, report: Report, end: End, other: End, flow: Flow) -> tuple[PacketsReport, Quality]:
         """Probe from a local endpoint. If `PING` is answered, also measure the path with a burst of echo requests."""
         source = end.address if is_address(end.arg) and other.endpoint is not None else None
-        places = self._reader.place_of(end)
+        places, watched = self._reader.place_of(end), None if other.is_local else other
         if other.endpoint is not None:
             places = places | self._reader.place_of(other) if other.is_local else self._captures.places(
                 end, is_first=True)
         elif await self._bypasses_bridge(end, other):
             places = {}
+        elif other.server is None and is_external(report, other) and not _is_host_address(report, other.address):
+            watched = _egress_owner(report, end)
         attempts = await self._reader.inside(end, partial(open_attempts, flow.transport, other.address, flow.port,
                                                           source, is_balanced=other.is_balanced))
-        outcomes, hops, far_mtu = await self._run(attempts, flow, end, other, places)
+        outcomes, hops, far_mtu = await self._run(attempts, flow, end, watched, places)
         packets = _report(flow, (end.title, other.title), outcomes, hops, end.host if other.server else other.host)
         if flow.protocol != "icmp" or not flow.is_chosen or not packets["Answered"]:
             return packets, Quality()
@@ -151,49 +157,73 @@ class Prober:
         attempts = open_attempts(flow.transport, other.address, flow.port, is_balanced=other.is_balanced)
         for attempt in attempts:
             attempt.leave_by_lan(route.device if is_overlay else "")
-        outcomes, hops, _ = await self._run(attempts, flow, End(host, route.source, None), ingress, {"the LAN": ""})
+        outcomes, hops, _ = await self._run(attempts, flow, End(host, route.source, None),
+                                            None if ingress.is_local else ingress, {"the LAN": ""})
         hops = [{**hops[0], "Host": host}, *hops[1:][-1:]]
         if is_overlay and hops[0]["Back"]:  # rp_filter drops a reply from the container range that arrives from the LAN
             outcomes = [item if item.answer else AttemptOutcome("answered") for item in outcomes]
         packets = _report(flow, (host, other.title), outcomes, hops, ingress.host)
+        size = min(item.mss for item in outcomes)
         if fault := lan_fault(packets, other.address, ingress.host if ingress.is_host else "", is_overlay=is_overlay):
             packets["Verdict"] = fault
+        elif size and flow.resolves and not is_overlay and await _drops_large(route.source, other, flow.port, size):
+            packets["Verdict"] = large_fault(flow.title, (host, other.title), size)
         return packets, route.source
 
-    async def _run(self, attempts: Sequence[Attempt], flow: Flow, end: End, other: End,
+    async def _run(self, attempts: Sequence[Attempt], flow: Flow, end: End, watched: End | None,
                    places: Mapping[str, str]) -> tuple[list[AttemptOutcome], list[HopReport], int]:
-        """Send probes and close their sockets. Return the outcomes, the counters, and the MTU of the remote port."""
-        probe = ProbePacket(flow.transport, end.address, other.address, tuple(attempt.mark for attempt in attempts))
+        """Send probes and close their sockets. Count them at `places`, and on the host of `watched`.
+
+        Return the outcomes, the counters, and the MTU of the bridge port of `watched`.
+        """
+        probe = ProbePacket(flow.transport, end.address, attempts[0].destination,
+                            tuple(attempt.mark for attempt in attempts))
         with ExitStack() as stack:
             for attempt in attempts:
                 stack.enter_context(attempt.socket)
             counter = stack.enter_context(closing(PacketCounter(probe, places)))
-            capture, mtu = (None, 0) if other.is_local else await self._start_capture(other, probe)
+            capture, mtu = await self._start_capture(watched, probe) if watched else (None, 0)
             outcomes = await _send(attempts)
             here = _hops(end.host, counter.counts())
-        far = [] if capture is None else await self._counted(other, capture)
-        return outcomes, [*here, *_hops(other.host, far)], mtu
+        far = [] if watched is None or capture is None else _hops(watched.host, await self._counted(watched, capture))
+        return outcomes, [*here, *far], mtu
 
     async def _start_capture(self, other: End, probe: ProbePacket) -> tuple[int | None, int]:
-        """Request a capture from the destination's router. Return its id and the port's MTU, or None and 0."""
-        if other.endpoint is None or not self._mesh.core.is_reachable(PeerName(other.endpoint["Peer"])):
+        """Request a capture from an endpoint's router. Return its id and the port's MTU, or None and 0."""
+        if other.endpoint is None or not (
+                other.is_local or self._mesh.core.is_reachable(PeerName(other.endpoint["Peer"]))):
             return None, 0
         request: Mapping[str, Plain] = {
-            "o": "watch", "f": probe.source.packed, "t": probe.destination.packed, "p": probe.protocol,
+            "o": "watch", "f": probe.source.packed, "t": other.address.packed, "p": probe.protocol,
             "m": list(probe.marks)}
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
-            body = await self._calls.call(PeerName(other.endpoint["Peer"]), request)
+            body = await (self._captures.begin(request) if other.is_local
+                          else self._calls.call(PeerName(other.endpoint["Peer"]), request))
             return expect_int(body.get("w"), "a watch"), expect_int(body.get("u", 0), "an MTU")
         return None, 0
 
     async def _counted(self, other: End, capture: int) -> list[Count]:
         assert other.endpoint is not None
+        request: Mapping[str, Plain] = {"o": "count", "w": capture}
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
-            body = await self._calls.call(PeerName(other.endpoint["Peer"]), {"o": "count", "w": capture})
+            body = await (self._captures.end(request) if other.is_local
+                          else self._calls.call(PeerName(other.endpoint["Peer"]), request))
             rows = [expect_list(row, "a count", size=3) for row in expect_list(body.get("c"), "hops", most=MAX_PLACES)]
-            return [Count(expect_str(place, "a place").replace(str(other.address), other.title),
+            return [Count(expect_str(place, "a place").replace(f"of {other.address}", f"of {other.title}"),
                           expect_int(probes, "a count"), expect_int(back, "a count")) for place, probes, back in rows]
         return []
+
+
+def _is_host_address(report: Report, address: IPAddress) -> bool:
+    """Return whether an address belongs to a host of the mesh. Traffic to the hosts bypasses the egress IP."""
+    return address in underlay_addresses(report) or kernel.route(address).device == "lo"
+
+
+def _egress_owner(report: Report, end: End) -> End | None:
+    """Return the egress IP of a container as an address of its owner; None if there is no such IP or owner."""
+    rule = egress_rule(report, end)
+    owner = bridge_of(report, rule["Holder"], end) if rule and rule["Holder"] else None
+    return replace(owner, address=ip_address(rule["Address"])) if rule and owner else None
 
 
 async def _send(attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
@@ -206,9 +236,19 @@ async def _send(attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
     return await gather(send, attempts)
 
 
+async def _drops_large(source: IPAddress, other: End, port: int, size: int) -> bool:
+    """Return whether TCP segments of `size` bytes are lost. The small segment shows that no firewall drops all data."""
+    async def send(payload: int) -> bool:
+        with trio.move_on_after(TIMEOUT_S):
+            return await is_syn_answered(source, other.address, port, payload)
+        return False
+
+    return not await send(size) and await gather(send, (1, size)) == [True, False]
+
+
 def _report(flow: Flow, ends: tuple[str, str], outcomes: Sequence[AttemptOutcome], hops: list[HopReport],
             far_host: str) -> PacketsReport:
-    answered = [outcome for outcome in outcomes if outcome.answer in ("answered", "refused")]
+    answered = [outcome for outcome in outcomes if outcome.answer in ANSWERS]
     rtt_ms = min((outcome.rtt_s * 1000 for outcome in answered), default=None)
     return {"Flow": flow.title, "Sent": len(outcomes), "Answered": len(answered),
             "RTTms": None if rtt_ms is None else round(rtt_ms, 3), "Hops": hops,

@@ -26,6 +26,7 @@ from weave.features.diagnosis.trace.tracer import Tracer
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.net import Datapath, DatapathConfig
+from weave.net.model import DIRECT_DEVICE
 
 
 class DiagnosisService:
@@ -41,10 +42,10 @@ class DiagnosisService:
                               sleeve_socket=settings.sleeve_socket)
         self.policy = policy = PolicyController(settings.socket.with_name(NPC_SOCKET_NAME))
         self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, report=report)
-        tunnels = tuple(DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnels.values())
+        tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnels.values(), DIRECT_DEVICE)
         self.checker = Checker(settings, mesh=mesh, reader=reader, tracer=self.tracer, report=report,
                                host_checker=HostChecker(settings, reader, policy, report, is_gateway), tunnels=tunnels,
-                               flows=flows, parts=parts)
+                               flows=flows, parts=parts, policy=policy)
         self.bundles = self.checker.bundles
         self.calls = {TRACE: self.tracer.calls, CHECK: self.checker.calls}
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 import trio
 
 from weave.addresses import ip_address
-from weave.api.check import CheckReport, FindingReport, finding, is_broken
+from weave.api.check import CheckReport, FindingReport, finding, is_broken, read_finding
 from weave.api.report import Report
 from weave.api.trace import BROKEN, WARNING
 from weave.api.virtual_servers import VirtualServer
@@ -14,8 +14,7 @@ from weave.errors import WeaveError
 from weave.features.diagnosis.conclusion import is_denial
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.gather import kernel
-from weave.features.diagnosis.lan_check import bridge_of
-from weave.features.diagnosis.trace.endpoints import LAN, End, at_address, named_end
+from weave.features.diagnosis.trace.endpoints import LAN, End, at_address, bridge_of, named_end
 from weave.features.diagnosis.trace.path import ANY_FLOW, PING, Flow
 from weave.system.concurrency import gather
 
@@ -36,15 +35,17 @@ async def probe_findings(report: Report, servers: Sequence[VirtualServer], check
         with trio.move_on_after(DEADLINE_S):
             try:
                 if dst.server is None and not await _answers(bridge_of(report, host, src), dst, check):
-                    return [finding("note", "probe", host, f"{what} was not probed: this host has no default gateway "
-                                    "with a routable address that answers ping")]
+                    return [finding(WARNING, "probe", host, f"{what} was not tested, because the default gateway of "
+                                    f"{host} is missing, is link-local or does not answer ping",
+                                    "test it with an external server", f"weave check {src.title} SERVER tcp/443")]
                 found = await check(src, dst, QUICK_PING if dst.server is None else ANY_FLOW)
                 if dst.server is None and is_broken(found):  # the gateway may answer ping only from known addresses
                     found = await check(src, dst, replace(ANY_FLOW, resolves=False))
             except WeaveError as exc:
-                return [finding("note", "probe", host, f"{what} was not probed: {exc}")]
+                return [read_finding(WARNING, "probe", host, f"{what} was not tested: {exc}")]
             return first_fault(found, what)
-        return [finding(WARNING, "probe", host, f"the probes of {what} did not finish in {DEADLINE_S:g} s")]
+        return [finding(WARNING, "probe", host, f"the probes of {what} did not finish in {DEADLINE_S:g} s",
+                        "for details, run", f"weave check {src.title if src.endpoint else LAN} {dst.address}")]
 
     jobs = [*_egress_paths(report), *_server_paths(report, servers)]
     found = [item for some in await gather(probe, jobs[:MAX_ADDRESSES]) for item in some]

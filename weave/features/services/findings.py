@@ -98,7 +98,8 @@ def _down(service: ServiceReport) -> FindingReport:
     return finding(BROKEN, "service", "", f"the service {service['Name']} has no healthy backend, so it refuses "
                    "connections", "check the backends that `weave service ls` lists; if they work, correct the ports "
                    "or --check with `weave service add`",
-                   seen=", ".join(f"{reason} ({count})" for reason, count in sorted(reasons.items())))
+                   seen=", ".join(f"{reason} ({count} backend{'s' * (count > 1)})"
+                                  for reason, count in sorted(reasons.items())))
 
 
 def _reason(row: BackendReport) -> str:

@@ -147,7 +147,7 @@ function hops(address, { Flow, Sent, Answered, Hops }) {
       "li",
       { class: There ? "ok" : "quiet" },
       `${withNames(Place)} on ${Host}`,
-      h("small", {}, `${plural(There, "probe")}, ${Back} back`),
+      h("small", {}, `${plural(There, "probe")}, ${Back} answered`),
     ),
   );
   const stop = (/** @type {number} */ index, /** @type {string} */ text) =>

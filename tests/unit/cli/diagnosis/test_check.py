@@ -31,7 +31,7 @@ def test_a_broken_path_ends_with_1_and_shows_where_packets_were_seen(router: Fak
     result = run("check", "c1", "c3", "tcp/5432")
     assert result.exit_code == 1
     assert "BROKEN container on h2: eth0 it is" in result.stdout
-    assert "the port of c1 on h1      3     0" in result.stdout
+    assert "the veth of c1 on h1       3        0" in result.stdout
 
 
 def test_json_has_everything(router: FakeControl, run: Run) -> None:
@@ -75,7 +75,8 @@ def test_a_suspended_router_is_named_at_once(run: Run, tmp_path: Path, monkeypat
         finally:
             process.kill()
     assert result.exit_code == 1
-    assert f"{process.pid} is stopped (state T), as by SIGSTOP; `kill -CONT {process.pid}` resumes it" in result.output
+    assert (f"{process.pid} is stopped (state T), for example by SIGSTOP; `kill -CONT {process.pid}` resumes it"
+            in result.output)
 
 
 @pytest.mark.slow

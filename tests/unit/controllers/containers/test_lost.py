@@ -33,6 +33,7 @@ def test_a_container_of_a_runtime_is_reported(lost: LostInterfaces) -> None:
 def test_the_loss_is_reported_before_garbage_collection() -> None:
     [found] = LostInterfaces().findings((), [replace(APP, network=None)])
     assert found["Command"] == "weave attach c0ffee"
+    assert found["Container"] == {"ID": "c0ffee", "Name": "app"}
 
 
 def test_only_an_interface_in_the_same_network_replaces_the_lost_interface(lost: LostInterfaces) -> None:

@@ -153,5 +153,5 @@ def test_a_link_that_carries_nothing_is_one_finding_for_both_directions() -> Non
 
 def test_packets_that_were_lost_at_the_same_place_are_shown_once() -> None:
     lines = list(tried(path(SHUT, sent("icmp", 0))))
-    assert [line for line in lines if "SEEN AT" in line] == ["    SEEN AT       THERE  BACK"]
-    assert lines[-1] == "  icmp: the same"
+    assert [line for line in lines if "SEEN AT" in line] == ["    SEEN AT       PROBES  REPLIES"]
+    assert lines[-1] == "  icmp: lost at the same place"

@@ -10,7 +10,8 @@ CHAIN = {"chain": {"family": "inet", "table": "firewall", "name": "input", "hook
 
 def test_chains_are_listed_one_by_one_if_nft_truncates_the_ruleset(monkeypatch):
     listing = json.dumps({"nftables": [CHAIN]})
-    outputs = {"list ruleset": '{"nftables": [{"table": {"flags": ', "list chains": listing,
+    outputs = {"tables": "table inet firewall\ntable inet weave_nat\n", "list chains": listing,
+               "list table inet firewall;": '{"nftables": [{"table": {"flags": ',
                "list chain inet firewall input;": listing}
     monkeypatch.setattr(kernel, "run", lambda *command: outputs.get(command[-1], ""))
     assert list(kernel.ruleset().chains) == [("inet", "firewall", "input")]

@@ -140,9 +140,9 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
     (link(Mode=MODE_SLEEVE, Quality=quality(1.0, 99.0)),
      "broken link: 99% of the packets to h2 are lost; allow UDP 6783 on both hosts"),
     (link(Mode=MODE_SLEEVE, Reason=f"{VXLAN_FAILED}: {BEHIND_NAT}", Quality=quality(1.0, 0.0)),
-     f"note link: traffic to h2 uses the sleeve tunnel, because {BEHIND_NAT}: no action is needed"),
+     f"note link: traffic to h2 uses the sleeve tunnel, because {BEHIND_NAT}; no action is needed"),
     (taken_over, ""),
-    (forgotten, "broken mesh: the router of h9 cannot be reached, and owns 64 addresses; start that router; if the "
+    (forgotten, "broken mesh: the router of h9 cannot be reached (it owns 64 addresses); start that router; if the "
      'host is gone for good, follow "Remove a host" in the guide'),
     (same_names, "doubt mesh: 2 hosts have the nickname h2, so their findings are ambiguous; start each router with a "
      "unique --nickname"),

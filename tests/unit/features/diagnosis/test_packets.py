@@ -10,7 +10,7 @@ from weave.features.diagnosis.gather.frames import ProbePacket, read_mark
 from weave.features.diagnosis.gather.probes import echo
 
 ENDS = ("web", "db")
-PLACES = [("h1", "the port of web"), ("h1", "tunnel vxlan-6784"), ("h2", "tunnel vxlan-6784"), ("h2", "the port of db")]
+PLACES = [("h1", "the veth of web"), ("h1", "tunnel vxlan-6784"), ("h2", "tunnel vxlan-6784"), ("h2", "the veth of db")]
 
 
 def hops(there: int, back: int) -> list[HopReport]:
@@ -20,14 +20,14 @@ def hops(there: int, back: int) -> list[HopReport]:
 
 
 LOST = [
-    (0, 0, "the packets were lost inside web, before the port of web on h1"),
-    (1, 0, "the packets were lost on h1, between the port of web and tunnel vxlan-6784"),
+    (0, 0, "the packets were lost inside web, before the veth of web on h1"),
+    (1, 0, "the packets were lost on h1, between the veth of web and tunnel vxlan-6784"),
     (2, 0, "the packets were lost between the hosts h1 and h2"),
-    (3, 0, "the packets were lost on h2, between tunnel vxlan-6784 and the port of db"),
+    (3, 0, "the packets were lost on h2, between tunnel vxlan-6784 and the veth of db"),
     (4, 0, "db received the packets but sent no reply"),
-    (4, 1, "the replies were lost on h2, between the port of db and tunnel vxlan-6784"),
+    (4, 1, "the replies were lost on h2, between the veth of db and tunnel vxlan-6784"),
     (4, 2, "the replies were lost between the hosts h2 and h1"),
-    (4, 3, "the replies were lost on h1, between tunnel vxlan-6784 and the port of web"),
+    (4, 3, "the replies were lost on h1, between tunnel vxlan-6784 and the veth of web"),
     (4, 4, "the replies reached web, which dropped them"),
 ]
 
@@ -36,7 +36,7 @@ LOST = [
 def test_a_loss_is_located_whatever_its_cause(there: int, back: int, error: str) -> None:
     verdict = evaluate_probes("tcp/80", ENDS, ["", "", ""], None, hops(there, back), "h2")
     assert verdict["State"] == "broken"
-    assert f"tcp/80: no reply to 3 packets: {error}" in verdict["Text"]
+    assert f"tcp/80: {error} (no reply to 3 probes)" in verdict["Text"]
 
 
 @pytest.mark.parametrize(("seen", "far_host", "state"), [
@@ -54,12 +54,22 @@ def test_a_service_of_which_some_connections_fail_is_broken() -> None:
 @pytest.mark.parametrize(("outcome", "seen", "owner", "text"), [
     ("", hops(0, 0)[1:3], "h2", "h1 gets no ARP or NDP reply for 192.0.2.50 from its owner h2"),
     ("answered", hops(2, 0)[1:3], "h2", "were answered, but not through its owner h2"),
-    ("answered", hops(4, 4)[1:3], "h2", ""), ("", hops(2, 0)[1:2], "", "192.0.2.50 is no external IP")])
+    ("answered", hops(4, 4)[1:3], "h2", ""), ("", hops(2, 0)[1:2], "", "192.0.2.50 is not an external IP")])
 def test_probes_from_the_lan_must_pass_the_owner(outcome: str, seen: list[HopReport], owner: str, text: str) -> None:
     packets: PacketsReport = {"Flow": "tcp/80", "Sent": 1, "Answered": len(outcome[:1]), "RTTms": None, "Hops": seen,
                               "Verdict": evaluate_probes("tcp/80", ENDS, [outcome], 1, seen, owner)}
     found = lan_fault(packets, ip_address("192.0.2.50"), owner, is_overlay=not owner)
     assert (text in found["Text"] and text) if found else not text
+
+
+@pytest.mark.parametrize(("there", "back", "error"), [
+    (0, 0, "the packets were lost between the veth of web on h1 and the egress IP 192.0.2.60 on h2"),
+    (3, 0, "the packets left web through the egress IP 192.0.2.60 on h2, but no reply arrived"),
+    (3, 3, "the replies were lost between the egress IP 192.0.2.60 on h2 and the veth of web on h1")])
+def test_a_loss_is_located_before_or_after_the_egress_ip(there: int, back: int, error: str) -> None:
+    seen: list[HopReport] = [hops(1, 0)[0],
+                             {"Host": "h2", "Place": "the egress IP 192.0.2.60", "There": there, "Back": back}]
+    assert error in evaluate_probes("tcp/443", ("web", "203.0.113.9"), ["", "", ""], None, seen, "")["Text"]
 
 
 def test_missing_remote_counters_are_reported() -> None:
@@ -71,7 +81,7 @@ def test_missing_remote_counters_are_reported() -> None:
     (["answered", "answered"], "ok", "2 packets reached db; RTT 0.25 ms"),
     (["refused", "refused"], "ok", "2 packets reached db, which refused the connections"),
     (["answered", ""], "doubt", "1 of 2 probes from web to db got no reply"),
-    (["No route to host", ""], "broken", "the packets are rejected after the port of db on h2 (No route to host)"),
+    (["No route to host", ""], "broken", "the packets are rejected after the veth of db on h2 (No route to host)"),
 ])
 def test_answers_and_errors_count(outcomes: list[str], state: str, error: str) -> None:
     verdict = evaluate_probes("tcp/80", ENDS, outcomes, 0.25, hops(4, 4), "h2")
@@ -95,7 +105,7 @@ def test_a_refused_connection_proves_reachability_but_fails_a_served_port() -> N
     served = evaluate_probes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2", is_served=True)
     assert (served["State"], served["Cause"]) == ("broken", "tcp/80: db refuses the connections")
     at_home = evaluate_probes("tcp/80", ENDS, refused, 0.25, hops(0, 0), "h2")
-    assert "the packets are rejected inside web" in at_home["Text"]
+    assert "the packets are rejected before they leave web" in at_home["Text"]
 
 
 A, B = ip_address("10.32.0.1"), ip_address("10.40.0.1")

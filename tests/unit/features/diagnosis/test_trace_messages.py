@@ -4,13 +4,16 @@ from ipaddress import ip_address
 
 import pytest
 
+from weave.api.check import FindingReport, finding
 from weave.api.trace import StepReport
 from weave.features.diagnosis.trace.messages import (
     MAX_STEPS,
     MAX_TEXT,
     TraceRequest,
+    decode_findings,
     decode_request,
     decode_steps,
+    encode_findings,
     encode_request,
     encode_steps,
 )
@@ -61,3 +64,10 @@ def test_an_invalid_request_is_rejected(body: dict[str, object]) -> None:
 def test_an_invalid_response_is_rejected(rows: Plain) -> None:
     with pytest.raises(WireError):
         decode_steps({"s": rows})
+
+
+def test_a_finding_keeps_its_container_on_the_wire() -> None:
+    sent: list[FindingReport] = [
+        finding("broken", "disk", "h2", "the disk is full"),
+        {**finding("broken", "container", "h2", "db has lost its interface"), "Container": {"ID": "c0f", "Name": "db"}}]
+    assert decode_findings(encode_findings(sent, structured=True), "h2") == sent

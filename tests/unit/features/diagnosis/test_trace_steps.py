@@ -359,8 +359,9 @@ def dropping(hook: str, family: str = "inet", **chain: Any) -> ListedRuleset:
 
 
 FILTERS = [
-    (replace(KERNEL, netns=replace(NETNS, rules=dropping("output"))), "drops tcp/80 to c2 in 10.32.0.9"),
-    (replace(KERNEL, netns=replace(NETNS, rules=dropping("input"))), "drops tcp/80 replies from c2 in"),
+    (replace(KERNEL, netns=replace(NETNS, rules=dropping("output"))),
+     "in 10.32.0.9, a rule in chain x (inet fw) drops tcp/80 to c2"),
+    (replace(KERNEL, netns=replace(NETNS, rules=dropping("input"))), "drops tcp/80 replies from c2:"),
     (replace(KERNEL, host=replace(HOST, rules=dropping("input"))), "drops UDP 6784 (vxlan) from h2"),
     (replace(KERNEL, host=replace(HOST, rules=dropping("output"))), "drops UDP 6784 (vxlan) to h2"),
     (replace(KERNEL, host=replace(HOST, rules=dropping("forward", "bridge"))), "drops tcp/80 between containers"),

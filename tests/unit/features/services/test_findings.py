@@ -39,7 +39,7 @@ def test_the_finding_explains_why_no_backend_is_ready() -> None:
     backends = [backend("down", "connection refused"), backend("starting", "connection refused"),
                 backend("unreachable", host="h3")]
     [found] = service_findings([{**SERVICE, "Backends": backends}])
-    assert found["Seen"] == "connection refused (2), h3 is not reachable (1)"
+    assert found["Seen"] == "connection refused (2 backends), h3 is not reachable (1 backend)"
 
 
 SHOP: ServiceReport = {

@@ -118,11 +118,10 @@ def _routes(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
             route = misrouted.get(address)
             if route is not None and route.device not in reported:
                 reported.add(route.device)
-                where = f"via {route.device}" if route.device else f"nowhere ({route.error})"
-                yield _found(BROKEN, "route", f"this host routes container addresses such as {address} {where} instead "
-                             f"of via the bridge {bridge}",
-                             "remove the conflicting route. To show the route, run",
-                             f"ip route get {address}")
+                what = f"container addresses such as {address}"
+                yield _found(BROKEN, "route", f"this host routes {what} via {route.device} instead of via the bridge "
+                             f"{bridge}" if route.device else f"a route of this host rejects {what} ({route.error})",
+                             "remove the conflicting route. To show the route, run", f"ip route get {address}")
 
 
 def _other_source(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
@@ -235,7 +234,7 @@ def process_problems(facts: HostFacts) -> Iterator[FindingReport]:
 def _process(name: str, found: ProcessFacts) -> Iterator[FindingReport]:
     if found.state in ("T", "t"):
         command = f"kill -CONT {found.pid}"
-        yield _found(BROKEN, name, f"the {name} process {found.pid} is stopped (state T), as by SIGSTOP",
+        yield _found(BROKEN, name, f"the {name} process {found.pid} is stopped (state T), for example by SIGSTOP",
                      f"`{command}` resumes it", command, safe=True)
     elif found.state == "D":
         yield _found(WARNING, name, f"the {name} process {found.pid} is blocked on disk I/O or in the kernel (state D)",

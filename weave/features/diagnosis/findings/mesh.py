@@ -143,7 +143,7 @@ def _peers(report: Report) -> Iterator[FindingReport]:
                          remedy, other=name)
     for owner in _expired_owners(report):
         name = owner["Nickname"] or owner["Peer"]
-        yield _found(BROKEN, "mesh", f"the router of {name} cannot be reached, and owns {owner['IPs']} addresses",
+        yield _found(BROKEN, "mesh", f"the router of {name} cannot be reached (it owns {owner['IPs']} addresses)",
                      'start that router; if the host is gone for good, follow "Remove a host" in the guide')
     for connection in failing:
         yield _found(WARNING, "mesh", *_reason(connection, port))
@@ -202,10 +202,12 @@ def _link(report: Report, link: LinkReport, alive: Collection[str]) -> Iterator[
     elif not is_measured and quality is not None and quality["LossPercent"] >= WARNING_LOSS_PERCENT:
         yield _found(WARNING, "link", f"{quality['LossPercent']:.0f}% of the packets to {name} are lost",
                      LOSS_FIX, other=name)
+    elif is_sleeve and link["Address"].startswith("via ") and VXLAN_FAILED in link["Reason"]:
+        yield _found(WARNING, "link", f"traffic to {name} is relayed {link['Address']}, because the direct path fails",
+                     f"check the network between the hosts, and allow UDP {port} and 6784", other=name)
     elif is_sleeve and BEHIND_NAT in link["Reason"]:
-        yield _found("note", "link", f"traffic to {name} uses the sleeve tunnel, because {BEHIND_NAT}: no action is "
-                     "needed",
-                     other=name)
+        yield _found("note", "link", f"traffic to {name} uses the sleeve tunnel, because {BEHIND_NAT}",
+                     "no action is needed", other=name)
     elif is_sleeve and VXLAN_FAILED in link["Reason"]:
         advice = "allow UDP 6784 on both hosts" if "a firewall" in link["Reason"] else ""
         yield _found(WARNING, "link", f"traffic to {name} uses the slower sleeve tunnel: {link['Reason']}",

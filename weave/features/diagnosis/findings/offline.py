@@ -46,8 +46,8 @@ def router_finding(host: str, found: ProcessFacts | None, socket: str, use: Proc
                        remedy or "fix that error, then start the router", "" if remedy else start,
                        seen=f"the end of {log}")
     if found.state in ("T", "t"):
-        return finding(BROKEN, "router", host, f"the router process {found.pid} is stopped (state T), as by SIGSTOP",
-                       f"`kill -CONT {found.pid}` resumes it", f"kill -CONT {found.pid}", safe=True)
+        return finding(BROKEN, "router", host, f"the router process {found.pid} is stopped (state T), for example by "
+                       "SIGSTOP", f"`kill -CONT {found.pid}` resumes it", f"kill -CONT {found.pid}", safe=True)
     seen = (f"in {use.elapsed:.0f} s, the process ran for {use.ran:.1f} s and waited for a CPU for {use.waited:.1f} s"
             if use.elapsed else "")
     if use.is_busy:

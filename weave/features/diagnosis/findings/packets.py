@@ -1,7 +1,7 @@
 """Locate packet loss from the probe counters of each interface on the path. No I/O.
 
-    this host:   source's port -> tunnel
-    other host:  tunnel -> destination's port -> destination
+    this host:   source's veth -> tunnel
+    other host:  tunnel -> destination's veth -> destination
 """
 
 import errno
@@ -44,7 +44,7 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
     answered = sum(outcome in ANSWERS for outcome in outcomes)
     sent = len(outcomes)
     if "refused" in outcomes and hops and not any(hop["There"] for hop in hops):
-        return _step(BROKEN, f"{flow}: the packets are rejected inside {ends[0]}", f"{_CHECK} {ends[0]}")
+        return _step(BROKEN, f"{flow}: the packets are rejected before they leave {ends[0]}", f"{_CHECK} {ends[0]}")
     if "refused" in outcomes and is_served:
         return _step(BROKEN, f"{flow}: {ends[1]} refuses the connections",
                      "check that the server is running, that it listens on all addresses, and that no firewall rule "
@@ -63,13 +63,13 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
     if errors:
         where, *fix = _rejected(errors.most_common(1)[0][0], ends, hops)
         return _step(BROKEN, f"{flow}: {where}", *fix)
-    if flow.startswith("udp/") and all(hop["There"] for hop in hops):
+    if flow.startswith("udp/") and all(hop["There"] for hop in hops[-1:]):
         if hops and hops[-1]["Host"] == far_host:
             return _step("ok", f"{flow}: {sent} datagrams passed {_place(hops[-1])} (UDP requires no reply)")
         return _step(WARNING, f"{flow}: {sent} empty datagrams to {ends[1]} got neither a reply nor an error",
                      "test with the application's own client")
     lost = locate(ends, hops, far_host)
-    return _step(BROKEN, f"{flow}: no reply to {sent} packets: {lost.where}", lost.remedy, lost.command)
+    return _step(BROKEN, f"{flow}: {lost.where} (no reply to {sent} probes)", lost.remedy, lost.command)
 
 
 def lan_fault(packets: PacketsReport, address: IPAddress, owner: str, *, is_overlay: bool) -> StepReport | None:
@@ -84,9 +84,16 @@ def lan_fault(packets: PacketsReport, address: IPAddress, owner: str, *, is_over
         return _step(BROKEN, f"{flow}: the probes to {address} were answered, but not through its owner {owner}",
                      f"find the machine that answers: `ip neigh show {address}` on {near['Host']}")
     if is_overlay and not packets["Answered"]:
-        return _step(BROKEN, f"{flow}: {address} is no external IP, and the probes through the gateway got no reply",
+        return _step(BROKEN, f"{flow}: {address} is not an external IP, and probes via the gateway got no reply",
                      "use a service with --external-ip, or route the container range from the gateway to a host")
     return None
+
+
+def large_fault(flow: str, ends: tuple[str, str], size: int) -> StepReport:
+    """Return the verdict on a path on which connections open, but full-sized TCP segments are lost."""
+    return _step(BROKEN, f"{flow}: connections from {ends[0]} to {ends[1]} open, but large packets are lost",
+                "check the MTU of the NICs and switches on the path, and firewall rules that match the packet length",
+                seen=f"a segment with 1 byte was answered, and segments with {size} bytes were not")
 
 
 def unsent(title: str, flow: str, exc: Exception) -> StepReport:
@@ -117,17 +124,18 @@ def locate(ends: tuple[str, str], hops: Sequence[HopReport], far_host: str) -> L
             return _between("the packets were lost", ends[0], last, hop)
         last = hop
     if last is None:
-        return Lost("the packets pass no interface of weave", f"{_CHECK} {ends[0]}")
-    if not far_host:
-        return Lost(f"the packets left {ends[0]}, but no reply arrived", f"check that {ends[1]} is up and has a return "
-                    "route, and that no firewall on the path drops the packets")
-    if last["Host"] != far_host:
+        return Lost("the packets did not pass any weave interface", f"{_CHECK} {ends[0]}")
+    if not far_host and not last["Back"]:
+        through = f" through {_place(last)}" if len(hops) > 1 else ""
+        return Lost(f"the packets left {ends[0]}{through}, but no reply arrived", f"check that {ends[1]} is up and has "
+                    "a return route, and that no firewall on the path drops the packets")
+    if far_host and last["Host"] != far_host:
         return Lost(f"the packets left {last['Host']}, and {far_host} did not report whether they arrived",
                     f"check {far_host} and the firewalls between the hosts")
     for hop in reversed(hops):
         if not hop["Back"]:
-            if hop is hops[-1] and hop["Place"] != f"the port of {ends[1]}":
-                return Lost(f"the packets were last seen at {_place(hop)}", f"{_CHECK} the servers behind {ends[1]}")
+            if hop is hops[-1] and not hop["Place"].endswith(f" of {ends[1]}"):
+                return Lost(f"the packets were last seen at {_place(hop)}", f"{_CHECK} the backends of {ends[1]}")
             if hop is hops[-1]:
                 return Lost(f"{ends[1]} received the packets but sent no reply", f"{_CHECK} {ends[1]}")
             return _between("the replies were lost", ends[1], last, hop)

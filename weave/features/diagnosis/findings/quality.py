@@ -61,11 +61,11 @@ def defects(found: Quality, ends: str) -> Iterator[Defect]:
     elif 0 < found.bits_per_s < SLOW_BITS_PER_S:
         yield Defect(WARNING, f"the path between {ends} carries only {found.bits_per_s / 1e6:.1f} Mbit/s",
                      "check for a rate limit on a switch, at the cloud provider or on a host (`tc qdisc`)",
-                     f"the spacing of {found.burst_replies} replies to a burst")
+                     f"the rate at which {found.burst_replies} replies to a burst arrived")
     if found.rtt_s >= SLOW_S:
         yield Defect(WARNING, f"the round-trip time between {ends} is high: {milliseconds(found.rtt_s)}",
                      "check for a congested network or an overloaded host",
-                     f"the minimum of {found.small_replies} round trips")
+                     f"none of {found.small_replies} round trips was faster")
 
 
 def link_findings(host: str, measured: Mapping[str, Quality]) -> Iterator[FindingReport]:

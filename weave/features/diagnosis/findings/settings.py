@@ -29,7 +29,7 @@ def mismatch_findings(host: str, local: SharedSettings,
             continue
         if remote.vxlan_port != local.vxlan_port:
             yield finding(BROKEN, "underlay", name, f"{name} uses UDP {remote.vxlan_port} for VXLAN, but {host} uses "
-                          f"UDP {local.vxlan_port}, so their traffic uses the slower userspace tunnel or is lost",
+                          f"UDP {local.vxlan_port}, so their traffic uses the slower sleeve tunnel or is lost",
                           f"start both routers with the same --vxlan-port, such as {local.vxlan_port}", other=host)
         if remote.dns_domain and local.dns_domain and remote.dns_domain != local.dns_domain:
             yield finding(BROKEN, "names", name, f"{name} uses the DNS domain {remote.dns_domain.rstrip('.')}, but "

@@ -34,6 +34,8 @@ class RequiredFlow:
     """The last port of the range that the fix opens; 0 for a single port."""
     other: str = ""
     """The other host, if the packet belongs to a link."""
+    container: str = ""
+    """The container whose firewall the packet passes; empty for the host's firewall."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +60,7 @@ def drops(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> Iterator[Drop]
             if drop is None or (drop.chain.title, str(drop.rule)) in reported:
                 continue
             reported.add((drop.chain.title, str(drop.rule)))
-            cause = explanation.cause(drop, what)
+            cause = (f"in {flow.container}, " if flow.container else "") + explanation.cause(drop, what)
             command = explanation.remedy(drop, flow.packet, iif=flow.iif, oif=flow.oif, last_port=flow.last_port)
             found = Drop(BROKEN if drop.is_certain and flow.is_critical else WARNING,
                          f"{'' if drop.is_certain else UNCERTAIN}{cause}{flow.note}", command, flow.other)
@@ -89,7 +91,7 @@ def tunnel_flows(link: LinkReport, host: IPAddress, device: str, port: int, vxla
     for number, name in _ports(link, port, vxlan_port):
         packet = TracedPacket("udp", number, host, host)
         is_critical = link["Mode"] != MODE_SLEEVE or name == MODE_SLEEVE
-        note = "" if is_critical else ", so container traffic uses the slower userspace tunnel"
+        note = "" if is_critical else ", so container traffic uses the slower sleeve tunnel"
         what, last_port = f"UDP {number} ({name})", vxlan_port + 1
         yield RequiredFlow(packet, received(host.version, device), f"{what} from {link['NickName']}", note, is_critical,
                            last_port=last_port, other=link["NickName"])

@@ -21,7 +21,7 @@ from weave.features.diagnosis.facts import (
     RouteLookup,
 )
 from weave.features.diagnosis.firewall.iptables_save import read_saved
-from weave.features.diagnosis.firewall.ruleset import Json, ListedRuleset, read_nft, uses_extensions
+from weave.features.diagnosis.firewall.ruleset import WEAVE_PREFIX, Json, ListedRuleset, read_nft, uses_extensions
 from weave.net.containers.veth import link_named
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
@@ -50,12 +50,13 @@ def list_links(netlink: Netlink) -> list[NetworkDevice]:
     return [read_link(item) for item in netlink.dump(messages.dump_links(), "list devices")]
 
 
-def namespace_state(destination: IPAddress, protocol: str, port: int) -> NamespaceState:
+def namespace_state(destination: IPAddress, protocol: str, port: int, *, reads_rules: bool) -> NamespaceState:
     """Return the state of this network namespace that affects packets to an address and port (0: any port)."""
     with Netlink() as netlink:
         route = route_to(netlink, destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS
                          else None)
-        return NamespaceState(route, ruleset(), listeners(), permanent_neighbours(netlink))
+        return NamespaceState(route, ruleset() if reads_rules else ListedRuleset(), listeners(),
+                              permanent_neighbours(netlink))
 
 
 def route(destination: IPAddress) -> RouteLookup:
@@ -79,14 +80,15 @@ def device_mtus() -> Mapping[str, int]:
 
 
 def host_network(bridge: str, source: IPAddress | None = None, underlay: IPAddress | None = None,
-                 external: IPAddress | None = None) -> HostNetwork:
+                 external: IPAddress | None = None, *, reads_rules: bool = True) -> HostNetwork:
     """Read the host's firewall, sysctls and bridge ports, and its routes to a peer (`underlay`) and to `external`."""
     with Netlink() as netlink:
         links = list_links(netlink)
         index = next((link.index for link in links if link.name == bridge), 0)
         names = (*HOST_SETTINGS, f"ipv4.conf.{bridge}.forwarding")
         return HostNetwork(
-            ruleset(), settings(names), {link.name: _port(link) for link in links if index and link.master == index},
+            ruleset() if reads_rules else ListedRuleset(), settings(names),
+            {link.name: _port(link) for link in links if index and link.master == index},
             None if underlay is None else route_to(netlink, underlay),
             "" if underlay is None else _on_link_device(netlink, underlay, links),
             None if external is None else route_to(netlink, external, source, index if source else 0))
@@ -178,8 +180,11 @@ def ruleset() -> ListedRuleset:
 
 
 def _nft_ruleset() -> list[Json]:
+    """List the tables of other programs. weave's own tables are large, and are not evaluated."""
+    tables = [f"list {line};" for line in run("nft", "list", "tables").splitlines()
+              if line.startswith("table ") and not line.split()[-1].startswith(WEAVE_PREFIX)]
     try:
-        return _nft_objects("list ruleset")
+        return tables and (_nft_objects(*tables) or _nft_objects("list ruleset"))  # a table may have just been removed
     except ValueError:  # nft 1.0.6 corrupts its JSON at the flags of a table, so list only the contents of the tables
         commands = [f"list {kind} {item['family']} {item['table']} {item['name']};" for kind in ("chain", "set", "map")
                     for entry in _nft_objects(f"list {kind}s") if (item := entry.get(kind))]

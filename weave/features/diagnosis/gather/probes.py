@@ -6,6 +6,7 @@ A socket stays in the network namespace of the thread that opens it, so any thre
 import errno
 import os
 import socket
+from contextlib import suppress
 from dataclasses import dataclass
 from secrets import randbelow
 from struct import Struct
@@ -18,7 +19,10 @@ from weave.system.checksum import with_checksum
 
 ATTEMPTS, BALANCED_ATTEMPTS = 3, 8
 """A load-balanced address gets more probes, because each probe tests only one backend."""
-_ECHO = Struct("!BBHHH")
+RESEND_S = 0.4
+_ECHO, _TCP = Struct("!BBHHH"), Struct("!HHIIHHHH")
+_SYN = 0x5002
+"""The data offset and the flags of a SYN without options."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +32,8 @@ class AttemptOutcome:
     answer: str = ""
     """`answered`, `refused` (by the destination's kernel) or an error message; empty if no reply arrived."""
     rtt_s: float = 0.0
+    mss: int = 0
+    """The maximum segment size of an established TCP connection."""
 
 
 class Attempt:
@@ -41,6 +47,7 @@ class Attempt:
         self.socket = socket.socket(socket.AF_INET if self._is_v4 else socket.AF_INET6, kind, number)
         self.socket.setblocking(False)
         self.socket.bind((str(source or ""), 0))
+        self.destination = destination
         self._target = (str(destination), port)
         self.mark: int = 1 + randbelow(0xFFFF) if kind == socket.SOCK_RAW else self.socket.getsockname()[1]
         """The source port, or the identifier of the echo request."""
@@ -58,7 +65,9 @@ class Attempt:
         except OSError as exc:
             code = exc.errno or errno.EIO
         outcome = {0: "answered", errno.ECONNREFUSED: "refused"}.get(code) or os.strerror(code)
-        return AttemptOutcome(outcome, trio.current_time() - started)
+        is_open = code == 0 and self.socket.type == socket.SOCK_STREAM
+        return AttemptOutcome(outcome, trio.current_time() - started,
+                              self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) if is_open else 0)
 
     async def _connect(self) -> int:
         code = self.socket.connect_ex(self._target)
@@ -76,7 +85,7 @@ class Attempt:
         while True:
             await trio.lowlevel.wait_readable(self.socket)
             answer, sender = self.socket.recvfrom(64)
-            body = answer[(answer[0] & 15) * 4:] if self._is_v4 else answer
+            body = _body(answer, self.destination.version)
             if sender[0] == self._target[0] and body[0] in (0, 129) and int.from_bytes(body[4:6]) == self.mark:
                 return 0
 
@@ -85,6 +94,34 @@ def open_attempts(protocol: str, destination: IPAddress, port: int, source: IPAd
                   is_balanced: bool) -> list[Attempt]:
     """Open the probe sockets to one destination, in the network namespace of the calling thread."""
     return [Attempt(protocol, destination, port, source) for _ in range(BALANCED_ATTEMPTS if is_balanced else ATTEMPTS)]
+
+
+async def is_syn_answered(source: IPAddress, destination: IPAddress, port: int, size: int) -> bool:
+    """Send a SYN with `size` bytes of padding from the LAN until it is answered. The caller sets the deadline.
+
+    The kernel resets the half-open connection, so the server process never receives the padding (RFC 9293, 3.5).
+    """
+    family = socket.AF_INET if source.version == 4 else socket.AF_INET6
+    with socket.socket(family) as reserved, trio.socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
+        reserved.bind((str(source), 0))
+        raw.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, LAN_PROBE)
+        await raw.bind((str(source), 0))
+        await raw.connect((str(destination), 0))
+        segment = _TCP.pack(reserved.getsockname()[1], port, randbelow(1 << 32), 0, _SYN, 0xFFFF, 0, 0) + bytes(size)
+        pseudo = source.packed + destination.packed + socket.IPPROTO_TCP.to_bytes(2) + len(segment).to_bytes(2)
+        with suppress(OSError):  # an ICMP error, such as "packet too big", is an answer too
+            while True:
+                await raw.send(with_checksum(segment, at=16, pseudo=pseudo))
+                with trio.move_on_after(RESEND_S):
+                    while _body(await raw.recv(64), source.version)[:4] != segment[2:4] + segment[:2]:
+                        pass
+                    break
+        return True
+
+
+def _body(packet: bytes, version: int) -> bytes:
+    """Return the transport header and payload of a packet from a raw socket. Only IPv4 includes the IP header."""
+    return packet[(packet[0] & 15) * 4:] if version == 4 else packet
 
 
 def echo(mark: int, size: int, *, is_v4: bool, number: int = 1) -> bytes:

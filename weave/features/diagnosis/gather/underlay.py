@@ -95,7 +95,8 @@ def loss_causes(hosts: Collection[IPAddress]) -> LossCauses:
 def loss_causes_on(devices: Collection[str], addresses: Collection[IPAddress]) -> LossCauses:
     """Return the tc filters and qdiscs of `devices`, and the IPsec policies that match `addresses`."""
     queues = {device: _json(run("tc", "-j", "qdisc", "show", "dev", device)) for device in devices}
-    filters = tuple((device, direction) for device in devices for direction in ("ingress", "egress")
+    hooked = [device for device in devices if any(item.get("kind") in ("clsact", "ingress") for item in queues[device])]
+    filters = tuple((device, direction) for device in hooked for direction in ("ingress", "egress")
                     if any("options" in item
                            for item in _json(run("tc", "-j", "filter", "show", "dev", device, direction))))
     shapers = tuple((device, str(item.get("kind"))) for device, items in queues.items() for item in items

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from weave.addresses import IPAddress, IPNetwork, ip_address, ip_interface, ip_network, is_address, parse_address
+from weave.api.check import ContainerRef
+from weave.api.egress import EgressReport
 from weave.api.errors import NotFound
 from weave.api.report import EndpointReport, Report
 from weave.api.services import ServiceReport, find_service
@@ -153,6 +155,25 @@ def named_end(report: Report, address: IPAddress) -> End:
     rows = [] if report["DNS"] is None else report["DNS"]["Entries"]
     return at_address(report, address, next(
         (row["Hostname"].partition(".")[0] for row in rows if row["Address"] == str(address)), ""))
+
+
+def names_container(arg: str, container: ContainerRef) -> bool:
+    """Return whether an argument is a container's name, its id, or a prefix of its id."""
+    return arg in container.values() or (len(arg) >= MIN_PREFIX_CHARACTERS and container["ID"].startswith(arg))
+
+
+def bridge_of(report: Report, host: str, near: End) -> End | None:
+    """Return a host's bridge address in the address family of `near`, if possible in the same subnet."""
+    found = [(near.address not in address.network, End(host, address.ip, row)) for row in report["Endpoints"]
+             if row["ContainerID"] == EXPOSE_IDENT and row["NickName"] == host
+             for address in map(ip_interface, row["Addresses"]) if address.version == near.address.version]
+    return min(found, key=lambda item: item[0])[1] if found else None
+
+
+def egress_rule(report: Report, end: End) -> EgressReport | None:
+    """Return the egress rule that selects the address of an endpoint."""
+    return next((rule for rule in report.get("Egress", ())
+                 if any(client["Address"] == str(end.address) for client in rule["Clients"])), None)
 
 
 def is_known(report: Report, arg: str) -> bool:

@@ -43,9 +43,9 @@ def _container_flows(path: TracePath) -> list[RequiredFlow]:
     """Return the packet that leaves the container, and the reply that enters it."""
     packet, version = path.packet, path.end.address.version
     return [RequiredFlow(packet, sent(version, path.interface),
-                         f"{_describe(packet)} to {path.other.title} in {path.end.title}"),
+                         f"{_describe(packet)} to {path.other.title}", container=path.end.title),
             RequiredFlow(packet.reply, received(version, path.interface),
-                         f"{_describe(packet.reply)} from {path.other.title} in {path.end.title}")]
+                         f"{_describe(packet.reply)} from {path.other.title}", container=path.end.title)]
 
 
 def _describe(packet: TracedPacket) -> str:

@@ -62,7 +62,7 @@ class KernelReader:
                 where = str(self.namespace_of(end))
                 inside = await self._datapath.inspect(*_key(end), Path(where))
             netns = await self.inside(end, partial(kernel.namespace_state, other.address, flow.protocol,
-                                                   0 if flow.is_back else flow.port))
+                                                   0 if flow.is_back else flow.port, reads_rules=not flow.is_healthy))
             if not end.is_host:
                 facts = await self._container(end, netns)
             if facts is not None and not flow.is_healthy:
@@ -71,7 +71,7 @@ class KernelReader:
         except WeaveError as exc:
             read_error = str(exc)
         return KernelState(inside, entries, read_error, end.is_host or self._datapath.are_admitted([end.address]),
-                           self._routes_subnets, netns, await self._host(end, other),
+                           self._routes_subnets, netns, await self._host(end, other, flow),
                            self.port_of(other) if other.is_local else device, self._vxlan_port, where,
                            facts, self._is_guarded, loss_causes, await self._sleeve(other),
                            LossCauses() if flow.is_healthy else await self._loss_causes(end, other))
@@ -148,7 +148,7 @@ class KernelReader:
 
     def place_of(self, end: End) -> dict[str, str]:
         """Return the bridge port of a local endpoint, keyed by its description in the probe counters."""
-        return {"the bridge" if end.is_host else f"the port of {end.title}": self.port_of(end)}
+        return {"the bridge" if end.is_host else f"the veth of {end.title}": self.port_of(end)}
 
     def namespace_of(self, end: End) -> Path:
         """Return the path of the network namespace of a container on this host."""
@@ -162,10 +162,11 @@ class KernelReader:
         return next((item for item in self._containers.attachments() if (item.container, item.interface) == _key(end)),
                     None)
 
-    async def _host(self, end: End, other: End) -> HostNetwork | None:
+    async def _host(self, end: End, other: End, flow: Flow) -> HostNetwork | None:
         report = self._report()
         job = partial(kernel.host_network, report["Bridge"]["Name"], None if end.is_host else end.address,
-                      _underlay(report, other), other.address if other.endpoint is None else None)
+                      _underlay(report, other), other.address if other.endpoint is None else None,
+                      reads_rules=not flow.is_healthy)
         try:
             return await trio.to_thread.run_sync(job)
         except WeaveError:

@@ -122,14 +122,21 @@ def encode_findings(findings: Sequence[FindingReport], *, structured: bool) -> M
         if sum(len(text) for row in rows for text in row) > MAX_FINDINGS_CHARACTERS:
             rows.pop()
             break
-    return {"g": [list(row) for row in rows]}
+    return {"g": [list(row) for row in rows],
+            "c": [[number, item["Container"]["ID"], item["Container"]["Name"]]
+                  for number, item in enumerate(known[:len(rows)]) if "Container" in item]}
 
 
 def decode_findings(body: Mapping[str, object], host: str) -> list[FindingReport]:
     """Decode the findings of another host; raise `WireError` if they are invalid."""
-    if "g" in body:
-        return [_found(row, host) for row in expect_list(body["g"], "findings", most=MAX_FINDINGS)]
-    return [_found_as_text(row, host) for row in expect_list(body.get("f"), "findings", most=MAX_FINDINGS)]
+    if "g" not in body:
+        return [_found_as_text(row, host) for row in expect_list(body.get("f"), "findings", most=MAX_FINDINGS)]
+    found = [_found(row, host) for row in expect_list(body["g"], "findings", most=MAX_FINDINGS)]
+    for row in expect_list(body.get("c", []), "containers", most=len(found)):
+        number, ident, name = expect_list(row, "a container", size=3)
+        found[expect_int(number, "the index of a finding", high=len(found) - 1)]["Container"] = {
+            "ID": expect_str(ident, "a container id", most=MAX_TEXT), "Name": expect_str(name, "a name", most=MAX_TEXT)}
+    return found
 
 
 def _found(value: object, host: str) -> FindingReport:

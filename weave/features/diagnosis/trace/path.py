@@ -34,7 +34,7 @@ class Flow:
     resolves: bool = True
     """The source also resolves the name of the destination."""
     is_healthy: bool = False
-    """All probes have passed, so the trace skips tc filters, qdiscs and IPsec policies, which are slow to read."""
+    """All probes have passed, so the trace skips what is slow to read: firewalls, tc filters, qdiscs and IPsec."""
 
     @property
     def title(self) -> str:

@@ -7,7 +7,7 @@ from weave.api.egress import EgressReport
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.features.diagnosis.facts import HostNetwork, RouteLookup
 from weave.features.diagnosis.findings.host import route_to_host
-from weave.features.diagnosis.trace.endpoints import is_external
+from weave.features.diagnosis.trace.endpoints import egress_rule, is_external
 from weave.features.diagnosis.trace.path import TracePath, as_step
 
 NO_ROUTE = "Network is unreachable"
@@ -65,9 +65,7 @@ def _route(path: TracePath, lookup: RouteLookup) -> StepReport:
 
 def _egress_steps(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
     """Yield the steps that check IP forwarding from this host to an external address."""
-    egress = next((rule for rule in path.report.get("Egress", [])
-                   if any(client["Address"] == str(path.end.address) for client in rule["Clients"])), None)
-    if egress is not None:
+    if (egress := egress_rule(path.report, path.end)) is not None:
         yield _egress_ip_step(egress)
         return
     version = path.other.address.version

@@ -11,7 +11,7 @@ from dataclasses import replace
 from shlex import quote
 
 from weave.addresses import host_of, ip_network
-from weave.api.report import MODE_NONE, MODE_SLEEVE, PLAIN, SLEEVE_STARTS, LinkReport
+from weave.api.report import LARGE_VANISH, MODE_NONE, MODE_SLEEVE, PLAIN, SLEEVE_STARTS, LinkReport
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.features.diagnosis.facts import HostFacts, NamespaceState
 from weave.features.diagnosis.findings.containers import container_findings, owners_of
@@ -66,7 +66,7 @@ def _loss_causes(path: TracePath) -> Iterator[StepReport]:
             yield {**made, "Command": path.inside(made["Command"])} if found is kernel.container_loss_causes else made
 
 
-# -- the interface - ---------------------------------------------------------------------------------------------------
+# -- the interface ----------------------------------------------------------------------------------------------------
 
 def _host(path: TracePath) -> StepReport:
     bridge, address = path.report["Bridge"], path.end.address
@@ -109,7 +109,7 @@ def _wrong_inside(path: TracePath, inside: InsideState) -> Iterator[StepReport]:
                    "unless the MTU is intended, raise it", path.inside(f"ip link set {path.interface} mtu {mtu}"))
 
 
-# -- neighbour, FDB and link-------------------------------------------------------------------------------------------
+# -- neighbour, FDB and link ------------------------------------------------------------------------------------------
 
 def _static_neighbours(path: TracePath) -> Iterator[StepReport]:
     """Yield a step for each permanent neighbour entry of the sender that has a wrong MAC."""
@@ -165,7 +165,8 @@ def _link(path: TracePath, link: LinkReport | None) -> StepReport:
     quality = link["Quality"]
     if link["Mode"] == MODE_SLEEVE and (quality is None or quality["RTTms"] is None):
         return step("link", WARNING if link["Reason"].startswith(SLEEVE_STARTS) else BROKEN,
-                    *no_reply(link, path.report["Router"]["Port"]), seen=f"{_link_summary(link)}; {link['Reason']}")
+                    *no_reply(link, path.report["Router"]["Port"]),
+                    seen=link["Reason"].partition(f": {LARGE_VANISH}")[0])
     summary = f"{link['Mode']} {_link_summary(link)}" + (f"; {link['Reason']}" if link["Reason"] else "")
     if not any(peer["Name"] == link["Peer"] and peer["Reachable"] for peer in path.report["Router"]["Peers"]):
         return step("link", WARNING, f"the router of {host} cannot be reached; the existing data path stays in use: "
