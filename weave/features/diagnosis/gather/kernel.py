@@ -183,8 +183,8 @@ def _nft_ruleset() -> list[Json]:
     """List the tables of other programs. weave's own tables are large, and are not evaluated."""
     tables = [f"list {line};" for line in run("nft", "list", "tables").splitlines()
               if line.startswith("table ") and not line.split()[-1].startswith(WEAVE_PREFIX)]
-    try:
-        return tables and (_nft_objects(*tables) or _nft_objects("list ruleset"))  # a table may have just been removed
+    try:  # the first command fails if a table has just been removed, and in nft 1.0.6 for more than one table
+        return _nft_objects(*tables) or _nft_objects("list ruleset") if tables else []
     except ValueError:  # nft 1.0.6 corrupts its JSON at the flags of a table, so list only the contents of the tables
         commands = [f"list {kind} {item['family']} {item['table']} {item['name']};" for kind in ("chain", "set", "map")
                     for entry in _nft_objects(f"list {kind}s") if (item := entry.get(kind))]
