@@ -243,7 +243,7 @@ async def _drops_large(source: IPAddress, other: End, port: int, size: int) -> b
             return await is_syn_answered(source, other.address, port, payload)
         return False
 
-    return not await send(size) and await gather(send, (1, size)) == [True, False]
+    return not await send(size) and await gather(send, (2, size)) == [True, False]
 
 
 def _report(flow: Flow, ends: tuple[str, str], outcomes: Sequence[AttemptOutcome], hops: list[HopReport],

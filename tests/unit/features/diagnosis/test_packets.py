@@ -36,7 +36,7 @@ LOST = [
 def test_a_loss_is_located_whatever_its_cause(there: int, back: int, error: str) -> None:
     verdict = evaluate_probes("tcp/80", ENDS, ["", "", ""], None, hops(there, back), "h2")
     assert verdict["State"] == "broken"
-    assert f"tcp/80: {error} (no reply to 3 probes)" in verdict["Text"]
+    assert f"tcp/80: {error} (3 probes, no reply)" in verdict["Text"]
 
 
 @pytest.mark.parametrize(("seen", "far_host", "state"), [
@@ -64,7 +64,7 @@ def test_probes_from_the_lan_must_pass_the_owner(outcome: str, seen: list[HopRep
 
 @pytest.mark.parametrize(("there", "back", "error"), [
     (0, 0, "the packets were lost between the veth of web on h1 and the egress IP 192.0.2.60 on h2"),
-    (3, 0, "the packets left web through the egress IP 192.0.2.60 on h2, but no reply arrived"),
+    (3, 0, "the packets left web via the egress IP 192.0.2.60 on h2, and were not answered"),
     (3, 3, "the replies were lost between the egress IP 192.0.2.60 on h2 and the veth of web on h1")])
 def test_a_loss_is_located_before_or_after_the_egress_ip(there: int, back: int, error: str) -> None:
     seen: list[HopReport] = [hops(1, 0)[0],

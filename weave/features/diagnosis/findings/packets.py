@@ -5,7 +5,6 @@
 """
 
 import errno
-import os
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
@@ -18,6 +17,8 @@ from weave.features.diagnosis.findings.quality import milliseconds
 
 ANSWERS = frozenset({"answered", "refused"})
 """The outcomes that prove that a probe reached the destination."""
+UNREACHABLE = "Network is unreachable"
+"""The text of the error ENETUNREACH."""
 NO_ROUTE = "route"
 """The name of the step which reports that the sender has no route, so that no probe was sent."""
 _CHECK = "check `nft list ruleset`, `ip rule` and `ip route` in"
@@ -58,7 +59,7 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
                      f"{flow}: {sent - answered} of {sent} probes from {ends[0]} to {ends[1]} got no reply",
                      "to test all links and backends, run", "weave check")
     errors = Counter(outcome for outcome in outcomes if outcome)
-    if os.strerror(errno.ENETUNREACH) in errors and hops and not any(hop["There"] for hop in hops):
+    if UNREACHABLE in errors and hops and not any(hop["There"] for hop in hops):
         return step(NO_ROUTE, BROKEN, f"{flow}: {ends[0]} has no route to {ends[1]}", f"add a route in {ends[0]}")
     if errors:
         where, *fix = _rejected(errors.most_common(1)[0][0], ends, hops)
@@ -69,7 +70,7 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
         return _step(WARNING, f"{flow}: {sent} empty datagrams to {ends[1]} got neither a reply nor an error",
                      "test with the application's own client")
     lost = locate(ends, hops, far_host)
-    return _step(BROKEN, f"{flow}: {lost.where} (no reply to {sent} probes)", lost.remedy, lost.command)
+    return _step(BROKEN, f"{flow}: {lost.where} ({sent} probes, no reply)", lost.remedy, lost.command)
 
 
 def lan_fault(packets: PacketsReport, address: IPAddress, owner: str, *, is_overlay: bool) -> StepReport | None:
@@ -93,7 +94,7 @@ def large_fault(flow: str, ends: tuple[str, str], size: int) -> StepReport:
     """Return the verdict on a path on which connections open, but full-sized TCP segments are lost."""
     return _step(BROKEN, f"{flow}: connections from {ends[0]} to {ends[1]} open, but large packets are lost",
                 "check the MTU of the NICs and switches on the path, and firewall rules that match the packet length",
-                seen=f"a segment with 1 byte was answered, and segments with {size} bytes were not")
+                seen=f"a segment with 2 bytes was answered, and segments with {size} bytes were not")
 
 
 def unsent(title: str, flow: str, exc: Exception) -> StepReport:
@@ -126,9 +127,9 @@ def locate(ends: tuple[str, str], hops: Sequence[HopReport], far_host: str) -> L
     if last is None:
         return Lost("the packets did not pass any weave interface", f"{_CHECK} {ends[0]}")
     if not far_host and not last["Back"]:
-        through = f" through {_place(last)}" if len(hops) > 1 else ""
-        return Lost(f"the packets left {ends[0]}{through}, but no reply arrived", f"check that {ends[1]} is up and has "
-                    "a return route, and that no firewall on the path drops the packets")
+        through = f" via {_place(last)}" if len(hops) > 1 else ""
+        return Lost(f"the packets left {ends[0]}{through}, and were not answered", f"check that {ends[1]} is "
+                    "up and has a return route, and that no firewall on the path drops the packets")
     if far_host and last["Host"] != far_host:
         return Lost(f"the packets left {last['Host']}, and {far_host} did not report whether they arrived",
                     f"check {far_host} and the firewalls between the hosts")

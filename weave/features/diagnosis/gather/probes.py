@@ -21,8 +21,8 @@ ATTEMPTS, BALANCED_ATTEMPTS = 3, 8
 """A load-balanced address gets more probes, because each probe tests only one backend."""
 RESEND_S = 0.4
 _ECHO, _TCP = Struct("!BBHHH"), Struct("!HHIIHHHH")
-_SYN = 0x5002
-"""The data offset and the flags of a SYN without options."""
+_SYN, _RST = 0x5002, 0x5004
+"""The data offset and the flags of TCP segments without options."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ def open_attempts(protocol: str, destination: IPAddress, port: int, source: IPAd
 async def is_syn_answered(source: IPAddress, destination: IPAddress, port: int, size: int) -> bool:
     """Send a SYN with `size` bytes of padding from the LAN until it is answered. The caller sets the deadline.
 
-    The kernel resets the half-open connection, so the server process never receives the padding (RFC 9293, 3.5).
+    The handshake ends with a reset, so the server process never receives the padding (RFC 9293, 3.5).
     """
     family = socket.AF_INET if source.version == 4 else socket.AF_INET6
     with socket.socket(family) as reserved, trio.socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
@@ -107,15 +107,21 @@ async def is_syn_answered(source: IPAddress, destination: IPAddress, port: int, 
         raw.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, LAN_PROBE)
         await raw.bind((str(source), 0))
         await raw.connect((str(destination), 0))
-        segment = _TCP.pack(reserved.getsockname()[1], port, randbelow(1 << 32), 0, _SYN, 0xFFFF, 0, 0) + bytes(size)
-        pseudo = source.packed + destination.packed + socket.IPPROTO_TCP.to_bytes(2) + len(segment).to_bytes(2)
+        mark, sequence = reserved.getsockname()[1], randbelow(1 << 31)
+
+        async def send(flags: int, number: int, padding: int) -> None:
+            segment = _TCP.pack(mark, port, number, 0, flags, 0xFFFF, 0, 0) + bytes(padding & ~1)  # whole 16-bit words
+            pseudo = source.packed + destination.packed + socket.IPPROTO_TCP.to_bytes(2) + len(segment).to_bytes(2)
+            await raw.send(with_checksum(segment, at=16, pseudo=pseudo))
+
         with suppress(OSError):  # an ICMP error, such as "packet too big", is an answer too
             while True:
-                await raw.send(with_checksum(segment, at=16, pseudo=pseudo))
+                await send(_SYN, sequence, size)
                 with trio.move_on_after(RESEND_S):
-                    while _body(await raw.recv(64), source.version)[:4] != segment[2:4] + segment[:2]:
+                    while _body(await raw.recv(64), source.version)[:4] != port.to_bytes(2) + mark.to_bytes(2):
                         pass
                     break
+            await send(_RST, sequence + 1, 0)
         return True
 
 

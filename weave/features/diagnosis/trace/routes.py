@@ -7,10 +7,9 @@ from weave.api.egress import EgressReport
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.features.diagnosis.facts import HostNetwork, RouteLookup
 from weave.features.diagnosis.findings.host import route_to_host
+from weave.features.diagnosis.findings.packets import UNREACHABLE
 from weave.features.diagnosis.trace.endpoints import egress_rule, is_external
 from weave.features.diagnosis.trace.path import TracePath, as_step
-
-NO_ROUTE = "Network is unreachable"
 
 
 def route_steps(path: TracePath) -> Iterator[StepReport]:
@@ -43,7 +42,7 @@ def _route(path: TracePath, lookup: RouteLookup) -> StepReport:
                     "container's gateway host with --route-subnets")
     match = f" ipproto {flow.protocol} dport {flow.port}" if flow.port and not flow.is_back else ""
     command = path.inside(f"ip route get {address}{match}")
-    if not lookup.device and not (is_on_link or path.end.is_host) and lookup.error == NO_ROUTE:
+    if not lookup.device and not (is_on_link or path.end.is_host) and lookup.error == UNREACHABLE:
         gateway = next((item for item in path.bridge_addresses if item in (path.end.network or ())), "BRIDGE_IP")
         return step("route", BROKEN, f"{title} has no route to the external address {address}",
                     "run `weave expose` on the host, and add a default route, as `weave attach --default-route` does",
