@@ -2,8 +2,8 @@
 
     request  map {"q": request ID, ...}     response  map {"a": request ID, ...}
 
-The caller defines the other keys. A router handles at most `MAX_CONCURRENT` requests at a time and queues `MAX_QUEUED`
-more. It drops and counts further requests, whose senders time out.
+The caller defines the other keys. By default, a router handles at most `MAX_CONCURRENT` requests at a time and queues
+`MAX_QUEUED` more. It drops and counts further requests, whose senders time out.
 """
 
 import logging
@@ -64,14 +64,15 @@ async def call_all(hosts: Mapping[str, PeerName], call: Callable[[PeerName, str]
 class RpcChannel:
     """Sends and handles the requests of one message kind."""
 
-    def __init__(self, mesh: MeshService, kind: str, handler: Handler) -> None:
+    def __init__(self, mesh: MeshService, kind: str, handler: Handler, concurrency: int = MAX_CONCURRENT) -> None:
         self.refused: Counter[str] = Counter()
         self._mesh = mesh
         self._kind = kind
         self._handler = handler
+        self._concurrency = concurrency
         self._number = 0
         self._pending: dict[tuple[PeerName, int], trio.MemorySendChannel[Body]] = {}
-        self._send, self._receive = trio.open_memory_channel[tuple[PeerName, Body]](MAX_QUEUED)
+        self._send, self._receive = trio.open_memory_channel[tuple[PeerName, Body]](max(MAX_QUEUED, concurrency))
 
     async def call(self, peer: PeerName, request: Mapping[str, Plain]) -> Body:
         """Send a request to a peer and return the response. The caller sets the timeout."""
@@ -103,7 +104,7 @@ class RpcChannel:
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle the requests of other routers until cancelled."""
-        slots = trio.Semaphore(MAX_CONCURRENT)
+        slots = trio.Semaphore(self._concurrency)
         async with trio.open_nursery() as nursery:
             task_status.started()
             async for peer, request in self._receive:

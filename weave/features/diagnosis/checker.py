@@ -42,7 +42,7 @@ from weave.features.diagnosis.findings.verdict import in_order, without_harmless
 from weave.features.diagnosis.host_check import HostChecker
 from weave.features.diagnosis.lan_check import LanPaths
 from weave.features.diagnosis.link_quality import is_changing
-from weave.features.diagnosis.path_check import MAX_SERVICES, Paths
+from weave.features.diagnosis.path_check import MAX_PROBES, MAX_SERVICES, Paths
 from weave.features.diagnosis.prober import Captures, Prober
 from weave.features.diagnosis.retraction import Retractor
 from weave.features.diagnosis.trace.endpoints import (
@@ -97,7 +97,7 @@ class Checker:
     def __init__(self, settings: Settings, *, mesh: MeshService, reader: KernelReader, tracer: Tracer,
                  report: Callable[[], Report], host_checker: HostChecker, tunnels: Sequence[str], flows: Flows,
                  parts: Parts, policy: PolicyController) -> None:
-        self.calls = RpcChannel(mesh, CHECK, self._respond)
+        self.calls = RpcChannel(mesh, CHECK, self._respond, 3 * MAX_PROBES)
         self.captures = Captures(reader, report, tunnels)
         prober = Prober(mesh, self.calls, reader, self.captures)
         self._paths = Paths(tracer, prober, reader, self.calls, report, parts)

@@ -147,7 +147,7 @@ def _names_and_quality(path: PathReport, near: str, causes: Sequence[FindingRepo
     for step in path["Names"]:
         item = _finding(step, near)
         if item is not None and not (is_isolated and item["Subject"] == "names"):
-            yield item
+            yield {**item, "State": WARNING} if item["Subject"] == "router" and passes(path) else item
 
 
 def _explain(causes: Sequence[FindingReport], symptom: FindingReport) -> bool:

@@ -17,7 +17,7 @@ from weave.api.check import PacketsReport, PathReport, read_finding
 from weave.api.report import Report
 from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport, TraceReport, step
 from weave.controllers.part import Parts
-from weave.controllers.rpc import MAX_CONCURRENT, Body, RpcChannel
+from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
 from weave.features.diagnosis.conclusion import QUALITY, is_answered, is_denial
 from weave.features.diagnosis.findings.names import DnsResponse, ResolvConf, candidates, file_steps, names_steps
@@ -50,6 +50,8 @@ TIMEOUT_S = 10.0
 """The timeout for the source's router, which waits for probes, probe bursts and DNS servers."""
 PORTS_S = 3.0
 """The timeout for the destination's router to list open ports. After the timeout, default ports are probed."""
+MAX_PROBES = 16
+"""The number of flows that are probed at a time. A lost probe occupies its slot until the timeout."""
 MAX_SERVICES = 4
 """The maximum number of ports that are probed."""
 
@@ -60,8 +62,7 @@ class Paths:
     def __init__(self, tracer: Tracer, prober: Prober, reader: KernelReader, calls: RpcChannel,
                  report: Callable[[], Report], parts: Parts) -> None:
         self._parts = parts
-        self.slots = trio.CapacityLimiter(MAX_CONCURRENT)
-        """Limits the concurrent probes to the number of requests that another router handles at a time."""
+        self.slots = trio.CapacityLimiter(MAX_PROBES)
         self._tracer = tracer
         self._prober = prober
         self._reader = reader

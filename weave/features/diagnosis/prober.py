@@ -41,7 +41,7 @@ RPC_TIMEOUT_S = 1.0
 """The timeout for the remote router to start its capture. After the timeout, only this host counts probes."""
 CAPTURE_S = 5.0
 """The maximum duration of a capture for another router."""
-MAX_CAPTURES = 32
+MAX_CAPTURES = 48
 MAX_MARKS = 8
 MAX_PLACES = 8
 TRANSPORTS = ("tcp", "udp", "icmp")

@@ -28,6 +28,26 @@ from weave.names import PeerName
 from weave.net import Datapath, DatapathConfig
 from weave.net.model import DIRECT_DEVICE
 
+REPORT_AGE_S = 0.5
+
+
+class RecentReport:
+    """Reuses the router's report for `REPORT_AGE_S`. A check needs it dozens of times, and it is slow to build."""
+
+    def __init__(self, build: Callable[[], Report]) -> None:
+        self._build = build
+        self._latest: tuple[float, Report] | None = None
+
+    def __call__(self) -> Report:
+        """Return a recent report, which the caller must not change."""
+        if self._latest is None or trio.current_time() - self._latest[0] > REPORT_AGE_S:
+            self._latest = trio.current_time(), self._build()
+        return self._latest[1]
+
+    def expire(self) -> None:
+        """Discard the report, so that a command sees the effects of the previous command."""
+        self._latest = None
+
 
 class DiagnosisService:
     """Owns the checker and the tracer, which query the kernel, weave-npc and other routers."""
@@ -36,7 +56,7 @@ class DiagnosisService:
                  report: Callable[[], Report], is_gateway: Callable[[], bool], flows: Flows,
                  extras: Callable[[], Iterable[ExtraAttachment]], parts: Parts) -> None:
         self._extras = extras
-        self._report = report
+        self._report = report = RecentReport(report)
         reader = KernelReader(datapath, containers, report, routes_subnets=settings.route_subnets,
                               vxlan_port=settings.vxlan_port, is_guarded=not settings.no_source_guard,
                               sleeve_socket=settings.sleeve_socket)
@@ -62,6 +82,7 @@ class DiagnosisService:
 
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
         """Compare the desired and the actual state on the path between two endpoints."""
+        self._report.expire()
         refuse_extra(self._extras(), (source, destination))
         flow = backend_flow(self._report(), destination, read_flow(port))
         return await self.tracer.trace(source, destination, flow)
@@ -69,6 +90,7 @@ class DiagnosisService:
     async def check(self, source: str | None, destination: str | None, port: str | None, *,
                     repair: bool = True) -> CheckReport:
         """Check all hosts, or the path between two endpoints."""
+        self._report.expire()
         if source is None and destination is None:
             return await self.checker.everywhere()
         if source is None or destination is None:

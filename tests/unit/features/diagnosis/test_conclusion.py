@@ -101,6 +101,11 @@ def test_the_probe_of_a_vip_reports_faults_but_no_denials() -> None:
         [], ["broken"], ["doubt"]]
 
 
+def test_a_slow_router_does_not_break_a_path_whose_ports_work() -> None:
+    slow = step("router", "broken", "no probe was sent: the router of h1 does not respond")
+    assert [outcome(path(*packets, names=(slow,)))[0] for packets in ([OPEN], [])] == ["doubt", "broken"]
+
+
 def test_a_repair_is_no_finding() -> None:
     assert outcome(path(OPEN, cause=step("repaired", "ok", "firewall: until 9 s ago, a rule dropped")))[2] == []
 

@@ -60,7 +60,8 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
                      "to test all links and backends, run", "weave check")
     errors = Counter(outcome for outcome in outcomes if outcome)
     if UNREACHABLE in errors and hops and not any(hop["There"] for hop in hops):
-        return step(NO_ROUTE, BROKEN, f"{flow}: {ends[0]} has no route to {ends[1]}", f"add a route in {ends[0]}")
+        return step(NO_ROUTE, BROKEN, f"{flow}: {ends[0]} has no route to {ends[1]}",
+                    f"add a route in {ends[0]}, such as the default route that `weave attach --default-route` sets")
     if errors:
         where, *fix = _rejected(errors.most_common(1)[0][0], ends, hops)
         return _step(BROKEN, f"{flow}: {where}", *fix)

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from itertools import product
 from struct import Struct
 
+import trio
+
 from weave.addresses import IPAddress
 
 ETH_P_ALL = 3
@@ -60,9 +62,8 @@ class PacketCounter:
         return [Count(place, *self._seen(sniffer)) for place, sniffer in self._sockets.items()]
 
     def close(self) -> None:
-        """Stop counting."""
-        for sniffer in self._sockets.values():
-            sniffer.close()
+        """Stop counting. Closing a packet socket blocks for an RCU grace period, so a thread closes the sockets."""
+        trio.lowlevel.start_thread_soon(lambda: [item.close() for item in self._sockets.values()], lambda _: None)
 
     def _seen(self, sniffer: socket.socket) -> tuple[int, int]:
         seen: set[tuple[int, bool] | None] = set()
