@@ -253,8 +253,6 @@ class Checker:
         async def check_network() -> None:
             settings[host] = await self._host_checker.settings(report)
             arp_replies.update(await self._host_checker.neighbours(report))
-            with trio.move_on_after(FLOWS_S):
-                local.extend(denials(await self._flows(FlowQuery(denied=True))))
 
         targets = [peer for peer in self._mesh.core.peers() if peer.reachable and not peer.is_self]
         titles = titled({peer.name: peer.nickname for peer in targets})
@@ -265,6 +263,8 @@ class Checker:
             responses, missing = await call_all({titles[peer.name]: peer.name for peer in targets
                                                  if CHECKS_FEATURE in peer.features}, self._query_host, TIMEOUT_S
                                                 + EXTRA_TIMEOUT_S)
+        with trio.move_on_after(FLOWS_S):  # last, when the denied probes of this check have been retracted
+            local.extend(denials(await self._flows(FlowQuery(denied=True))))
         silent, responses = sorted(missing), dict(sorted(responses.items()))
         remote_settings = {name: response.settings for name, response in responses.items()}
         found = [*local, *(item for response in responses.values() for item in response.findings

@@ -102,8 +102,9 @@ class LanPaths:
         flow = replace(flow, is_back=True, port=(server and server.target(flow.protocol, flow.port)) or flow.port)
 
         async def follow(end: End) -> DirectionReport:
-            sees_client = end.is_host or (server and server.is_external and end.address not in server.masqueraded)
-            seen = None if sees_client else bridge_of(report, ingress.host or end.host, end)
+            # Policy sees the client on the host at which the connection enters, even if that host masquerades it.
+            is_masqueraded = server and end.address in server.masqueraded and ingress.host not in ("", end.host)
+            seen = bridge_of(report, ingress.host, end) if is_masqueraded else None
             found = await self._tracer.direction(report, end, seen or source, flow)
             relevant = {"firewall"} if end is ingress and end.is_host else BACKEND_STEPS
             return {**found, "Steps": [item for item in found["Steps"] if item["Step"] in relevant]}

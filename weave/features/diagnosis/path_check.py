@@ -25,6 +25,7 @@ from weave.features.diagnosis.findings.packets import unsent
 from weave.features.diagnosis.findings.quality import defects
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.prober import Prober
+from weave.features.diagnosis.recent import Recent
 from weave.features.diagnosis.trace.endpoints import End, at_address
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import (
@@ -61,7 +62,7 @@ class Paths:
 
     def __init__(self, tracer: Tracer, prober: Prober, reader: KernelReader, calls: RpcChannel,
                  report: Callable[[], Report], parts: Parts) -> None:
-        self._parts = parts
+        self._parts, self._servers = parts, Recent(parts.virtual_servers)
         self.slots = trio.CapacityLimiter(MAX_PROBES)
         self._tracer = tracer
         self._prober = prober
@@ -191,7 +192,7 @@ class Paths:
     def destination(self, report: Report, request: TraceRequest) -> End:
         """Return the destination of another router's request, which may be a service IP or a VIP."""
         return replace(at_address(report, request.destination, request.args[1]), server=next(
-            (item for item in self._parts.virtual_servers() if item.address == request.destination), None))
+            (item for item in self._servers() if item.address == request.destination), None))
 
     # -- names --------------------------------------------------------------------------------------------------------
 

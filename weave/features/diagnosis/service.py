@@ -19,6 +19,7 @@ from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import LocalError
 from weave.features.diagnosis.checker import Checker, Flows
 from weave.features.diagnosis.host_check import HostChecker
+from weave.features.diagnosis.recent import Recent
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.path import backend_flow, read_flow
 from weave.features.diagnosis.trace.policy import PolicyController
@@ -28,26 +29,6 @@ from weave.names import PeerName
 from weave.net import Datapath, DatapathConfig
 from weave.net.model import DIRECT_DEVICE
 
-REPORT_AGE_S = 0.5
-
-
-class RecentReport:
-    """Reuses the router's report for `REPORT_AGE_S`. A check needs it dozens of times, and it is slow to build."""
-
-    def __init__(self, build: Callable[[], Report]) -> None:
-        self._build = build
-        self._latest: tuple[float, Report] | None = None
-
-    def __call__(self) -> Report:
-        """Return a recent report, which the caller must not change."""
-        if self._latest is None or trio.current_time() - self._latest[0] > REPORT_AGE_S:
-            self._latest = trio.current_time(), self._build()
-        return self._latest[1]
-
-    def expire(self) -> None:
-        """Discard the report, so that a command sees the effects of the previous command."""
-        self._latest = None
-
 
 class DiagnosisService:
     """Owns the checker and the tracer, which query the kernel, weave-npc and other routers."""
@@ -56,7 +37,7 @@ class DiagnosisService:
                  report: Callable[[], Report], is_gateway: Callable[[], bool], flows: Flows,
                  extras: Callable[[], Iterable[ExtraAttachment]], parts: Parts) -> None:
         self._extras = extras
-        self._report = report = RecentReport(report)
+        self._report = report = Recent(report)
         reader = KernelReader(datapath, containers, report, routes_subnets=settings.route_subnets,
                               vxlan_port=settings.vxlan_port, is_guarded=not settings.no_source_guard,
                               sleeve_socket=settings.sleeve_socket)

@@ -1,0 +1,27 @@
+"""Cache a value that is slow to build, such as the router's report, which one check needs dozens of times."""
+
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+import trio
+
+MAX_AGE_S = 0.5
+T = TypeVar("T")
+
+
+class Recent(Generic[T]):
+    """Reuses the result of a function for `MAX_AGE_S`."""
+
+    def __init__(self, build: Callable[[], T]) -> None:
+        self._build = build
+        self._latest: tuple[float, T] | None = None
+
+    def __call__(self) -> T:
+        """Return a recent result, which the caller must not change."""
+        if self._latest is None or trio.current_time() - self._latest[0] > MAX_AGE_S:
+            self._latest = trio.current_time(), self._build()
+        return self._latest[1]
+
+    def expire(self) -> None:
+        """Discard the result, so that a command sees the effects of the previous command."""
+        self._latest = None
