@@ -9,6 +9,8 @@ from weave.errors import LocalError
 
 MAX_NAMED_HOSTS = 32
 MAX_NICKNAME_CHARACTERS = 253
+IN_USE = "the address is used by"
+"""The start of the reason of a host that has detected an address conflict. The MAC of the other machine follows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,8 +106,16 @@ def host_reasons(report: VipReport) -> str:
 
 def ownerless_warnings(vips: Iterable[VipReport]) -> list[str]:
     """Return a warning for each VIP that no host can own or advertise, with the reason of each host."""
-    return [f"no host is eligible to own the VIP {vip['Address']} ({host_reasons(vip)})" for vip in vips
+    return [f"no host is eligible to own the VIP {vip['Address']}{_why_ownerless(vip)}" for vip in vips
             if all(host["State"] in ("cannot", "unreachable") for host in vip["Hosts"])]
+
+
+def _why_ownerless(vip: VipReport) -> str:
+    """Return the address conflict with its fix if all hosts report the same conflict, or else each host's reason."""
+    reasons = {host["Reason"] for host in vip["Hosts"]}
+    if len(reasons) == 1 and (reason := reasons.pop()).startswith(IN_USE):
+        return f": {reason} (address conflict); remove the address from that machine, or choose another address"
+    return f" ({host_reasons(vip)})"
 
 
 def request_warnings(vips: Sequence[VipReport]) -> list[str]:

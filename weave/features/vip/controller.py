@@ -20,7 +20,7 @@ import trio
 from weave.addresses import IPAddress
 from weave.api.errors import Conflict
 from weave.api.samples import Metric, Sample, SampleKind
-from weave.api.vip import VipReport, invalid_vip, ownerless_warnings
+from weave.api.vip import IN_USE, VipReport, invalid_vip, ownerless_warnings
 from weave.config.settings import Settings
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.part import Part
@@ -441,7 +441,7 @@ class VipController:
 
     def _record_conflict(self, vip: IPAddress, mac: str) -> None:
         log.warning("address conflict: another machine on the LAN is using a VIP", extra=fields(address=vip, mac=mac))
-        self._backoffs[vip] = f"the address is used by {mac}", mac, trio.current_time() + BACKOFF_S
+        self._backoffs[vip] = f"{IN_USE} {mac}", mac, trio.current_time() + BACKOFF_S
         self._election.trigger()
 
     async def _renew(self) -> None:
