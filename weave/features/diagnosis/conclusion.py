@@ -49,7 +49,9 @@ def path_report(paths: Sequence[PathReport]) -> CheckReport:
         findings.insert(0, finding(BROKEN, PACKETS, near, "no probe was answered, and the cause is unknown",
                                    "for more detail, run `weave check` without arguments, and `weave trace`"))
     hosts = sorted({direction["NickName"] for path in paths for direction in path["Trace"][DIRECTIONS]})
-    verb = "reaches" if any(item["Verdict"]["State"] == "ok" for item in paths[0]["Packets"]) else "may reach"
+    is_certain = any(item["Verdict"]["State"] == "ok" for item in paths[0]["Packets"]) and (
+        paths[0]["Trace"]["From"]["Peer"] or all(item["Subject"] != "router" for item in findings))
+    verb = "reaches" if is_certain else "may reach"  # a silent router cannot evaluate policy for an external client
     summary = f"{source} does not reach {', '.join(lost)}" if lost else f"{source} {verb} {', '.join(reached)}"
     report = conclude(findings, hosts=hosts, silent=(), summary=summary, paths=paths)
     if report["Verdict"]["State"] == BROKEN:

@@ -87,13 +87,14 @@ class LanPaths:
             found = await self._trace(source, dst, ingress, backends, flow)
             return {**path["Trace"], DIRECTIONS: [path["Trace"][DIRECTIONS][0], *found]}
 
-        for flow in flows if is_named else ():
+        for flow in (replace(item, is_healthy=True) for item in flows if is_named):  # only policy matters here
             if is_denied(await trace(flow)):
                 results[flow.title]["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: policy denies {client.title}")
             elif not is_answered(results[flow.title]) and is_denied(await trace(flow, sender)):
                 results[flow.title]["Verdict"] = step(PACKETS, WARNING, f"{flow.title}: policy allows {client.title}, "
                                                       f"but not the probes from {sender.title}", "test from the client")
-        return await self._paths.explain(sender, dst, flows, trace, path)
+        return await self._paths.explain(sender, dst, flows, lambda flow: trace(
+            replace(flow, is_healthy=flow.is_healthy and not is_named)), path)  # a firewall may drop only the client
 
     async def _trace(self, source: End, dst: End, ingress: End, backends: Sequence[End],
                      flow: Flow) -> list[DirectionReport]:

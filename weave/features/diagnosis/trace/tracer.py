@@ -11,7 +11,7 @@ import trio
 from weave.addresses import IPAddress, ip_interface
 from weave.api.report import Report
 from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, StepReport, TraceReport, step
-from weave.controllers.rpc import TRACE, Body, RpcChannel
+from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.features.diagnosis.findings.network import UNRESPONSIVE, UNRESPONSIVE_FIX
 from weave.features.diagnosis.trace.endpoints import End, at_address, find_ends
@@ -42,7 +42,7 @@ class Tracer:
 
     def __init__(self, *, mesh: MeshService, reader: KernelReader, policy: PolicyController,
                  report: Callable[[], Report]) -> None:
-        self.calls = RpcChannel(mesh, TRACE, self._respond)
+        self.calls = RpcChannel(mesh, TRACE, self._respond, 2 * MAX_CONCURRENT)
         self._mesh = mesh
         self._reader = reader
         self._policy = policy
