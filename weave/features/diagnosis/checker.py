@@ -44,6 +44,7 @@ from weave.features.diagnosis.lan_check import LanPaths
 from weave.features.diagnosis.link_quality import is_changing
 from weave.features.diagnosis.path_check import MAX_PROBES, MAX_SERVICES, Paths
 from weave.features.diagnosis.prober import Captures, Prober
+from weave.features.diagnosis.recent import Recent
 from weave.features.diagnosis.retraction import Retractor
 from weave.features.diagnosis.trace.endpoints import (
     End,
@@ -95,7 +96,7 @@ class Checker:
     """Runs checks for the local API and for other routers."""
 
     def __init__(self, settings: Settings, *, mesh: MeshService, reader: KernelReader, tracer: Tracer,
-                 report: Callable[[], Report], host_checker: HostChecker, tunnels: Sequence[str], flows: Flows,
+                 report: Recent[Report], host_checker: HostChecker, tunnels: Sequence[str], flows: Flows,
                  parts: Parts, policy: PolicyController) -> None:
         self.calls = RpcChannel(mesh, CHECK, self._respond, 3 * MAX_PROBES)
         self.captures = Captures(reader, report, tunnels)
@@ -299,6 +300,8 @@ class Checker:
                 "i": encode_settings(await self._host_checker.settings(report))}
 
     async def _respond(self, request: Body) -> Mapping[str, Plain]:
+        if request.get("o") in ("host", "ports"):  # the first request of a check
+            self._report.expire()
         match request.get("o"):
             case "host":
                 return await self._host_response(request)

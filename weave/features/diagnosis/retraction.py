@@ -22,6 +22,8 @@ from weave.names import PeerName
 from weave.system.concurrency import gather
 from weave.wire import Plain, WireError, expect_int, expect_list
 
+TRANSIT_S = 0.5
+"""Added to the duration, for the time that the request needs to reach weave-npc."""
 MAX_DESTINATIONS = 256
 MAX_DURATION_MS = 120_000
 
@@ -39,7 +41,7 @@ class Retractor:
         source = ip_address(paths[0]["Trace"]["From"]["Address"])
         targets = [dst.address, *(dst.server.backends if dst.server else ())][:MAX_DESTINATIONS]
         request: Mapping[str, Plain] = {"o": "retract", "f": source.packed, "t": [item.packed for item in targets],
-                                        "m": int(1000 * (trio.current_time() - started))}
+                                        "m": int(1000 * (trio.current_time() - started + TRANSIT_S))}
         rows = filter(None, (at_address(report, address).endpoint for address in (source, *targets)))
 
         async def send(peer: str) -> None:

@@ -3,7 +3,7 @@
 A router responds only for endpoints on its host. It reveals nothing that `weave trace` on that host does not show.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 
 import trio
@@ -14,6 +14,7 @@ from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, StepRe
 from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.features.diagnosis.findings.network import UNRESPONSIVE, UNRESPONSIVE_FIX
+from weave.features.diagnosis.recent import Recent
 from weave.features.diagnosis.trace.endpoints import End, at_address, find_ends
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import (
@@ -41,7 +42,7 @@ class Tracer:
     """Checks the settings on the path between two endpoints, on both hosts."""
 
     def __init__(self, *, mesh: MeshService, reader: KernelReader, policy: PolicyController,
-                 report: Callable[[], Report]) -> None:
+                 report: Recent[Report]) -> None:
         self.calls = RpcChannel(mesh, TRACE, self._respond, 2 * MAX_CONCURRENT)
         self._mesh = mesh
         self._reader = reader
@@ -98,6 +99,7 @@ class Tracer:
         return [step("router", WARNING, UNRESPONSIVE.format(nickname), UNRESPONSIVE_FIX, "weave check")]
 
     async def _respond(self, request: Body) -> Mapping[str, Plain]:
+        self._report.expire()
         decoded, report = decode_request(request), self._report()
         end = at_address(report, decoded.source, decoded.args[0])
         other = at_address(report, decoded.destination, decoded.args[1])
