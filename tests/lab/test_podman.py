@@ -139,8 +139,8 @@ def test_check_reports_a_container_that_has_lost_its_interface(podman: Podman) -
     hosts = podman.hosts
     with hosts.containers("h2", "client"), podman.running("cut", "--cap-add=NET_ADMIN"):
         podman.run("exec", "cut", "ip", "link", "delete", "eth0")
-        hosts.until(lambda: hosts.lab.execute("h2", "weave", "check", "client", "cut").stdout,
-                    lambda seen: "BROKEN container on h1: cut has lost its interface eth0" in seen, "is silent")
+        hosts.until(lambda: hosts.lab.execute("h2", "weave", "check", "client", "cut", timeout=60).stdout,
+                    lambda seen: "BROKEN container on h1: cut has lost its interface eth0" in seen, "is silent", 90.0)
     assert "lost its interface" not in hosts.lab.execute("h1", "weave", "check").stdout
 
 

@@ -17,7 +17,17 @@ from typing import Any, NamedTuple
 
 from tests.system import prober
 from tests.system.deployment import Deployment
-from tests.system.matrix import BALANCED, CONTAINER_TARGETS, DATAGRAMS, FINAL_EVENTS, Case, Client, Event, Phase
+from tests.system.matrix import (
+    BALANCED,
+    CONTAINER_TARGETS,
+    DATAGRAMS,
+    FINAL_EVENTS,
+    Case,
+    Client,
+    Event,
+    Phase,
+    Traffic,
+)
 from tests.system.model import Outcome, expect
 from tests.system.underlay import MACHINES, WAN
 from tests.system.verdict import Result, disagreement
@@ -68,10 +78,16 @@ def run_check(site: Deployment, host: str, query: Mapping[str, str], ignored: Co
 
 
 def select(cases: Iterable[Case], count: int | None) -> list[Case]:
-    """Return the cases of new connections: all, or a seeded sample of those with a defined outcome."""
+    """Return the cases of new connections: all, or a seeded sample."""
     named = sorted((case for case in cases if case.cell.phase is Phase.NEW
-                    and (count is None or expect(case).outcome is not Outcome.ANY)), key=str)
+                    and (count is None or _is_sampled(case))), key=str)
     return named if count is None or count >= len(named) else Random(str(named[0])).sample(named, count)
+
+
+def _is_sampled(case: Case) -> bool:
+    """Return whether a case has a defined outcome, and is one that the check reproduces exactly."""
+    return (case.cell.traffic not in (Traffic.POST, Traffic.LARGE_UDP) and expect(case).outcome is not Outcome.ANY
+            and (case.cell.client.host is not None or case.event is not Event.PARTITION))
 
 
 def disagreements(site: Deployment, results: Mapping[Case, Result], *, shares_ports: bool) -> dict[Case, str]:

@@ -136,6 +136,9 @@ class Checker:
         pairs = [(src, dst) for src, dst in pairs if dst.server is None or dst.server.backends
                  or (dst.server.ports and dst.address.version == pairs[0][1].address.version)] or pairs
         found = await self._settled(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
+        gone = [arg for arg in (source, destination) if is_known(report, arg) and not is_known(self._report(), arg)]
+        if gone and (lost := await self._lost_containers(gone)) is not None:
+            return lost
         is_open = all(passes(path) or is_partly_open(path) for path in found["Paths"])
         return tolerate_denials(found) if is_open and not flow.is_chosen else found
 
@@ -237,7 +240,7 @@ class Checker:
             query = FlowQuery(source=str(src.address), destination=str(dst.address))
             used = {(row["Protocol"], row["Port"]) for row in await self._flows(query)
                     if row["Verdict"] != "denied" and row["Protocol"] == "tcp"}
-            return [Flow(protocol, port) for protocol, port in sorted(used)[:MAX_SERVICES]]
+            return [Flow(protocol, port, is_chosen=True) for protocol, port in sorted(used)[:MAX_SERVICES]]
         return []
 
     async def everywhere(self) -> CheckReport:

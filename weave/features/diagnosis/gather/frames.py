@@ -7,7 +7,7 @@ have changed the other address. A BPF filter matches the ports, so that other tr
 import ctypes
 import socket
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from itertools import product
 from struct import Struct
@@ -63,7 +63,10 @@ class PacketCounter:
 
     def close(self) -> None:
         """Stop counting. Closing a packet socket blocks for an RCU grace period, so a thread closes the sockets."""
-        trio.lowlevel.start_thread_soon(lambda: [item.close() for item in self._sockets.values()], lambda _: None)
+        stack = ExitStack()
+        for sniffer in self._sockets.values():
+            stack.enter_context(sniffer)
+        trio.lowlevel.start_thread_soon(stack.close, lambda _: None)
 
     def _seen(self, sniffer: socket.socket) -> tuple[int, int]:
         seen: set[tuple[int, bool] | None] = set()
