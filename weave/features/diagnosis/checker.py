@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import trio
 
+from weave.addresses import is_address
 from weave.api.check import CheckReport, FindingReport, PathReport, conclude, read_finding
 from weave.api.errors import NotFound
 from weave.api.flows import FlowQuery, FlowReport
@@ -22,6 +23,7 @@ from weave.api.trace import BROKEN, DIRECTIONS
 from weave.config.settings import Settings
 from weave.controllers.part import Parts
 from weave.controllers.rpc import CHECK, CHECKS_FEATURE, Body, RpcChannel, call_all
+from weave.errors import LocalError
 from weave.features.diagnosis.bundles import Bundles
 from weave.features.diagnosis.conclusion import (
     failed_flows,
@@ -44,9 +46,9 @@ from weave.features.diagnosis.lan_check import LanPaths
 from weave.features.diagnosis.link_quality import is_changing
 from weave.features.diagnosis.path_check import MAX_PROBES, MAX_SERVICES, Paths
 from weave.features.diagnosis.prober import Captures, Prober
-from weave.features.diagnosis.recent import Recent
 from weave.features.diagnosis.retraction import Retractor
 from weave.features.diagnosis.trace.endpoints import (
+    LAN,
     End,
     at_address,
     find_ends,
@@ -65,6 +67,7 @@ from weave.features.diagnosis.vip_check import probe_findings
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.system.concurrency import gather
+from weave.system.recent import Recent
 from weave.wire import Plain, WireError
 
 TIMEOUT_S = 6.0
@@ -120,11 +123,12 @@ class Checker:
         except NotFound as exc:
             not_found = exc
         if not_found is not None:
-            unknown = [arg for arg in (source, destination) if not is_known(report, arg)]
+            unknown = [arg for arg in (source, destination) if arg != LAN and not is_known(report, arg)]
             lost = await self._lost_containers(unknown)
             if lost is not None:
                 return lost
-            if "." not in destination or source in unknown or is_registered_here(report, destination):
+            if "." not in destination or is_address(destination) or source in unknown or (
+                    is_registered_here(report, destination)):
                 raise not_found
             resolved = await self._resolve_external(report, source, destination)
             if isinstance(resolved, dict):
@@ -137,22 +141,30 @@ class Checker:
                  or (dst.server.ports and dst.address.version == pairs[0][1].address.version)] or pairs
         found = await self._settled(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
         gone = [arg for arg in (source, destination) if is_known(report, arg) and not is_known(self._report(), arg)]
-        if gone and (lost := await self._lost_containers(gone)) is not None:
+        if (lost := await self._lost_containers(gone)) is not None:
             return lost
         is_open = all(passes(path) or is_partly_open(path) for path in found["Paths"])
         return tolerate_denials(found) if is_open and not flow.is_chosen else found
 
     async def _settled(self, pairs: Sequence[tuple[End, End]], flow: Flow, *, is_thorough: bool) -> CheckReport:
         """Check paths, and check them again after an unexplained loss: links may have changed in the meantime."""
+        errors: list[LocalError] = []
+
         async def check(pair: tuple[End, End]) -> list[PathReport]:
             is_fallback = pair[1].address.version != pairs[0][1].address.version
-            started = trio.current_time()
-            paths = await self._check(*pair, flow, is_fallback=is_fallback, is_thorough=is_thorough and not is_fallback)
+            started, is_deep = trio.current_time(), is_thorough and not is_fallback
+            try:
+                paths = await self._check(*pair, flow, is_fallback=is_fallback, is_thorough=is_deep)
+            except LocalError as exc:
+                errors.append(exc)
+                return []
             await self._retractor.retract(report, paths, pair[1], started)
             return paths
 
         async def check_all() -> CheckReport:
             found = await gather(check, pairs)
+            if errors:  # `gather` would wrap the error in an exception group
+                raise errors[0]
             first = [path for paths, (_, dst) in zip(found, pairs, strict=True) for path in paths
                      if dst.address.version == pairs[0][1].address.version]  # IPv6 would only repeat a fault of IPv4
             return path_report([path for paths in found for path in paths] if all(map(passes, first)) else first)
@@ -212,8 +224,8 @@ class Checker:
 
     async def _lost_containers(self, args: Sequence[str]) -> CheckReport | None:
         """Return a report on the containers in `args` that have lost their weave interface; None if there are none."""
-        if any("." in arg for arg in args):
-            return None  # an external name
+        if not args or any("." in arg for arg in args):  # a name with a dot is external
+            return None
         report = await self.everywhere()
         found = [item for item in report["Findings"] if "Container" in item
                  and any(names_container(arg, item["Container"]) for arg in args)]

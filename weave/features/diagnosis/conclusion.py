@@ -133,13 +133,10 @@ def _findings(path: PathReport) -> Iterator[FindingReport]:
         lost = []  # the probe bursts measure loss more accurately
     symptoms = quality if is_proven else [*lost, *quality]
     if not symptoms:
-        yield from (item for item in causes if item["Subject"] not in (LIMIT, QUEUE))
+        causes = [item for item in causes if item["Subject"] not in (LIMIT, QUEUE)]
     elif _explain(causes, symptoms[0]):
-        yield from causes
         lost, others = ([item for item in some if item not in symptoms] for some in (lost, others))
-    else:
-        yield from causes
-    yield from (*lost, *others)
+    yield from (*causes, *lost, *others)
 
 
 def _names_and_quality(path: PathReport, near: str, causes: Sequence[FindingReport]) -> Iterator[FindingReport]:

@@ -25,7 +25,6 @@ from weave.features.diagnosis.findings.packets import unsent
 from weave.features.diagnosis.findings.quality import defects
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.prober import Prober
-from weave.features.diagnosis.recent import Recent
 from weave.features.diagnosis.trace.endpoints import End, at_address
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import (
@@ -45,6 +44,7 @@ from weave.features.diagnosis.trace.path import Flow, as_step
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.names import PeerName
 from weave.system.concurrency import gather
+from weave.system.recent import Recent
 from weave.wire import Plain, WireError
 
 TIMEOUT_S = 10.0
@@ -193,8 +193,6 @@ class Paths:
         """Return the destination of another router's request, which may be a service IP or a VIP."""
         return replace(at_address(report, request.destination, request.args[1]), server=next(
             (item for item in self._servers() if item.address == request.destination), None))
-
-    # -- names --------------------------------------------------------------------------------------------------------
 
     async def _names(self, report: Report, src: End, dst: End) -> list[StepReport]:
         """Resolve the destination's name as the source container's resolver would, and report problems."""

@@ -20,7 +20,7 @@ from weave.api.report import Report
 from weave.clock import sleep_about
 from weave.controllers.rpc import Body, RpcChannel
 from weave.features.diagnosis.facts import Quality
-from weave.features.diagnosis.findings.host import EXTERNAL, underlay_addresses
+from weave.features.diagnosis.findings.host import EXTERNAL, own_addresses, underlay_addresses
 from weave.features.diagnosis.findings.packets import ANSWERS, evaluate_probes, lan_fault, large_fault
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.gather.bursts import EchoBurst
@@ -120,7 +120,8 @@ class Prober:
                 end, is_first=True)
         elif await self._bypasses_bridge(end, other):
             places = {}
-        elif other.server is None and is_external(report, other) and not _is_host_address(report, other.address):
+        elif other.server is None and is_external(report, other) and other.address not in (
+                *underlay_addresses(report), *own_addresses(report).values()):  # hosts are exempt from egress rules
             watched = _egress_owner(report, end)
         attempts = await self._reader.inside(end, partial(open_attempts, flow.transport, other.address, flow.port,
                                                           source, is_balanced=other.is_balanced))
@@ -212,11 +213,6 @@ class Prober:
             return [Count(expect_str(place, "a place").replace(f"of {other.address}", f"of {other.title}"),
                           expect_int(probes, "a count"), expect_int(back, "a count")) for place, probes, back in rows]
         return []
-
-
-def _is_host_address(report: Report, address: IPAddress) -> bool:
-    """Return whether an address belongs to a host of the mesh. Traffic to the hosts bypasses the egress IP."""
-    return address in underlay_addresses(report) or kernel.route(address).device == "lo"
 
 
 def _egress_owner(report: Report, end: End) -> End | None:

@@ -19,7 +19,6 @@ from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import LocalError
 from weave.features.diagnosis.checker import Checker, Flows
 from weave.features.diagnosis.host_check import HostChecker
-from weave.features.diagnosis.recent import Recent
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.path import backend_flow, read_flow
 from weave.features.diagnosis.trace.policy import PolicyController
@@ -28,6 +27,7 @@ from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.net import Datapath, DatapathConfig
 from weave.net.model import DIRECT_DEVICE
+from weave.system.recent import Recent
 
 
 class DiagnosisService:

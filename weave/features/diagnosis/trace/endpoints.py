@@ -100,6 +100,9 @@ def find_pairs(report: Report, source: str, destination: str,
              or [item for item in named if not item.is_external])
     receivers = [End(destination, item.address, None, item) for item in found] or _find(report, destination)
     if is_outside and receivers[0].endpoint is None and not found:
+        if not is_external(report, receivers[0]):
+            raise NotFound(f"no container, host or service has the address {receivers[0].address}; to list the "
+                           "addresses, run: `weave status endpoints`")
         raise LocalError(f"neither {source} nor {destination} is on the weave network; specify a container, a host, a "
                          "service or a VIP")
     return _pairs(senders if is_outside else _senders(report, source), receivers)

@@ -14,7 +14,6 @@ from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, StepRe
 from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.features.diagnosis.findings.network import UNRESPONSIVE, UNRESPONSIVE_FIX
-from weave.features.diagnosis.recent import Recent
 from weave.features.diagnosis.trace.endpoints import End, at_address, find_ends
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import (
@@ -30,6 +29,7 @@ from weave.features.diagnosis.trace.steps import steps
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.system.concurrency import gather
+from weave.system.recent import Recent
 from weave.wire import Plain
 
 REPAIRABLE = frozenset({"host", "container", "neighbour", "forwarding"})
@@ -82,8 +82,6 @@ class Tracer:
         if end.is_host or (flow.is_back and other.is_host and other.is_local):  # a host may call its own containers
             return list(steps(path))
         return [*steps(path), *await self._policy.steps(end.address, other.address, flow, _name_server(report, end))]
-
-    # -- with other routers -------------------------------------------------------------------------------------------
 
     async def _remote(self, peer: PeerName, nickname: str, request: TraceRequest) -> list[StepReport]:
         """Request the steps of one direction from a remote router."""
