@@ -61,7 +61,8 @@ def _is_running(item: ContainerAttachment, identity: str) -> bool:
 
 
 def _finding(item: ContainerAttachment) -> FindingReport:
-    name = item.fqdns[0].partition(".")[0] if item.fqdns else short_id(item.container)
+    labels = (fqdn.partition(".")[0] for fqdn in item.fqdns)  # Podman also registers the short id as a name
+    name = next((label for label in labels if label != short_id(item.container)), short_id(item.container))
     cause = (f"{name} has lost its interface {item.interface} and is no longer attached (it had "
              f"{', '.join(str(address.ip) for address in item.addresses)})")
     fix = (("", f"weave attach {quote(item.container)}") if item.network is None

@@ -25,6 +25,7 @@ QUALITY = "quality"
 """The category (`Subject`) of findings from probe bursts."""
 DENIED = "is denied"
 """The text by which a policy step reports a denial, as opposed to a fault of the policy controller."""
+HOST_DOWN = "is unreachable, so this direction was not traced"
 DISPROVED_BY_REPLY = frozenset({"route", "neighbour", "forwarding", "firewall", "link", "underlay", "forward", "policy",
                                 "address", FILTER})
 """The finding categories that a successful probe rules out as broken."""
@@ -107,13 +108,13 @@ def is_answered(packets: PacketsReport) -> bool:
 def passes(path: PathReport) -> bool:
     """Return whether every port that the destination serves works. If it serves none, one reply is enough.
 
-    Unanswered UDP probes, or a single lost probe, count as a failure only if the trace found a fault.
+    Unanswered UDP probes, or a single lost probe, count as a failure only if the trace found a fault or a dead host.
     """
     answered = {item["Flow"] for item in _decisive(path) if is_answered(item)}
     steps = [step for direction in path["Trace"][DIRECTIONS] for step in direction["Steps"]]
     return (bool(answered) and answered >= {*path["Services"]}) or (
         len(_decisive(path)) >= max(1, len(path["Services"])) and not failed_flows(path)
-        and all(step["State"] != BROKEN for step in steps))
+        and all(step["State"] != BROKEN and HOST_DOWN not in step["Text"] for step in steps))
 
 
 def _findings(path: PathReport) -> Iterator[FindingReport]:
@@ -164,9 +165,9 @@ def _of_silent_routers(causes: list[FindingReport]) -> list[FindingReport]:
     """Collapse the link failures caused by an unresponsive router into one finding about that router."""
     silent = next((item for item in causes if item["Subject"] == "router" and item["Command"]), None)
     links = [item for item in causes if item["Subject"] == LINK]
-    if silent is None or not links:
+    if silent is None or not (links or HOST_DOWN in silent["Cause"]):
         return causes
-    silent["State"], silent["Seen"] = BROKEN, links[0]["Cause"]
+    silent["State"], silent["Seen"] = BROKEN, links[0]["Cause"] if links else ""
     return [item for item in causes if item not in links]
 
 

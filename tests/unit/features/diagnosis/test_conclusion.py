@@ -9,7 +9,7 @@ from tests.unit.api.fake import a_trace
 from weave.api.check import PacketsReport, PathReport
 from weave.api.text.check import tried
 from weave.api.trace import StepReport, step
-from weave.features.diagnosis.conclusion import path_report, tolerate_denials
+from weave.features.diagnosis.conclusion import HOST_DOWN, path_report, tolerate_denials
 from weave.features.diagnosis.vip_check import first_fault
 
 
@@ -73,6 +73,8 @@ def test_silent_datagrams_do_not_refute_a_firewall_rule() -> None:
     silent: PacketsReport = {**sent("udp/53", 3), "Answered": 0}
     assert outcome(path(silent, services=("udp/53",)))[0] == "ok"
     assert outcome(path(silent, services=("udp/53",), cause=DROP))[0] == "broken"
+    down = step("router", "doubt", f"the router of h2 {HOST_DOWN}", "", "weave check")
+    assert outcome(path(silent, services=("udp/53",), cause=down))[2] == [("broken", "router", "")]
 
 
 def test_a_dead_service_ip_fails_although_its_backend_works() -> None:

@@ -92,8 +92,6 @@ def _egress_ip_step(rule: EgressReport) -> StepReport:
                 "to see the reason, run", "weave status")
 
 
-# -- unknown addresses ------------------------------------------------------------------------------------------------
-
 def address_step(path: TracePath) -> StepReport:
     """Return the trace step for a destination address that is not assigned to any endpoint."""
     address = path.other.address

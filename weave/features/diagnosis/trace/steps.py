@@ -184,8 +184,6 @@ def _link_summary(link: LinkReport) -> str:
     return f"{towards}, MTU {link['MTU']}{rtt}" + ("" if quality is None else f", loss {quality['LossPercent']:g}%")
 
 
-# -- listeners ---------------------------------------------------------------------------------------------------------
-
 def _service(path: TracePath, netns: NamespaceState) -> StepReport:
     flow, title = path.flow, path.end.title
     found = [item for item in netns.listeners if (item.protocol, item.port) == (flow.protocol, flow.port)]

@@ -13,6 +13,7 @@ from weave.api.report import Report
 from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, StepReport, TraceReport, step
 from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
 from weave.errors import EnvironmentFailure, RemoteError
+from weave.features.diagnosis.conclusion import HOST_DOWN
 from weave.features.diagnosis.findings.network import UNRESPONSIVE, UNRESPONSIVE_FIX
 from weave.features.diagnosis.trace.endpoints import End, at_address, find_ends
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
@@ -86,8 +87,7 @@ class Tracer:
     async def _remote(self, peer: PeerName, nickname: str, request: TraceRequest) -> list[StepReport]:
         """Request the steps of one direction from a remote router."""
         if not self._mesh.core.is_reachable(peer):
-            return [step("router", WARNING,
-                         f"the router of {nickname} is unreachable, so this direction was not traced",
+            return [step("router", WARNING, f"the router of {nickname} {HOST_DOWN}",
                          "check that the router is running. For details, run", "weave check")]
         with trio.move_on_after(TIMEOUT_S):
             try:
