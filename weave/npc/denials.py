@@ -1,8 +1,8 @@
 """Track the connections that policies recently denied. No I/O."""
 
-from collections import Counter, OrderedDict, deque
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field
+from collections import Counter, OrderedDict
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import NamedTuple, NotRequired, TypedDict
 
 from weave.addresses import IPAddress
@@ -13,8 +13,6 @@ MAX_DENIALS = 2000
 """Only the latest denials are kept, because untrusted clients choose the addresses and ports."""
 MAX_REQUESTS = 200
 MAX_REQUEST_CHARACTERS = 80
-MAX_RETRACTED = 64
-"""The number of connections of one entry that can be retracted: more than the probes of one `weave check`."""
 
 
 class DeniedAttempt(NamedTuple):
@@ -50,8 +48,6 @@ class _Count:
     connections: int = 0
     source_port: int = 0
     last: float = 0.0
-    times: deque[float] = field(default_factory=lambda: deque(maxlen=MAX_RETRACTED))
-    """When the latest connections were counted."""
 
 
 class Denials:
@@ -73,22 +69,10 @@ class Denials:
         count = self._counts.setdefault(attempt, _Count())
         if attempt.request or not count.connections or count.source_port != source_port:
             count.connections += 1
-            count.times.append(now)
         count.source_port, count.last = source_port, now
         self._counts.move_to_end(attempt)
         if len(self._counts) > MAX_DENIALS:
             self._forget_oldest()
-
-    def retract(self, source: IPAddress, destinations: Collection[IPAddress], since: float) -> None:
-        """Uncount the connections between these addresses since a time: they were probes of `weave check`."""
-        for attempt, count in list(self._counts.items()):
-            if attempt.source != source or attempt.destination not in destinations or attempt.request:
-                continue
-            while count.times and count.times[-1] >= since:
-                count.times.pop()
-                count.connections -= 1
-            if not count.connections:
-                self._remove(attempt)
 
     def _bounded(self, request: str) -> str:
         """Return a denied HTTP request's text, truncated; "other requests" if `MAX_REQUESTS` others are listed."""
@@ -101,10 +85,7 @@ class Denials:
             self._forget_oldest()
 
     def _forget_oldest(self) -> None:
-        self._remove(next(iter(self._counts)))
-
-    def _remove(self, attempt: DeniedAttempt) -> None:
-        del self._counts[attempt]
+        attempt, _ = self._counts.popitem(last=False)
         self._requests[attempt.request] -= 1
         if not self._requests[attempt.request]:
             del self._requests[attempt.request]

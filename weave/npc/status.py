@@ -3,11 +3,10 @@
     unix socket (root only)   GET /policy/status · /policy/state · /policy/kernel?src=&dst=&proto=&port= ·
                               /policy/denials?since= · /policy/unmatched?near= · /policy/selecting?address= ·
                               /metrics
-                              DELETE /policy/denials?src=&dst=&since=
     TCP, read-only            GET /metrics · /ready
 
 `/policy/state` lets a client evaluate policies itself: the key `manifests` lists the original policies, and the pods
-with their actual addresses. No route changes what is enforced.
+with their actual addresses. All routes are read-only.
 """
 
 import logging
@@ -106,7 +105,6 @@ def _private(controller: Controller) -> Starlette:
         Route("/policy/state", _json_handler(partial(_state, controller))),
         Route("/policy/kernel", _json_handler(partial(_kernel, controller))),
         Route("/policy/denials", denials),
-        Route("/policy/denials", _json_handler(partial(_retract, controller)), methods=["DELETE"]),
         Route("/policy/unmatched", _json_handler(partial(_unmatched, controller))),
         Route("/policy/selecting", _json_handler(partial(_selecting, controller))),
         *_public(controller).routes,
@@ -176,13 +174,6 @@ def _status(controller: Controller, _: Request) -> object:
                  "trouble": controller.http.problem},
         "times": {"compile_s": controller.times.compile_s, "enforce_s": controller.times.enforce_s},
     }
-
-
-def _retract(controller: Controller, request: Request) -> object:
-    query = request.query_params
-    controller.denials.retract(ip_address(query.get("src", "")), {*map(ip_address, query.get("dst", "").split(","))},
-                               trio.current_time() - float(query.get("since", "")))
-    return {}
 
 
 def _state(controller: Controller, _: Request) -> object:

@@ -23,16 +23,6 @@ def test_a_repeated_packet_is_no_further_connection() -> None:
     assert len(denials.reports(500, 600)) == 1
 
 
-def test_only_the_connections_of_a_check_are_retracted() -> None:
-    denials = Denials()
-    denials.add(attempt(), 4000, 1)
-    for row in (attempt(), attempt(80), attempt()._replace(source=DB), attempt()._replace(destination=WEB)):
-        denials.add(row, 4001, 5)
-    denials.retract(WEB, {DB}, since=4)
-    assert [(row["source"], row["destination"], row["port"], row["connections"]) for row in denials.reports(6, 60)] == [
-        ("10.32.0.1", "10.32.0.2", 5432, 1), ("10.32.0.2", "10.32.0.2", 5432, 1), ("10.32.0.1", "10.32.0.1", 5432, 1)]
-
-
 def test_every_request_of_a_connection_counts() -> None:
     denials = Denials()
     for _ in range(3):

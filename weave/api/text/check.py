@@ -1,24 +1,19 @@
-"""Render the result of a check as plain text, for scripts and `grep`. No I/O.
+"""Render the result of a check as plain text, one finding per line, for scripts and `grep`. No I/O.
 
-The cause and the fix of a finding share one line. The evidence follows in an indented line.
 `weave.cli.diagnosis.check_page` renders the result for terminals.
 """
 
 from collections.abc import Iterable, Sequence
 
-from weave.api.check import LABELS, PACKETS, CheckReport, FindingReport, HopReport, PathReport
+from weave.api.check import LABELS, CheckReport, FindingReport, HopReport, PathReport
 from weave.api.trace import BROKEN, end_text
 
 
 def render_check(report: CheckReport) -> str:
     """Render the verdict, the findings and the probe results as text."""
     lines = [] if report["Verdict"]["State"] == BROKEN else [verdict_line(report)]
-    probes = [text for path in report["Paths"] for text in tried(path)]
-    for item in report["Findings"]:
-        lines.append(line(item))
-        if item["Seen"] and f"  {item['Seen']}" not in probes:
-            lines.append(f"  seen: {item['Seen']}")
-    lines += probes
+    lines += map(line, report["Findings"])
+    lines += [text for path in report["Paths"] for text in tried(path)]
     return "".join(f"{text}\n" for text in lines)
 
 
@@ -29,10 +24,10 @@ def verdict_line(report: CheckReport) -> str:
 
 
 def line(item: FindingReport) -> str:
-    """Return the cause and the fix of a finding as one line."""
+    """Return a finding as one line."""
     where = f" on {item['Host']}" if item["Host"] else ""
-    subject = "connectivity" if item["Subject"] == PACKETS else item["Subject"]
-    return f"{LABELS[item['State']]} {subject}{where}: {item['Text']}"
+    seen = f"; seen: {item['Seen']}" if item["Seen"] else ""
+    return f"{LABELS[item['State']]} {item['Subject']}{where}: {item['Text']}{seen}"
 
 
 def tried(path: PathReport) -> Iterable[str]:

@@ -4,7 +4,7 @@ A request to another router names its operation in the key "o":
 
     host  "v": 2 for structured findings   response  "g" or "f": findings; "i": shared settings (see `trace.messages`)
     alive                                  response  empty; proves that the router is responsive
-    others                                 see `path_check`, `lan_check`, `prober`, `retraction` and `bundles`
+    path, ports, lan, watch, count, bundle see `path_check`, `lan_check`, `prober` and `bundles`
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -46,7 +46,6 @@ from weave.features.diagnosis.lan_check import LanPaths
 from weave.features.diagnosis.link_quality import is_changing
 from weave.features.diagnosis.path_check import MAX_PROBES, MAX_SERVICES, Paths
 from weave.features.diagnosis.prober import Captures, Prober
-from weave.features.diagnosis.retraction import Retractor
 from weave.features.diagnosis.trace.endpoints import (
     LAN,
     End,
@@ -61,7 +60,6 @@ from weave.features.diagnosis.trace.endpoints import (
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import decode_findings, decode_settings, encode_findings, encode_settings
 from weave.features.diagnosis.trace.path import PING, Flow
-from weave.features.diagnosis.trace.policy import PolicyController
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.features.diagnosis.vip_check import probe_findings
 from weave.mesh.service import MeshService
@@ -100,13 +98,12 @@ class Checker:
 
     def __init__(self, settings: Settings, *, mesh: MeshService, reader: KernelReader, tracer: Tracer,
                  report: Recent[Report], host_checker: HostChecker, tunnels: Sequence[str], flows: Flows,
-                 parts: Parts, policy: PolicyController) -> None:
+                 parts: Parts) -> None:
         self.calls = RpcChannel(mesh, CHECK, self._respond, 3 * MAX_PROBES)
         self.captures = Captures(reader, report, tunnels)
         prober = Prober(mesh, self.calls, reader, self.captures)
         self._paths = Paths(tracer, prober, reader, self.calls, report, parts)
         self._lan = LanPaths(mesh, self.calls, self._paths, prober, tracer, report)
-        self._retractor = Retractor(self.calls, policy)
         self._parts = parts
         self.bundles = Bundles(settings, self.calls, report)
         self._host_checker = host_checker
@@ -152,14 +149,12 @@ class Checker:
 
         async def check(pair: tuple[End, End]) -> list[PathReport]:
             is_fallback = pair[1].address.version != pairs[0][1].address.version
-            started, is_deep = trio.current_time(), is_thorough and not is_fallback
+            is_deep = is_thorough and not is_fallback
             try:
-                paths = await self._check(*pair, flow, is_fallback=is_fallback, is_thorough=is_deep)
+                return await self._check(*pair, flow, is_fallback=is_fallback, is_thorough=is_deep)
             except LocalError as exc:
                 errors.append(exc)
                 return []
-            await self._retractor.retract(report, paths, pair[1], started)
-            return paths
 
         async def check_all() -> CheckReport:
             found = await gather(check, pairs)
@@ -269,6 +264,8 @@ class Checker:
         async def check_network() -> None:
             settings[host] = await self._host_checker.settings(report)
             arp_replies.update(await self._host_checker.neighbours(report))
+            with trio.move_on_after(FLOWS_S):
+                local.extend(denials(await self._flows(FlowQuery(denied=True))))
 
         targets = [peer for peer in self._mesh.core.peers() if peer.reachable and not peer.is_self]
         titles = titled({peer.name: peer.nickname for peer in targets})
@@ -279,8 +276,6 @@ class Checker:
             responses, missing = await call_all({titles[peer.name]: peer.name for peer in targets
                                                  if CHECKS_FEATURE in peer.features}, self._query_host, TIMEOUT_S
                                                 + EXTRA_TIMEOUT_S)
-        with trio.move_on_after(FLOWS_S):  # last, when the denied probes of this check have been retracted
-            local.extend(denials(await self._flows(FlowQuery(denied=True))))
         silent, responses = sorted(missing), dict(sorted(responses.items()))
         remote_settings = {name: response.settings for name, response in responses.items()}
         found = [*local, *(item for response in responses.values() for item in response.findings
@@ -332,8 +327,6 @@ class Checker:
                 return await self.captures.begin(request)
             case "count":
                 return await self.captures.end(request)
-            case "retract":
-                return await self._retractor.respond(request)
             case "bundle":
                 return await self.bundles.respond(request)
             case _:

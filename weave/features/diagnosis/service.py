@@ -46,7 +46,7 @@ class DiagnosisService:
         tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnels.values(), DIRECT_DEVICE)
         self.checker = Checker(settings, mesh=mesh, reader=reader, tracer=self.tracer, report=report,
                                host_checker=HostChecker(settings, reader, policy, report, is_gateway), tunnels=tunnels,
-                               flows=flows, parts=parts, policy=policy)
+                               flows=flows, parts=parts)
         self.bundles = self.checker.bundles
         self.calls = {TRACE: self.tracer.calls, CHECK: self.checker.calls}
 

@@ -72,7 +72,7 @@ def test_a_finding_is_one_line_with_place_cause_and_command() -> None:
     found = finding("broken", "container", "h2", "ethwe is down in db", "", "ip link set ethwe up",
                     seen="0 of 3 arrived")
     assert render_check(conclude([found], hosts=[], silent=[], summary="")) == (
-        "BROKEN container on h2: ethwe is down in db; `ip link set ethwe up`\n  seen: 0 of 3 arrived\n")
+        "BROKEN container on h2: ethwe is down in db; `ip link set ethwe up`; seen: 0 of 3 arrived\n")
 
 
 def test_a_warning_is_not_split_into_cause_and_fix_inside_parentheses() -> None:

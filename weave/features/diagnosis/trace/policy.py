@@ -1,6 +1,6 @@
 """Query the local weave-npc for its verdict on a packet, and convert the verdict to trace steps."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -76,19 +76,14 @@ class PolicyController:
                                      "run `weave policy status`")
         return None
 
-    async def retract(self, source: IPAddress, destinations: Sequence[IPAddress], since_s: float) -> None:
-        """Remove the connections of the last `since_s` seconds between these addresses from the list of denials."""
-        await self._value("denials", "DELETE", src=str(source), dst=",".join(map(str, destinations)),
-                          since=str(since_s))
-
     async def _verdict(self, source: IPAddress, destination: IPAddress, protocol: str,
                        port: int) -> Mapping[str, object] | None:
         transport = {} if protocol == "icmp" else {"proto": protocol, "port": str(port)}
         return await self._value("kernel", src=str(source), dst=str(destination), **transport)
 
-    async def _value(self, arg: str, method: str = "GET", /, **query: str) -> Mapping[str, object] | None:
+    async def _value(self, arg: str, **query: str) -> Mapping[str, object] | None:
         """Return weave-npc's response to a query; None if weave-npc does not respond."""
-        request = partial(self._client.value, method, "policy", arg, query=query, timeout_s=TIMEOUT_S)
+        request = partial(self._client.value, "GET", "policy", arg, query=query, timeout_s=TIMEOUT_S)
         with suppress(WeaveError):
             found = await trio.to_thread.run_sync(request)
             return found if isinstance(found, dict) else None
