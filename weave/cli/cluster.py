@@ -143,6 +143,16 @@ def list_(as_json: bool) -> None:
         click.echo(client().call("GET", "clusters").text, nl=False)
 
 
+@cluster.command(epilog="Example: weave cluster services")
+@printing
+def services(as_json: bool) -> None:
+    """List the services that this cluster imports, with their IPs and their backends in each cluster."""
+    if as_json:
+        print_json(client().value("GET", "imports"))
+    else:
+        click.echo(client().call("GET", "imports").text, nl=False)
+
+
 @cluster.command(epilog="Example: weave cluster leave")
 @click.argument("name", required=False)
 def leave(name: str | None) -> None:

@@ -31,7 +31,7 @@ from struct import Struct
 from weave.addresses import IPAddress, IPNetwork, ip_address
 from weave.dns import rtypes
 from weave.dns.cluster.zone import ClusterZone
-from weave.dns.entry import NameEntry, check_registration, decode_name_entry, encode_name_entry
+from weave.dns.entry import SERVICE, NameEntry, check_registration, decode_name_entry, encode_name_entry
 from weave.dns.finding import FOREIGN, LookupOutcome, LookupResult
 from weave.dns.joined import JoinedNames
 from weave.dns.labels import (
@@ -65,8 +65,6 @@ class CatalogueEntry:
 
 COMMON = ""
 """The network of all containers outside Docker networks with their own subnet."""
-SERVICE = "weave:service"
-"""The placeholder container id in the DNS entries of services."""
 LOCALHOST: Labels = (b"localhost",)
 _SOA_TIMERS = Struct("!5I")
 _LOOPBACK = {rtypes.A: bytes((127, 0, 0, 1)), rtypes.AAAA: bytes(15) + b"\1"}
@@ -99,6 +97,8 @@ class Catalogue:
         self._soa_names = wire_of(self.name_server) + wire_of((b"hostmaster", *self.apex))
         self.cluster: ClusterZone | None = None
         """The zone of the Kubernetes services, if this server serves it. Call `cluster_changed` after a change."""
+        self.clusterset: ClusterZone | None = None
+        """The zone `clusterset.local`, if the cluster has a name. Call `joined_changed` after a change."""
         self.network_of: Callable[[IPAddress], str] = lambda _address: COMMON
         """Returns the name of an address's network. Call `networks_changed` when its results change."""
         self.joined = JoinedNames(self.domain)
@@ -240,7 +240,7 @@ class Catalogue:
         """
         if name[-1:] == LOCALHOST:
             return _localhost(qtype)
-        found = FOREIGN if self.cluster is None else self.cluster.lookup(name, qtype)
+        found = self._in_kubernetes(name, qtype)
         if found.outcome is not LookupOutcome.FOREIGN:
             return found
         if name[-len(self.apex) :] == self.apex:
@@ -249,14 +249,19 @@ class Catalogue:
             return self._reverse(name, qtype)
         return FOREIGN
 
+    def _in_kubernetes(self, name: Labels, qtype: int) -> LookupResult:
+        """Look up a name in the cluster domain, then in `clusterset.local`."""
+        found = FOREIGN if self.cluster is None else self.cluster.lookup(name, qtype)
+        return self.clusterset.lookup(name, qtype) if found is FOREIGN and self.clusterset is not None else found
+
     def single_label(self, name: Labels, qtype: int) -> LookupResult:
         """Look up a single-label name such as `db` by appending the weave domain."""
         return self._at(name + self.apex, self.apex, qtype)
 
     def addresses(self, fqdn: str) -> list[IPAddress]:
         """Resolve a user-supplied name to its sorted addresses; empty if the name does not exist."""
-        if self.cluster is not None and is_registrable(full := fqdn.strip().lower().rstrip(".") + "."):
-            found = [self.cluster.lookup(labels_of(full), rtype) for rtype in (rtypes.A, rtypes.AAAA)]
+        if is_registrable(full := fqdn.strip().lower().rstrip(".") + "."):
+            found = [self._in_kubernetes(labels_of(full), rtype) for rtype in (rtypes.A, rtypes.AAAA)]
             if found[0].outcome is not LookupOutcome.FOREIGN:
                 return [ip_address(rdata) for each in found if each.rtype in _LOOPBACK for rdata in each.rdatas]
         if self._qualified_apex[0] and not f"{fqdn.strip().lower().rstrip('.')}.".endswith(f".{self.domain}"):

@@ -6,11 +6,12 @@ addresses in the container's own networks. As with Docker, addresses on this hos
 """
 
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 from itertools import count
 
 from weave.addresses import IPAddress
 from weave.dns import rtypes
-from weave.dns.catalogue import Catalogue
+from weave.dns.catalogue import COMMON, Catalogue
 from weave.dns.finding import LookupOutcome, LookupResult
 from weave.dns.labels import Labels, wire_of
 from weave.dns.message import OWNER_IS_QUESTION, BadQuery, NotAQuery, Query, Reply, encode_reply, parse_query, record
@@ -38,6 +39,9 @@ class ContainerView:
         name = query.folded
         if name[-1] == ARPA:
             return self._reverse(query, name)
+        clusterset = self._catalogue.clusterset
+        if clusterset is not None and COMMON in networks and name[-len(clusterset.apex):] == clusterset.apex:
+            return self._exported(query, clusterset.lookup(name, query.qtype))
         apex = self._catalogue.apex
         is_weave = name[-len(apex):] == apex
         found = self._catalogue.in_networks(name if is_weave else name + apex, networks, None if is_weave else networks)
@@ -65,6 +69,14 @@ class ContainerView:
         return self._encode(query, self._nothing(
             rtypes.NXDOMAIN if found.outcome is LookupOutcome.NXDOMAIN else rtypes.NOERROR))
 
+    def _exported(self, query: Query, found: LookupResult) -> bytes:
+        """Answer a query in `clusterset.local`, with the records rotated round-robin."""
+        if found.outcome is not LookupOutcome.RECORDS:
+            rcode = rtypes.NXDOMAIN if found.outcome is LookupOutcome.NXDOMAIN else rtypes.NOERROR
+            return self._encode(query, self._nothing(rcode, found.zone))
+        turn = next(self._turns) % len(found.rdatas)
+        return self._encode(query, self._records(replace(found, rdatas=found.rdatas[turn:] + found.rdatas[:turn])))
+
     def _reverse(self, query: Query, name: Labels) -> bytes | None:
         """Return the reply to a reverse (PTR) query; None if there is no record for the address."""
         found = self._catalogue.lookup(name, query.qtype)
@@ -74,8 +86,8 @@ class ContainerView:
         return Reply(is_authoritative=True, answers=[
             record(OWNER_IS_QUESTION, found.rtype, self._catalogue.ttl, rdata) for rdata in found.rdatas])
 
-    def _nothing(self, rcode: int = rtypes.NOERROR) -> Reply:
-        soa = record(wire_of(self._catalogue.apex), rtypes.SOA, self._catalogue.ttl, self._catalogue.soa())
+    def _nothing(self, rcode: int = rtypes.NOERROR, zone: Labels = ()) -> Reply:
+        soa = record(wire_of(zone or self._catalogue.apex), rtypes.SOA, self._catalogue.ttl, self._catalogue.soa())
         return Reply(rcode, is_authoritative=True, authority=(soa,))
 
     def _encode(self, query: Query, reply: Reply) -> bytes:

@@ -14,6 +14,8 @@ from weave.dns.limits import MAX_CONTAINER_ID
 from weave.errors import LocalError
 from weave.wire import WireError, expect_bytes, expect_list, expect_str, pack, unpack
 
+SERVICE = "weave:service"
+"""The placeholder container id in the DNS entries of services."""
 _KEY_PREFIX = b"n"
 _KEY_DIGEST_BYTES = 16
 _MAX_VALUE_BYTES = 1024

@@ -2,13 +2,15 @@
 
 `db.east.weave.local` is the name `db` of the cluster `east`. `db.weave.local` resolves to the containers of all joined
 clusters, but only if the local cluster has no such name; `Catalogue` decides that. Names of unreachable hosts have no
-addresses.
+addresses. An imported weave service resolves to the IP that the local cluster has allocated for it, and hides the
+containers of the same name.
 """
 
 from collections import Counter
+from collections.abc import Sequence
 
 from weave.addresses import IPAddress
-from weave.dns.entry import NameEntry
+from weave.dns.entry import SERVICE, NameEntry
 from weave.dns.labels import Labels, is_registrable, labels_of, reverse_of
 from weave.names import PeerName
 
@@ -43,6 +45,13 @@ class JoinedNames:
             self._nodes.setdefault(name, {})[owner, key] = NameEntry(qualified, entry.address, entry.container)
             self._below.update(name[depth:] for depth in range(1, len(name)))
 
+    def put_service(self, me: PeerName, name: str, cluster: str, addresses: Sequence[IPAddress]) -> None:
+        """Set the local IPs, at most one per IP family, of another cluster's weave service. No IPs remove the name."""
+        for version in (4, 6):
+            self.remove(me, key := f"{name}.{cluster}/{version}".encode())
+            for address in (item for item in addresses if item.version == version):
+                self.put(me, key, cluster, NameEntry(f"{name}.{self._domain}", address, SERVICE))
+
     def remove(self, owner: PeerName, key: bytes) -> None:
         """Remove the DNS record that the peer `owner` gossiped under `key`, if it exists."""
         for name in self._entries.pop((owner, key), ()):
@@ -60,8 +69,10 @@ class JoinedNames:
 
     def addresses(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
         """Resolve a name, with or without its cluster label, to (peer, address) pairs. Skip unreachable peers."""
-        return [(owner, entry.address) for (owner, _), entry in self._nodes.get(name, {}).items()
-                if owner in self.reachable]
+        found = [(owner, entry) for (owner, _), entry in self._nodes.get(name, {}).items() if owner in self.reachable]
+        services = {entry.fqdn for _, entry in found if entry.container == SERVICE}
+        return [(owner, entry.address) for owner, entry in found
+                if entry.container == SERVICE or entry.fqdn not in services]
 
     def names(self, reverse: Labels) -> set[str]:
         """Resolve a reverse name to cluster-qualified names such as `db.east.weave.local`. Skip unreachable peers."""

@@ -21,6 +21,7 @@ from weave.mesh.handshake.reasons import Refusal
 from weave.mesh.service import INTER_CLUSTER, MeshService
 
 REGISTRY_CHANNEL = "clusters"
+EXPORTS_CHANNEL = "exports"
 SHARED_CHANNELS = ("dns", "endpoints", "groups")
 """The channels whose local entries a router also publishes in the inter-cluster mesh."""
 TABLE_PREFIX = "inter_cluster."

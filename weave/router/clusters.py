@@ -1,12 +1,13 @@
-"""Connect the feature `clusters` to the router's controllers.
+"""Connect the features `clusters` and `exports` to the router's controllers.
 
-The feature is not imported on a router that has never run with `--cluster-name`.
+These features are not imported on a router that has never run with `--cluster-name`.
 """
 
 import secrets
 from functools import partial
 from typing import TYPE_CHECKING
 
+from weave.addresses import IPAddress
 from weave.api.clusters import ClusterReport
 from weave.api.control import ContainerAttachment
 from weave.controllers.change_counter import ChangeCounter
@@ -14,12 +15,15 @@ from weave.controllers.containers import endpoints, names
 from weave.controllers.part import Part
 from weave.features.docker.networks import Networks
 from weave.features.networks.pods import PodInterfaces
+from weave.features.services.controller import Services
 from weave.router.controllers import GENERATION_BITS, Controllers
 from weave.router.state import SelfState
 
 if TYPE_CHECKING:
     from weave.features.clusters.controller import Clusters
     from weave.features.clusters.kernel_routes import ClusterRoutes
+    from weave.features.exports.addresses import ClusterSetIps
+    from weave.features.exports.controller import Exports
 
 
 class JoinedClusters:
@@ -29,8 +33,9 @@ class JoinedClusters:
     that cleans up, and only if the state file still has rows of the inter-cluster mesh.
     """
 
-    def __init__(self, router: Controllers, state: SelfState, networks: Networks) -> None:
+    def __init__(self, router: Controllers, state: SelfState, networks: Networks, balancer: Services) -> None:
         self.controller: Clusters | None = None
+        self.exports: Exports | None = None
         self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
         """Counts the changes of the endpoints of other clusters."""
         self.base_parts: list[Part] = []
@@ -38,12 +43,20 @@ class JoinedClusters:
         self._routes: ClusterRoutes | None = None
         if router.settings.cluster is not None:
             self._routes = _cluster_routes(router)
-            self.controller = _controller(router, self._routes, networks, self.endpoint_watch)
-            self.base_parts, self.parts = [self.controller.base_part], [self.controller.part]
+            self.controller = _controller(router, self._routes, networks, self.endpoint_watch, balancer)
+            self.exports = _exports(router, self.controller, balancer)
+            self.base_parts, self.parts = [self.controller.base_part], [self.controller.part, self.exports.part]
         elif any(state.inter_cluster_rows.values()):
             from weave.features.clusters.cleanup import cleanup_part
+            from weave.features.exports import cleanup
 
-            self.parts = [cleanup_part(_cluster_routes(router), router.disk, state.inter_cluster_rows)]
+            self.parts = [cleanup.cleanup_part(_clusterset_ips(router), router.disk),
+                          cleanup_part(_cluster_routes(router), router.disk, state.inter_cluster_rows)]
+
+    def containers_changed(self) -> None:
+        """Update the exported backends, because a local container has been attached or detached."""
+        if self.exports is not None:
+            self.exports.publisher.reconciler.trigger()
 
     def share_labels(self, pods: PodInterfaces) -> None:
         """Publish the labels of this node's pods to other clusters, if the router has a `--cluster-name`."""
@@ -72,13 +85,15 @@ def _cluster_routes(router: Controllers) -> "ClusterRoutes":
     return ClusterRoutes(interfaces, router.settings.ipalloc_default_subnet)
 
 
-def _controller(router: Controllers, routes: "ClusterRoutes", networks: Networks, watch: ChangeCounter) -> "Clusters":
+def _controller(router: Controllers, routes: "ClusterRoutes", networks: Networks, watch: ChangeCounter,
+                balancer: Services) -> "Clusters":
     from weave.features.clusters.controller import ClusterHost, Clusters
     from weave.features.clusters.exchange import Imports
 
     def endpoints_changed() -> None:
         links.peers_changed()
         watch.advance()
+        balancer.endpoints_changed()
 
     settings, links = router.settings, router.link_manager
     assert settings.cluster is not None
@@ -91,3 +106,31 @@ def _controller(router: Controllers, routes: "ClusterRoutes", networks: Networks
     networks.on_changed.append(lambda: controller.exporter.channel_changed(names.CHANNEL))
     router.exposure.on_addresses.append(lambda _addresses: routes.reconciler.trigger())
     return controller
+
+
+def _clusterset_ips(router: Controllers) -> "ClusterSetIps":
+    from weave.features.exports.addresses import ClusterSetIps
+
+    return ClusterSetIps(router.mesh, router.me, router.disk, router.addressing, router.announced_addresses_changed)
+
+
+def _exports(router: Controllers, clusters: "Clusters", balancer: Services) -> "Exports":
+    from weave.features.exports.controller import ExportHost, Exports
+    from weave.mesh.inter_cluster import EXPORTS_CHANNEL
+
+    def joined_addresses() -> list[IPAddress]:
+        reachable = router.linked.reachable()
+        return [address.ip for endpoint in router.link_manager.joined_table.endpoints() if endpoint.peer in reachable
+                for address in endpoint.addresses]
+
+    assert router.inter_cluster is not None
+    exports = Exports(ExportHost(
+        me=router.me, cluster=clusters.state.local, default_subnets=router.settings.ipalloc_default_subnet,
+        inter_cluster=router.inter_cluster, store=router.disk, catalogue=router.catalogue, members=clusters.members,
+        joined=lambda: clusters.state.joined, reachable=router.linked.reachable,
+        attached=lambda: [address.ip for endpoint in router.announcer.local() for address in endpoint.addresses],
+        services=balancer.local_services, set_pools=balancer.set_imported), _clusterset_ips(router))
+    clusters.channels[EXPORTS_CHANNEL], clusters.on_members_changed = exports.table.receive, exports.hosts_changed
+    balancer.on_changed, balancer.wait_for_imports = exports.publisher.reconciler.trigger, exports.wait_until_synced
+    balancer.joined_addresses = joined_addresses
+    return exports

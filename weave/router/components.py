@@ -29,6 +29,7 @@ from weave.features.docker.isolation import NetworkIsolation
 from weave.features.docker.networks import Networks
 from weave.features.egress import routes as egress_routes
 from weave.features.egress.controller import EGRESS_IDENT, Egress
+from weave.features.exports import routes as export_routes
 from weave.features.flow_cache.controller import FlowCache
 from weave.features.flows import routes as flow_routes
 from weave.features.flows.collector import FlowCollector, flows_file
@@ -89,7 +90,7 @@ class RouterComponents(Controllers):
             announcer=self.announcer, exposure=self.exposure, containers=self.containers,
             remote_endpoints=self.link_manager.endpoints, vips=self.vips.controller)
         self.addressing.reserved_idents[EGRESS_IDENT] = "is the egress gateway; use `weave egress`"
-        self.clusters = JoinedClusters(self, state, self.networks)
+        self.clusters = JoinedClusters(self, state, self.networks, self.balancer)
         self.containers.on_attaching, self.containers.on_attached = self.egress.prepare, self._prepare_container
         self.bgp = self._bgp_speaker() if settings.bgp else None
         self.vips.drain.services = self.balancer.reports
@@ -296,6 +297,7 @@ class RouterComponents(Controllers):
         self.flow_cache.containers_changed()
         self.ports.containers_changed()
         self.podman.reconciler.trigger()
+        self.clusters.containers_changed()
 
 
 def feature_operations(parts: RouterComponents) -> Sequence[Operation]:
@@ -305,6 +307,7 @@ def feature_operations(parts: RouterComponents) -> Sequence[Operation]:
             *vip_routes.operations(parts.vips.load_balancers, parts.vips.drain),
             *egress_routes.operations(parts.egress), *cluster_routes.operations(parts.clusters.controller),
             *revocation_routes.operations(parts.revocations, parts.mesh.invitations, parts.clusters.controller),
+            *export_routes.operations(parts.clusters.exports),
             *docker_routes.operations(parts.networks.reports, parts.remove_networks)]
 
 

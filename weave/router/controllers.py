@@ -14,7 +14,7 @@ from weave.controllers.names.name_servers import ANSWERS_NAMES
 from weave.features.flows.controller import COUNTS_FLOWS, KEEPS_FLOW_HISTORY
 from weave.mesh.core import MeshCore
 from weave.mesh.identity import KeyVerifier
-from weave.mesh.inter_cluster import REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
+from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
 from weave.mesh.limits import MAX_ADDRESSES
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.net import Datapath, DatapathConfig, Keys, SleeveConfig, features_of, has_tap, sleeve_psk
@@ -108,7 +108,8 @@ def mesh_core(settings: Settings, state: SelfState, uid: int, datapath: Datapath
     public = state.identity.public
     config = MeshConfig(discovery=not settings.no_discovery, conn_limit=settings.conn_limit, default_port=settings.port)
     if is_inter_cluster:
-        config = replace(config, channels=(REGISTRY_CHANNEL, *SHARED_CHANNELS), durable=frozenset({REGISTRY_CHANNEL}))
+        config = replace(config, channels=(REGISTRY_CHANNEL, EXPORTS_CHANNEL, *SHARED_CHANNELS),
+                         durable=frozenset({REGISTRY_CHANNEL}))
     addresses = settings.advertise_address or datapath.underlay_addresses()[:MAX_ADDRESSES]
     return MeshCore(
         me=LocalPeer(

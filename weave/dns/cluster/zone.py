@@ -7,6 +7,9 @@
                                dns-version.cluster.local        TXT
                                9.0.96.10.in-addr.arpa           PTR       the service, or the pod of a headless service
 
+The zone `clusterset.local` has the same form. Its pods are named `web-0.CLUSTER` and have no PTR records, and a
+service's own name also has the SRV records of all ports.
+
 This module handles names and records, not DNS messages.
 """
 
@@ -23,6 +26,7 @@ from weave.dns.labels import Labels, labels_of, reverse_of, wire_of
 from weave.errors import LocalError
 
 SCHEMA_VERSION = b"1.1.0"
+CLUSTERSET_SCHEMA_VERSION = b"1.0.0"
 _SRV_PREFERENCE = (0).to_bytes(2) + (100).to_bytes(2)
 """The priority and weight of all SRV records."""
 _TYPE_OF = {4: rtypes.A, 6: rtypes.AAAA}
@@ -37,17 +41,18 @@ Record: TypeAlias = tuple[Labels, int, bytes]
 class ClusterZone:
     """The DNS zone of one cluster."""
 
-    def __init__(self, domain: str, ranges: Sequence[IPNetwork]) -> None:
+    def __init__(self, domain: str, ranges: Sequence[IPNetwork], *, is_clusterset: bool = False) -> None:
         """Create the zone for `domain`. `ranges` are the pod subnets."""
         self.apex = labels_of(domain)
-        self._ranges = tuple(ranges)
+        self._ranges, self._is_clusterset = tuple(ranges), is_clusterset
+        version = CLUSTERSET_SCHEMA_VERSION if is_clusterset else SCHEMA_VERSION
         self._records: dict[str, tuple[Record, ...]] = {}
         """Records by service."""
         self._sets: defaultdict[tuple[Labels, int], Counter[bytes]] = defaultdict(Counter)
         self._below: Counter[Labels] = Counter()
         """The number of records at or below each name."""
         for record in ((self.apex, 0, b""), ((b"svc", *self.apex), 0, b""), ((b"pod", *self.apex), 0, b""),
-                       ((b"dns-version", *self.apex), rtypes.TXT, bytes((len(SCHEMA_VERSION),)) + SCHEMA_VERSION)):
+                       ((b"dns-version", *self.apex), rtypes.TXT, bytes((len(version),)) + version)):
             self._add(record)
 
     @property
@@ -60,7 +65,7 @@ class ClusterZone:
         for record in self._records.pop(key, ()):
             self._remove(record)
         if service is not None:
-            self._records[key] = tuple(_records_of(service, self.apex))
+            self._records[key] = tuple(_records_of(service, self.apex, is_clusterset=self._is_clusterset))
             for record in self._records[key]:
                 self._add(record)
 
@@ -124,7 +129,7 @@ def _spelled_address(label: bytes) -> IPAddress | None:
         return None
 
 
-def _records_of(service: ClusterService, apex: Labels) -> Iterator[Record]:
+def _records_of(service: ClusterService, apex: Labels, *, is_clusterset: bool) -> Iterator[Record]:
     owner = (service.name.encode(), service.namespace.encode(), b"svc", *apex)
     if service.external_name:
         yield owner, rtypes.CNAME, wire_of(labels_of(service.external_name))
@@ -133,22 +138,27 @@ def _records_of(service: ClusterService, apex: Labels) -> Iterator[Record]:
         yield owner, _TYPE_OF[address.version], address.packed
         yield reverse_of(address), rtypes.PTR, wire_of(owner)
     for port in service.ports if service.addresses else ():
-        yield _srv(port, owner, owner)
+        yield from _srv(port, owner, owner, is_clusterset=is_clusterset)
     for endpoint in service.endpoints:
-        yield from _endpoint_records(endpoint, owner, is_headless=not service.addresses)
+        yield from _endpoint_records(endpoint, owner, is_headless=not service.addresses, is_clusterset=is_clusterset)
 
 
-def _endpoint_records(endpoint: ServiceEndpoint, service: Labels, *, is_headless: bool) -> Iterator[Record]:
-    owner = (endpoint.hostname.encode(), *service)
+def _endpoint_records(endpoint: ServiceEndpoint, service: Labels, *, is_headless: bool,
+                      is_clusterset: bool) -> Iterator[Record]:
+    owner = (*endpoint.hostname.encode().split(b"."), *service)
     for address in endpoint.addresses:
         yield owner, _TYPE_OF[address.version], address.packed
         if is_headless:
             yield service, _TYPE_OF[address.version], address.packed
+        if is_headless and not is_clusterset:
             yield reverse_of(address), rtypes.PTR, wire_of(owner)
     for port in endpoint.ports if is_headless else ():
-        yield _srv(port, service, owner)
+        yield from _srv(port, service, owner, is_clusterset=is_clusterset)
 
 
-def _srv(port: PublishedPort, service: Labels, target: Labels) -> Record:
-    owner = (f"_{port.name}".encode(), f"_{port.protocol}".encode(), *service)
-    return owner, rtypes.SRV, _SRV_PREFERENCE + port.number.to_bytes(2) + wire_of(target)
+def _srv(port: PublishedPort, service: Labels, target: Labels, *, is_clusterset: bool) -> Iterator[Record]:
+    data = _SRV_PREFERENCE + port.number.to_bytes(2) + wire_of(target)
+    if port.name:
+        yield (f"_{port.name}".encode(), f"_{port.protocol}".encode(), *service), rtypes.SRV, data
+    if is_clusterset:
+        yield service, rtypes.SRV, data

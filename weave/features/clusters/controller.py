@@ -72,6 +72,9 @@ class Clusters:
                  host: ClusterHost) -> None:
         self.state = ClusterState(local, network_ranges)
         self.exporter = Exporter(host.me, host.mesh, host.inter_cluster, host.network_of)
+        self.channels: dict[str, Callable[[Sequence[ChannelChange]], None]] = {}
+        """The handlers of the inter-cluster channels that other features own."""
+        self.on_members_changed: Callable[[], None] = lambda: None
         self._host, self._inter, self._cluster_peers = host, host.inter_cluster, tuple(cluster_peers)
         self._importer = Importer(self._inter, host.imports)
         self._registry = ReplicatedMap(self._inter, host.me, InterClusterStore(host.store), REGISTRY,
@@ -133,6 +136,13 @@ class Clusters:
         """Return the known peers of a cluster, reachable or not, sorted."""
         return sorted(peer for peer, cluster in self.state.peers.items() if cluster.name == name)
 
+    def members(self) -> dict[PeerName, Cluster]:
+        """Return the cluster of each known named peer of the local cluster and of the joined clusters."""
+        own = self._host.mesh.core.nicknames()
+        return {self._host.me: self.state.local,
+                **{peer: cluster for peer, cluster in self.state.peers.items()
+                   if peer in self._host.linked.joined or (peer in own and cluster == self.state.local)}}
+
     def require_joined(self) -> None:
         """Raise `Conflict` if the local cluster has left the network."""
         if self.state.has_left(self.state.local):
@@ -182,6 +192,8 @@ class Clusters:
     def _entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
         if channel == REGISTRY_CHANNEL:
             self._registry.receive(changes)
+        elif channel in self.channels:
+            self.channels[channel](changes)
         else:
             self._importer.entries_changed(channel, changes)
 
@@ -196,6 +208,7 @@ class Clusters:
         peers = {peer: cluster for peer, cluster in state.joined_peers().items() if peer not in own}
         self._host.linked.joined = frozenset(peers)
         self._importer.set_peers(peers)
+        self.on_members_changed()
         self._reconciler.trigger()
         self._cleanup.trigger()
 

@@ -23,7 +23,7 @@ from weave.features.balancing.host_table import HostTable
 from weave.features.balancing.pools import Frontend, Pool, PoolChanges, PoolRegistry
 from weave.features.balancing.ruleset import Assignments
 from weave.features.balancing.slots import Assignment, assign, assign_all, keep_unreported
-from weave.features.services.balancing import Hosts, client_pools, external_pools, internal_pools
+from weave.features.services.balancing import Hosts, client_pools, external_pools, internal_pools, pools_within
 from weave.features.services.namespaces import Client, in_each
 from weave.features.services.state import ServiceState
 from weave.features.services.tables import ClientTables
@@ -111,8 +111,11 @@ class ClientBalancer:
     def _update_service(self, name: str, situation: Situation) -> None:
         service, backends, hosts = self._state.definitions.get(name), self._state.backends(name), situation.hosts
         if service is None:
-            for registry in (self._all_pools, self._host_pools, self._routed_pools, *self._container_pools.values()):
-                registry.set(name, {})
+            imported = self._state.imported.get(name, {})
+            self._all_pools.set(name, imported)
+            self._routed_pools.set(name, {})
+            for subnets, registry in ((situation.host.subnets, self._host_pools), *self._container_pools.items()):
+                registry.set(name, pools_within(imported, subnets))
             return
         if not situation.is_complete:
             self._reported.update(item.address.packed for peer, items in backends.items()
@@ -132,6 +135,8 @@ class ClientBalancer:
             for name, service in self._state.services().items():
                 registry.set(name, client_pools(service, subnets, self._state.backends(name), self._situation.hosts,
                                                 has_external_ips=True))
+            for name, imported in self._state.imported.items():
+                registry.set(name, pools_within(imported, subnets))
         return self._container_pools[subnets]
 
     def _changes(self, client: Client, changes: PoolChanges) -> Changes:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.features.balancing.pools import Frontend, Pool, Target
+from weave.features.balancing.pools import Frontend, Pool, Pools, Target
 from weave.features.services.gossip import Backend, Service, State
 from weave.names import PeerName
 
@@ -65,6 +65,11 @@ def external_pools(service: Service, backends: Backends, hosts: Hosts) -> dict[F
     return {frontend: pool for vip in service.external_ips for frontend, pool in pools(
         service, vip, [item.network for item in service.addresses if item.version == vip.version], backends,
         hosts).items()}
+
+
+def pools_within(found: Pools, subnets: Iterable[IPNetwork]) -> dict[Frontend, Pool]:
+    """Return the backend pools of the frontends that are in a client's subnets."""
+    return {frontend: pool for frontend, pool in found.items() if any(frontend.address in item for item in subnets)}
 
 
 def client_pools(service: Service, subnets: Iterable[IPNetwork], backends: Backends, hosts: Hosts, *,

@@ -8,7 +8,7 @@ A restarted router leaves the tables in the kernel unchanged until it has synced
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from math import ceil, inf
 
 import trio
@@ -34,6 +34,7 @@ from weave.controllers.part import Part
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable, ReplicatedMap
 from weave.controllers.synced import Synced
 from weave.errors import EnvironmentFailure, WeaveError
+from weave.features.balancing.pools import Pools
 from weave.features.services import findings
 from weave.features.services.balancer import ClientBalancer, Situation
 from weave.features.services.balancing import Hosts
@@ -41,7 +42,7 @@ from weave.features.services.changes import describe_changes
 from weave.features.services.compatibility import HAS_SERVICES, HAS_SERVICES_V2, version_warnings
 from weave.features.services.drains import Drains
 from weave.features.services.external_ips import ExternalIps
-from weave.features.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Backend, State
+from weave.features.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Backend, Service, State
 from weave.features.services.local_backends import LocalBackends
 from weave.features.services.namespaces import Client, clients_of
 from weave.features.services.registry import Registry, Reserve
@@ -77,13 +78,19 @@ class Services:
         self._mesh, self._me, self._synced, self._datapath, self._ipam = mesh, me, synced, datapath, ipam
         self._naming, self._exposure, self._containers, self._endpoints = naming, exposure, containers, endpoints
         self._vips, self._state = vips, ServiceState()
+        self.on_changed: Callable[[], None] = lambda: None
+        """Called when the result of `local_services` may have changed."""
+        self.wait_for_imports: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+        """Returns once a restarted router has called `set_imported` for all imported services."""
+        self.joined_addresses: Callable[[], Iterable[IPAddress]] = tuple
+        """Returns the IPs of the reachable containers of joined clusters."""
         self._definitions = ReplicatedMap(mesh, me, store, DEFINITIONS, self._state.definitions,
                                           self._definitions_changed)
         self._backends = GossipTable(mesh, me, BACKENDS, self._state.backend_table, self._services_changed)
         self._external_ips = ExternalIps(self._state, vips, settings.external_range, settings.container_ranges)
         self._registry = Registry(self._state, self._definitions, me, addressing, reserve, self._external_ips)
         self._balancer = ClientBalancer(self._state, lambda: clients_of(containers.attachments()),
-                                        self._container_addresses)
+                                        lambda: {*self._container_addresses(), *self.joined_addresses()})
         self._situation: tuple[Situation, frozenset[PeerName]] | None = None
         """The situation and the failed VIP owners at the last pass."""
         self._changed: set[str] = set()
@@ -119,7 +126,7 @@ class Services:
         """Return the tasks and handlers that the router runs for this controller."""
         return Part(name="services", tasks=(self.run,),
                     channels={DEFINITIONS.channel: self._definitions.receive, BACKENDS.channel: self._backends.receive,
-                              DRAINS.channel: self._drains.replica.receive, ENDPOINTS: self._endpoints_changed},
+                              DRAINS.channel: self._drains.replica.receive, ENDPOINTS: self.endpoints_changed},
                     features={HAS_SERVICES: True, HAS_SERVICES_V2: True}, peers_changed=self._peers_changed,
                     metrics=self._metrics, warnings=self._warnings, explain=self._explain,
                     findings=lambda: findings.service_findings(self.reports()),
@@ -203,13 +210,27 @@ class Services:
         return frozenset(address for service in filter(None, services)
                          for address in (*service.external_ips, *(item.ip for item in service.addresses)))
 
+    def local_services(self) -> dict[str, tuple[Service, list[IPAddress]]]:
+        """Return the services that have a backend on this host, each with the local backends that are up."""
+        return {name: (service, [item.address for item in self._published[name] if item.state == State.UP])
+                for name, service in self._state.subset(self._published).items()}
+
+    def set_imported(self, name: str, pools: Pools) -> None:
+        """Set the backend pools of a service that is imported from joined clusters. No pools remove the service."""
+        if pools != self._state.imported.pop(name, {}):
+            self._changed.add(name)
+            self._sync.trigger()
+        if pools:
+            self._state.imported[name] = pools
+
     async def wait_until_ready(self) -> None:
         """Wait until all local backends are health-checked and the load balancer tables have been reconciled once."""
         await self._is_ready.wait()
 
     async def prepare(self, attachment: ContainerAttachment) -> None:
         """Wait until a new container can reach services, for at most `ATTACH_TIMEOUT_S`."""
-        if attachment.netns is not None and any(map(self._state.definitions.get, self._state.definitions.all_keys())):
+        definitions = self._state.definitions
+        if attachment.netns is not None and (self._state.imported or any(map(definitions.get, definitions.all_keys()))):
             with trio.move_on_after(ATTACH_TIMEOUT_S):
                 await self._is_ready.wait()
                 await self._balancer.apply_one(attachment.container)
@@ -218,7 +239,7 @@ class Services:
 
     def containers_changed(self) -> None:
         """Reselect the backends and reconcile the load balancers after a container or a bridge address changes."""
-        if self._state.definitions.all_keys():
+        if self._state.definitions.all_keys() or self._state.imported:
             self._select_all()
             self._sync.trigger()
 
@@ -238,8 +259,10 @@ class Services:
     def _services_changed(self, names: Sequence[str]) -> None:
         self._changed.update(names)
         self._sync.trigger()
+        self.on_changed()
 
-    def _endpoints_changed(self, _changes: Sequence[ChannelChange]) -> None:
+    def endpoints_changed(self, _changes: Sequence[ChannelChange] = ()) -> None:
+        """End the connections to former backends whose containers have been removed from other hosts."""
         if self._balancer.backends.former:
             self._sync.trigger()
 
@@ -262,6 +285,7 @@ class Services:
             await nursery.start(self._checks.run)
             self._nursery = nursery
             await self._synced.wait()
+            await self.wait_for_imports()
             self._synced_at = trio.current_time()
             nursery.start_soon(self._sync.run)
             nursery.start_soon(self._repair.run)
@@ -311,7 +335,7 @@ class Services:
         names, self._changed = self._changed, set()
         if self._situation != (situation, failed):
             self._situation = situation, failed
-            names.update(self._state.definitions.all_keys())
+            names.update(self._state.definitions.all_keys(), self._state.imported)
         for name in names:
             since = self._down_since.pop(name, now)
             if self._state.definitions.get(name) and hosts.reachable.isdisjoint(self._state.serving_hosts(name)):

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from weave.addresses import IPAddress
 from weave.api.services import labelled_members
 from weave.controllers.lww import LwwMap, PeerTable
+from weave.features.balancing.pools import Pools
 from weave.features.services.gossip import Backend, Service, State
 from weave.names import PeerName
 
@@ -20,6 +21,8 @@ class ServiceState:
     def __init__(self) -> None:
         self.definitions = LwwMap[str, Service](lambda winner, loser: winner.addresses != loser.addresses)
         self.backend_table = PeerTable[str, tuple[Backend, ...]]()
+        self.imported: dict[str, Pools] = {}
+        """The backend pools of the services that are imported from joined clusters. No service has such a name."""
 
     def services(self) -> Mapping[str, Service]:
         """Return all services, sorted by name."""

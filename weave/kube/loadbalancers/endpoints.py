@@ -20,6 +20,7 @@ class Endpoint:
     """The pod accepts new connections."""
     is_terminating: bool
     """The pod is terminating but still serving. It gets connections only if no pod is ready."""
+    hostname: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,4 +47,5 @@ def _endpoints(values: Iterable[Object]) -> Iterator[Endpoint]:
         node = text(value.get("nodeName")) or text(mapping(value.get("topology")).get(NODE_OF_ENDPOINT))
         if is_address(address):
             yield Endpoint(parse_address(address), node, is_ready=conditions.get("ready") is not False,
-                           is_terminating=conditions.get("serving") is True and conditions.get("terminating") is True)
+                           is_terminating=conditions.get("serving") is True and conditions.get("terminating") is True,
+                           hostname=text(value.get("hostname")))

@@ -47,7 +47,8 @@ class StubZoneController:
         self._namespace = options.namespace
         self._nodes = nodes
         self._rng = rng
-        self._editor = StubZoneEditor(client, StubZone(options.names.domain, options.ranges, options.names.addresses))
+        self._editor = StubZoneEditor(client, StubZone(options.names.domain, options.ranges, options.names.addresses,
+                                                       has_clusterset=bool(options.names.cluster_name)))
         self._account = CleanupAccount(client, options.namespace)
         self._has_coredns = True
         self._zone = Reconciler("stub-zone", self._reconcile_zone, impact="cannot update the stub zone in CoreDNS",

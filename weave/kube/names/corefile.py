@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from weave.addresses import IPNetwork
+from weave.api.exports import CLUSTERSET_DOMAIN
 from weave.kube.names.caddyfile import BadCorefile, Directive, ServerBlock, imports, server_blocks
 
 BEGIN = "# BEGIN weave: the agent of weave keeps these lines. DNS_STUB_ZONE=0 in weave-net-options removes them."
@@ -46,6 +47,8 @@ class StubZone:
     """The pod ranges."""
     servers: tuple[str, ...]
     """CoreDNS tries the servers in this order."""
+    has_clusterset: bool = False
+    """CoreDNS also forwards `clusterset.local`."""
 
 
 def with_stub_zone(corefile: str, stub: StubZone, others: Iterable[str] = ()) -> str:
@@ -92,7 +95,8 @@ def _section(corefile: str, stub: StubZone, served: Collection[_Site]) -> str:
     """Return the stub zone's server block; empty if the Corefile already serves all of weave's zones."""
     main = _main_block(server_blocks(corefile))
     port = _DEFAULT_PORT if main is None else _site(main.keys[0])[1]
-    zones = [stub.domain], [zone for range_ in stub.ranges for zone in reverse_zones(range_)]
+    domains = [stub.domain, *([CLUSTERSET_DOMAIN] if stub.has_clusterset else [])]
+    zones = domains, [zone for range_ in stub.ranges for zone in reverse_zones(range_)]
     names, addresses = ([zone for zone in part if (zone, port) not in served] for part in zones)
     common = ["errors", *_bind(main)]
     forward = [f"forward . {' '.join(stub.servers)} {{", "    policy sequential", "    health_check 0.5s", "}"]

@@ -19,6 +19,7 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.kube import limits
 from weave.kube.client import STRATEGIC_PATCH, KubeClient
+from weave.kube.exports.controller import ServiceExports
 from weave.kube.informer import Informer, Update, unparsed
 from weave.kube.loadbalancers.controller import LoadBalancers
 from weave.kube.names.controller import run_dns
@@ -88,6 +89,8 @@ class Agent:
             nursery.start_soon(run_dns, options, client, self._router, rng, pods, self._nodes)
             nursery.start_soon(PodNetworks(options, client, self._router, rng, pods).run)
             nursery.start_soon(LoadBalancers(options, client, rng, self._router, self._nodes).run)
+            if cluster := options.names.cluster_name:
+                nursery.start_soon(ServiceExports(cluster, options.node, client, rng, self._router, self._nodes).run)
 
     def _nodes_changed(self, updates: Sequence[Update[NodeView]]) -> None:
         self._targets.trigger()

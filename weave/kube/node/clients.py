@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, TypeVar, cast
 
 import trio
 
@@ -15,6 +15,7 @@ from weave.api.client import Client, Refused, Unreachable, decode_json
 from weave.kube.resource import mapping, sequence
 
 if TYPE_CHECKING:
+    from weave.api.exports import ImportsReport
     from weave.api.http1 import HttpResponse
     from weave.api.report import Report
 
@@ -90,6 +91,15 @@ class RouterClient(_Socket):
         response = mapping(await self._value("POST", "load-balancers", message))
         return ExternalIpState(response.get("complete") is True, frozenset(map(str, sequence(response.get("held")))),
                             {address: str(why) for address, why in mapping(response.get("vacant")).items()})
+
+    async def send_exports(self, message: Mapping[str, object]) -> tuple[bool, dict[str, str]]:
+        """Sync exported services; return whether the router has the complete list, and why it refuses exports."""
+        response = mapping(await self._value("POST", "exports", message))
+        return response.get("complete") is True, {key: str(why) for key, why in mapping(response["refused"]).items()}
+
+    async def imports(self) -> "ImportsReport":
+        """Return the services that the router imports from all clusters."""
+        return cast("ImportsReport", await self._value("GET", "imports"))
 
     async def incarnation(self) -> tuple[str, int]:
         """Return the router's peer name, and a number that changes with each restart."""

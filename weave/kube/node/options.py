@@ -50,6 +50,8 @@ class NameOptions:
     """CoreDNS is configured to forward weave's domain."""
     cluster_domain: str
     """The cluster domain that the router serves; empty if disabled."""
+    cluster_name: str = ""
+    """The router's `--cluster-name`; empty if it has none. A named router serves `clusterset.local`."""
 
     @property
     def router_arguments(self) -> list[str]:
@@ -72,19 +74,20 @@ def read_name_options(environ: Mapping[str, str], extra: Sequence[str], version:
     except LocalError as exc:
         raise LocalError(f"DNS_ADDRESS={given} is invalid; use one or two addresses, or none: {exc}") from exc
     return NameOptions(
-        is_enabled="--no-dns" not in extra, domain=_domain(extra), addresses=addresses,
+        is_enabled="--no-dns" not in extra, addresses=addresses, cluster_name=_argument(extra, "--cluster-name"),
+        domain=_argument(extra, "--dns-domain", DEFAULT_DOMAIN).strip(".").lower(),
         has_stub_zone=has_stub_zone, cluster_domain=environ.get("DNS_CLUSTER_DOMAIN", "").strip().strip("."))
 
 
-def _domain(extra: Sequence[str]) -> str:
-    """Return weave's DNS domain, which only a router argument can set."""
-    domain = DEFAULT_DOMAIN
+def _argument(extra: Sequence[str], option: str, default: str = "") -> str:
+    """Return the last value of an option in the router's arguments."""
+    value = default
     for argument, following in zip(extra, (*extra[1:], ""), strict=False):
-        if argument == "--dns-domain":
-            domain = following
-        elif argument.startswith("--dns-domain="):
-            domain = argument.partition("=")[2]
-    return domain.strip(".").lower()
+        if argument == option:
+            value = following
+        elif argument.startswith(f"{option}="):
+            value = argument.partition("=")[2]
+    return value
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,14 +27,15 @@ from weave.features.clusters.kernel_routes import ClusterRoutes
 from weave.install.joining import _fetch
 from weave.mesh.core import MeshCore
 from weave.mesh.identity import KeyVerifier
-from weave.mesh.inter_cluster import REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
+from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
 from weave.mesh.invitations import JoinSettings, make_token
 from weave.mesh.peers import MeshConfig
 from weave.net import Endpoint, ForeignRoute
 
 pytestmark = pytest.mark.slow
 WEST, EAST = "west 10.32.0.0/13", "east 10.40.0.0/13"
-CONFIG = MeshConfig(channels=(REGISTRY_CHANNEL, *SHARED_CHANNELS), durable=frozenset({REGISTRY_CHANNEL}))
+CONFIG = MeshConfig(channels=(REGISTRY_CHANNEL, EXPORTS_CHANNEL, *SHARED_CHANNELS),
+                    durable=frozenset({REGISTRY_CHANNEL}))
 TOKEN = make_token(b"t" * 20)
 ISOLATED = ip_network("10.40.9.0/24")
 

@@ -1,0 +1,77 @@
+"""The limits and report rows of the services that joined clusters export, and their text form."""
+
+from collections.abc import Sequence
+from typing import TypedDict
+
+from weave.api.flows import aligned
+
+CLUSTERSET_DOMAIN = "clusterset.local"
+MAX_SERVICES = 1000
+"""The limit on the exports of a host, and on the imports. An import costs kernel memory in every container."""
+MAX_PORTS = 32
+"""The limit on the ports of an exported service."""
+MAX_BACKENDS = 512
+"""The limit on the backend addresses of one service on one host: 250 dual-stack pods."""
+MAX_EXPORT_BYTES = 32_000
+"""The size limit of one host's export as JSON. Its msgpack form is smaller, and fits into a gossip entry."""
+
+SESSION_AFFINITY, SESSION_AFFINITY_CONFIG = "SessionAffinity", "SessionAffinityConfig"
+INTERNAL_TRAFFIC_POLICY, TRAFFIC_DISTRIBUTION = "InternalTrafficPolicy", "TrafficDistribution"
+PROPERTIES = (SESSION_AFFINITY, SESSION_AFFINITY_CONFIG, INTERNAL_TRAFFIC_POLICY, TRAFFIC_DISTRIBUTION)
+"""The settings of a Kubernetes service that are exported as text. The affinity's config is its timeout in seconds."""
+
+
+class ImportPortReport(TypedDict):
+    """One port of an imported service."""
+
+    Name: str
+    Protocol: str
+    Port: int
+    Last: int
+    """The last port of a range; 0 for a single port."""
+    AppProtocol: str
+
+
+class ExporterReport(TypedDict):
+    """A cluster that exports a service."""
+
+    Name: str
+    Backends: int
+    """The number of ready backend addresses on reachable hosts."""
+
+
+class ImportReport(TypedDict):
+    """An imported service."""
+
+    Name: str
+    """NAMESPACE/NAME for a Kubernetes service; NAME.CLUSTER for a weave service."""
+    Headless: bool
+    Addresses: list[str]
+    """The ClusterSet IPs. They work only in the local cluster."""
+    Ports: list[ImportPortReport]
+    Clusters: list[ExporterReport]
+    """The cluster with the oldest export comes first."""
+    Conflicts: list[str]
+    Properties: dict[str, str]
+    Labels: dict[str, str]
+    Annotations: dict[str, str]
+
+
+class ImportsReport(TypedDict):
+    """The response to `GET /imports`."""
+
+    Synced: bool
+    """False while a router that has just started may lack exports."""
+    Services: list[ImportReport]
+
+
+def render_imports(services: Sequence[ImportReport]) -> str:
+    """Return the table of `weave cluster services`."""
+    def port(row: ImportPortReport) -> str:
+        return f"{row['Port']}-{row['Last']}/{row['Protocol']}" if row["Last"] else f"{row['Port']}/{row['Protocol']}"
+
+    rows = [(row["Name"], "headless" if row["Headless"] else ",".join(row["Addresses"]) or "pending",
+             ",".join(map(port, row["Ports"])) or "-",
+             ", ".join(f"{cluster['Backends']} in {cluster['Name']}" for cluster in row["Clusters"]),
+             ",".join(row["Conflicts"]) or "-") for row in services]
+    return "".join(f"{line}\n" for line in aligned([("SERVICE", "IP", "PORTS", "BACKENDS", "CONFLICTS"), *rows]))

@@ -1,0 +1,103 @@
+"""Allocate the ClusterSet IPs of imported services from the local cluster's range, and replicate them in that cluster.
+
+One host of the cluster, the leader, allocates and releases the IPs. If both sides of a partition allocate an IP for
+the same service, the replicated map selects one IP, and the other IP is released.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+
+import trio
+
+from store import Store
+from weave.addresses import IPAddress
+from weave.api.address_request import DEFAULT_REQUEST
+from weave.api.errors import NotFound
+from weave.api.exports import MAX_SERVICES
+from weave.controllers.containers.addresses import Addressing
+from weave.controllers.lww import LwwMap
+from weave.controllers.replicated import ReplicatedMap
+from weave.features.exports.gossip import CLUSTERSET_IPS
+from weave.features.services.registry import PSEUDO_PEER, Reserve
+from weave.mesh.service import MeshService
+from weave.names import PeerName
+
+IDENT = "weave:import/"
+"""The prefix of the IPAM owner id of a ClusterSet IP. The key of the service follows the prefix."""
+ALLOCATES = "imports"
+"""The feature of a router that can be the leader."""
+ALLOCATION_TIMEOUT_S = 10.0
+RELEASE_DELAY_S = 300.0
+"""An IP is kept this long after the last export, so that a service that is exported again keeps its IP."""
+
+
+class ClusterSetIps:
+    """Owns this host's entries in the channel `imports`, and their IPAM allocations."""
+
+    def __init__(self, mesh: MeshService, me: PeerName, store: Store, addressing: Addressing, reserve: Reserve) -> None:
+        self.values = LwwMap[str, tuple[IPAddress, ...]]()
+        self.replica = ReplicatedMap(mesh, me, store, CLUSTERSET_IPS, self.values, self._changed)
+        self.on_changed: Callable[[Sequence[str]], None] = lambda _keys: None
+        self._mesh, self._me, self._addressing, self._reserve = mesh, me, addressing, reserve
+        self._addresses: dict[str, tuple[IPAddress, ...]] = {}
+        self._reserved: Counter[IPAddress] = Counter()
+        self._unused_since: dict[str, float] = {}
+
+    @property
+    def can_allocate(self) -> bool:
+        """Return whether this router has a range from which to allocate."""
+        return self._addressing.has_range
+
+    async def reconcile(self, needed: Collection[str], *, may_release: bool) -> None:
+        """Give each of these services an IP, and release the IPs of other services.
+
+        Without `may_release`, unused IPs are kept until the limit is reached: an unreachable cluster may export them.
+        """
+        now = trio.current_time()
+        self._unused_since = {key: self._unused_since.get(key, now) for key in self._addresses if key not in needed}
+        missing = sorted(key for key in needed if key not in self._addresses)
+        is_leader = bool(missing or self._unused_since) and self._is_leader()
+        if is_leader:
+            is_full = len(self._addresses) + len(missing) > MAX_SERVICES
+            for key, since in self._unused_since.items():
+                if is_full or (may_release and now >= since + RELEASE_DELAY_S):
+                    await self.replica.put(key, None)
+        await self._release_unused()
+        for key in missing if is_leader else ():
+            with trio.fail_after(ALLOCATION_TIMEOUT_S):
+                addresses = [(await self._addressing.fulfil(IDENT + key, request)).ip
+                             for request in self._addressing.expand([DEFAULT_REQUEST])]
+            if key not in self._addresses:
+                await self.replica.put(key, tuple(addresses))
+
+    async def withdraw(self) -> None:
+        """Withdraw and release the IPs that this host has allocated, because its router has no cluster name."""
+        for key in self.values.published_by(self._me):
+            self.replica.publish(key, None)
+        await self._release_unused()
+
+    def _is_leader(self) -> bool:
+        return self.can_allocate and not any(
+            peer.reachable and ALLOCATES in peer.features and peer.name < self._me for peer in self._mesh.core.peers())
+
+    async def _release_unused(self) -> None:
+        for ident, addresses in sorted(self._addressing.owned().items()):
+            for address in addresses if ident.startswith(IDENT) else ():
+                if address.ip not in self._reserved:
+                    with suppress(NotFound):
+                        await self._addressing.release(ident, address.ip)
+
+    def _changed(self, keys: Sequence[str]) -> None:
+        """Reserve the IPs in the local allocator, because address space may move to this host."""
+        changed: list[IPAddress] = []
+        for key in keys:
+            old, new = self._addresses.pop(key, ()), self.values.get(key) or ()
+            if new:
+                self._addresses[key] = new
+            self._reserved.update(new)
+            self._reserved.subtract(old)
+            changed += [*old, *new]
+        self._reserved = +self._reserved
+        self._reserve([(address, frozenset({PSEUDO_PEER} if address in self._reserved else ())) for address in changed])
+        self.on_changed(keys)

@@ -1,0 +1,21 @@
+"""Release the ClusterSet IPs and delete the stored exports after a router has restarted without `--cluster-name`."""
+
+from store import Store
+from store.changes import Delete
+from weave.controllers.part import Part
+from weave.features.exports.addresses import ClusterSetIps
+from weave.features.exports.gossip import CLUSTERSET_IPS
+from weave.features.exports.publisher import TABLE
+from weave.system.reconciler import Reconciler
+
+
+def cleanup_part(addresses: ClusterSetIps, store: Store) -> Part:
+    """Return the task that removes this host's state of exported services."""
+    async def clean_up() -> None:
+        await addresses.withdraw()
+        if rows := await store.read(TABLE):
+            await store.commit([Delete(TABLE, key) for key in sorted(rows)])
+
+    reconciler = Reconciler("exports-cleanup", clean_up, impact="cannot release the IPs of imported services")
+    return Part(name="former exports", tasks=(reconciler.run,),
+                channels={CLUSTERSET_IPS.channel: addresses.replica.receive})

@@ -1,0 +1,196 @@
+"""Import the services that clusters export: serve their DNS names, and pass their backends to the load balancer.
+
+    agent, weave services  ->  `Publisher`  ->  channel `exports`  --+
+                                                                     +->  imports  ->  DNS, tables of clients
+                           `ClusterSetIps`  ->  channel `imports`  --+
+
+No step after the agent needs an API server. The backends of a host are used only while the mesh reaches that host.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+import trio
+
+from store import Store
+from weave.addresses import IPAddress, IPNetwork
+from weave.api.exports import CLUSTERSET_DOMAIN, MAX_SERVICES, ImportReport
+from weave.clusters import Cluster
+from weave.controllers.lww import PeerTable
+from weave.controllers.names.name_servers import RecentPeers
+from weave.controllers.part import Part
+from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable
+from weave.controllers.synced import CATCH_UP_S, SYNC_TIMEOUT_S
+from weave.dns import Catalogue
+from weave.dns.cluster.zone import ClusterZone
+from weave.features.balancing.pools import Pools
+from weave.features.exports import state
+from weave.features.exports.addresses import ALLOCATES, ClusterSetIps
+from weave.features.exports.gossip import CLUSTERSET_IPS, EXPORTS, Export, is_kubernetes
+from weave.features.exports.publisher import LocalServices, Publisher
+from weave.features.exports.state import ClusterSet, Import
+from weave.mesh.service import MeshService
+from weave.names import PeerName
+from weave.system.reconciler import Reconciler
+
+DEBOUNCE_S = 0.02
+
+
+@dataclass(frozen=True, slots=True)
+class ExportHost:
+    """The components of the router that exported services use."""
+
+    me: PeerName
+    cluster: Cluster
+    default_subnets: Sequence[IPNetwork]
+    inter_cluster: MeshService
+    store: Store
+    catalogue: Catalogue | None
+    members: Callable[[], Mapping[PeerName, Cluster]]
+    """Returns the cluster of each known host of the local cluster and of the joined clusters."""
+    joined: Callable[[], Collection[Cluster]]
+    reachable: Callable[[], frozenset[PeerName]]
+    attached: Callable[[], Collection[IPAddress]]
+    """Returns the IPs of this host's containers."""
+    services: LocalServices
+    set_pools: Callable[[str, Pools], None]
+    """Sets the backend pools of an imported service in the load balancer."""
+
+
+class Exports:
+    """Exports this host's services, and imports the services of all clusters."""
+
+    def __init__(self, host: ExportHost, addresses: ClusterSetIps) -> None:
+        self._host, self._addresses = host, addresses
+        self._entries = PeerTable[str, Export]()
+        self.table = GossipTable(host.inter_cluster, host.me, EXPORTS, self._entries, self._services_changed)
+        self.publisher = Publisher(self.table, host.store, host.cluster.name, host.default_subnets, host.services,
+                                   host.attached)
+        self._imports: dict[str, Import] = {}
+        self._hosts = ClusterSet(host.me, {}, frozenset())
+        self._peers = RecentPeers()
+        self._changed: set[str] = set()
+        self._over_limit: set[str] = set()
+        self._zone = ClusterZone(CLUSTERSET_DOMAIN, (), is_clusterset=True)
+        self._is_connected, self._is_synced = trio.Event(), trio.Event()
+        self._reconciler = Reconciler("service-imports", self._reconcile, debounce_s=DEBOUNCE_S,
+                                      impact="cannot import the services of other clusters")
+        self._allocation = Reconciler("clusterset-ips", self._allocate, debounce_s=DEBOUNCE_S,
+                                      resync_s=COMPACT_INTERVAL_S, on_resync=self._request_compaction,
+                                      impact="cannot allocate IPs for imported services (see `weave status ipam`)")
+        self._must_compact = False
+        addresses.on_changed = self._services_changed
+        if host.catalogue is not None:
+            host.catalogue.clusterset = self._zone
+
+    @property
+    def part(self) -> Part:
+        """Return the tasks and handlers that the router runs for this feature."""
+        replica = self._addresses.replica
+        return Part(name="exported services", recover=self.publisher.recover,
+                    tasks=(self.publisher.reconciler.run, self._reconciler.run, self._run_allocation),
+                    channels={CLUSTERSET_IPS.channel: replica.receive}, warnings=self._warnings,
+                    features={ALLOCATES: True} if self._addresses.can_allocate else {},
+                    peers_changed=lambda _reachable: self.hosts_changed(),
+                    refused=lambda: +Counter({"malformed export": self.table.refused + replica.refused}))
+
+    @property
+    def is_synced(self) -> bool:
+        """Return whether this router has had time to receive the exports of all clusters since it started."""
+        return self._is_synced.is_set()
+
+    async def wait_until_synced(self) -> None:
+        """Wait until the imports are known after a restart. Return at once if the cluster has no ClusterSet IPs."""
+        if self._addresses.values.all_keys():
+            await self._is_synced.wait()
+
+    def reports(self) -> list[ImportReport]:
+        """Return the imported services, sorted by name."""
+        return [state.report(key, service, self._addresses_of(key, service), self._hosts)
+                for key, service in sorted(self._imports.items())]
+
+    def hosts_changed(self) -> None:
+        """Reconcile, because a cluster has joined or left, or the reachability of a host has changed."""
+        self._reconciler.trigger()
+
+    def _services_changed(self, keys: Sequence[str]) -> None:
+        self._changed.update(keys)
+        self._reconciler.trigger()
+
+    # --- imports -------------------------------------------------------------------------------------------------
+
+    async def _reconcile(self) -> None:
+        keys, self._changed = self._changed | self._over_limit, set()
+        hosts = self._read_hosts()
+        if hosts != self._hosts:
+            self._hosts = hosts
+            keys.update(self._entries.all_keys())
+        if hosts.reachable - {hosts.me} and not hosts.unreachable_clusters:
+            self._is_connected.set()
+        self._over_limit = set()
+        for key in sorted(keys, key=lambda key: (key not in self._imports, key)):
+            self._update(key)
+        if keys:
+            self._allocation.trigger()
+
+    def _read_hosts(self) -> ClusterSet:
+        members, reachable, now = self._host.members(), self._host.reachable(), trio.current_time()
+        recent = self._peers.update(reachable, now)
+        if recent:
+            self._reconciler.trigger_at(self._peers.deadline(now))
+        connected = {cluster for peer, cluster in members.items() if peer in reachable}
+        return ClusterSet(self._host.me, members, reachable, recent, frozenset(self._host.joined()) - connected)
+
+    def _update(self, key: str) -> None:
+        service = state.merge(key, self._entries.entries(key), self._hosts)
+        if self._imports.pop(key, None) is None:
+            if service is None:
+                return
+            if len(self._imports) >= MAX_SERVICES:
+                self._over_limit.add(key)
+                return
+        if service is not None:
+            self._imports[key] = service
+        addresses = [] if service is None else self._addresses_of(key, service)
+        self._host.set_pools(key, {} if service is None else state.pools(service, addresses, self._hosts))
+        if (catalogue := self._host.catalogue) is None:
+            return
+        if is_kubernetes(key):
+            self._zone.put(key, None if service is None else state.dns_data(key, service, addresses, self._hosts))
+        else:
+            name, _, cluster = key.partition(".")
+            catalogue.joined.put_service(self._host.me, name, cluster, addresses)
+        catalogue.joined_changed()
+
+    def _addresses_of(self, key: str, service: Import) -> list[IPAddress]:
+        allocated = () if service.settings.is_headless else self._addresses.values.get(key) or ()
+        return [address for address in allocated if address.version in service.settings.families]
+
+    # --- ClusterSet IPs ------------------------------------------------------------------------------------------
+
+    async def _run_allocation(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Allocate IPs once this router has received the existing allocations and exports."""
+        task_status.started()
+        with trio.move_on_after(SYNC_TIMEOUT_S):
+            await self._is_connected.wait()
+            await trio.sleep(CATCH_UP_S)
+        self._is_synced.set()
+        await self._allocation.run()
+
+    def _request_compaction(self) -> None:
+        self._must_compact = True
+
+    async def _allocate(self) -> None:
+        if self._must_compact:
+            self._must_compact = False
+            await self._addresses.replica.compact()
+        needed = {key for key, service in self._imports.items() if not service.settings.is_headless}
+        await self._addresses.reconcile(needed, may_release=not self._hosts.unreachable_clusters)
+
+    def _warnings(self) -> Iterator[str]:
+        for key, reason in sorted(self.publisher.refused.items()):
+            yield f"cannot export the service {key}: {reason}; change the service or its ServiceExport"
+        if self._over_limit:
+            yield (f"limit of {MAX_SERVICES} imported services reached: {len(self._over_limit)} services, such as "
+                   f"{min(self._over_limit)}, do not work on this host; export fewer services")

@@ -1,0 +1,135 @@
+"""Publish this host's exports: the ServiceExports that `weave-kube agent` reports, and the weave services.
+
+The agent's exports are stored, so that a restarted router needs neither the agent nor the API server. A backend is
+published only while its container is attached, so a pod that stops during an API server outage is withdrawn too.
+"""
+
+import logging
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+import trio
+
+from store import Store
+from store.changes import Change, Delete, Put
+from weave.addresses import IPAddress, IPNetwork
+from weave.api import exports as api
+from weave.cni.reading import decode
+from weave.controllers.replicated import GossipTable
+from weave.errors import LocalError
+from weave.features.exports.gossip import EXPORTS, Backend, Export, Port, check_key, is_kubernetes, read_export
+from weave.features.services.gossip import Service
+from weave.logs import fields
+from weave.system.reconciler import Reconciler
+from weave.wire import WireError
+
+log = logging.getLogger("weave.exports")
+
+TABLE = "router.exports"
+DEBOUNCE_S = 0.02
+
+LocalServices = Callable[[], Mapping[str, tuple[Service, Sequence[IPAddress]]]]
+"""Returns the weave services that have a backend on this host, each with the backends that are up."""
+
+
+class Publisher:
+    """Owns this host's entries in the channel `exports`."""
+
+    def __init__(self, table: GossipTable[str, Export], store: Store, cluster: str, subnets: Sequence[IPNetwork],
+                 services: LocalServices, attached: Callable[[], Collection[IPAddress]]) -> None:
+        """`subnets` are the default subnets; other subnets are isolated. `attached` returns the local container IPs."""
+        self.reconciler = Reconciler("service-exports", self._publish, debounce_s=DEBOUNCE_S,
+                                     impact="cannot export services to other clusters")
+        self.refused: dict[str, str] = {}
+        """The reason why each invalid export of the agent is not published."""
+        self._table, self._store, self._cluster, self._subnets = table, store, cluster, subnets
+        self._services, self._attached = services, attached
+        self._exports: dict[str, Export] = {}
+        self._published: set[str] = set()
+        self._listed: set[str] = set()
+        """The exports that the current full sync has listed so far."""
+        self._is_complete = False
+        self._lock = trio.Lock()
+
+    async def recover(self) -> None:
+        """Load the exports that the previous router process stored."""
+        for key, value in sorted((await self._store.read(TABLE)).items()):
+            try:
+                self._exports[key.decode()] = EXPORTS.decode("", value)
+            except WireError as exc:  # written by another version; the agent sends it again
+                log.warning("ignoring an invalid export in the state file", extra=fields(service=key, reason=exc))
+
+    async def update(self, data: bytes) -> Mapping[str, object]:
+        """Apply a message of the agent (`weave.kube.delta`).
+
+        Return whether a full sync has arrived since the router started (`complete`), and the `refused` exports.
+        """
+        message = decode(data)
+        documents = {item.text("service"): item.values for item in message.objects("changed", api.MAX_SERVICES)}
+        async with self._lock:
+            if message.flag("begins"):
+                self._listed = set()
+            self._listed = (self._listed | documents.keys()).difference(message.texts("gone"))
+            ends = bool(message.flag("ends"))
+            gone = {*self._exports, *self.refused} - self._listed if ends else set(message.texts("gone"))
+            await self._replace(documents, gone)
+            self._is_complete |= ends
+        return {"complete": self._is_complete, "refused": dict(self.refused)}
+
+    async def _replace(self, documents: Mapping[str, Mapping[str, object]], gone: Collection[str]) -> None:
+        exports, refused = ({key: value for key, value in self._exports.items() if key not in gone},
+                            {key: reason for key, reason in self.refused.items() if key not in gone})
+        for key, document in documents.items():
+            exports.pop(key, None)
+            refused.pop(key, None)
+            try:
+                exports[key] = _read(key, document, len(exports))
+            except WireError as exc:
+                refused[key] = str(exc)
+        rows: list[Change] = [Put(TABLE, key.encode(), EXPORTS.encode(exports[key])) for key in sorted(exports)
+                              if exports[key] != self._exports.get(key)]
+        rows += [Delete(TABLE, key.encode()) for key in sorted(self._exports.keys() - exports.keys())]
+        if rows:
+            await self._store.commit(rows)
+            self.reconciler.trigger()
+        self._exports, self.refused = exports, refused
+
+    async def _publish(self) -> None:
+        desired = dict(self._desired())
+        errors = []
+        for key in sorted(self._published | desired.keys()):
+            try:
+                self._table.publish(key, desired.get(key))
+            except LocalError as exc:
+                self._table.publish(key, None)
+                errors.append(f"{key}: {exc}")
+        self._published = set(desired)
+        if errors:
+            raise LocalError(errors[0])
+
+    def _desired(self) -> Iterator[tuple[str, Export]]:
+        attached = set(filter(self._is_shared, self._attached())) if self._exports else set()
+        for key, export in self._exports.items():
+            yield key, replace(export, backends=tuple(item for item in export.backends if item.address in attached))
+        for name, (service, backends) in self._services().items():
+            if families := sorted({item.version for item in service.addresses if self._is_shared(item.ip)}):
+                ports = service.spec.ports
+                targets = tuple(port.target for port in ports)
+                yield f"{name}.{self._cluster}", Export(
+                    tuple(Port("", port.protocol, port.port, port.last if port.is_range else 0) for port in ports),
+                    tuple(families), properties={api.SESSION_AFFINITY: "ClientIP"} if service.spec.is_sticky else {},
+                    backends=tuple(Backend(address, "", targets) for address in backends if self._is_shared(address)))
+
+    def _is_shared(self, address: IPAddress) -> bool:
+        return any(address in subnet for subnet in self._subnets)
+
+
+def _read(key: str, document: Mapping[str, object], count: int) -> Export:
+    """Validate a document of the agent; `count` is the number of other exports."""
+    if not is_kubernetes(check_key(key)):
+        raise WireError("the name should be NAMESPACE/NAME")
+    if count >= api.MAX_SERVICES:
+        raise WireError(f"limit of {api.MAX_SERVICES} exported services reached")
+    if document.get("oversized"):
+        raise WireError(f"its ports, labels, annotations and backends on this host exceed {api.MAX_EXPORT_BYTES} bytes")
+    return read_export(document)

@@ -1,0 +1,188 @@
+"""Merge the exports of all clusters into one imported service, and derive its backend pools and DNS data. No I/O.
+
+The rules are those of the multi-cluster services API (KEP-1645): the oldest export decides the type and all other
+settings, and the ports are the union of all exports. A backend serves only the ports that its own cluster exports.
+
+Invariant: every backend of an import lies in the range of the cluster whose host published the backend.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import islice
+
+from weave.addresses import IPAddress
+from weave.api import exports as api
+from weave.api.exports import ImportReport
+from weave.clusters import Cluster
+from weave.dns.cluster.services import ClusterService, PublishedPort, ServiceEndpoint
+from weave.dns.limits import MAX_SERVICE_RECORDS
+from weave.features.balancing.pools import PROTOCOL_NUMBERS, Frontend, Pool, Target
+from weave.features.balancing.slots import SIZES
+from weave.features.exports.gossip import Export, Port, is_kubernetes
+from weave.names import PeerName
+
+MAX_IMPORTED_BACKENDS = SIZES[-1]
+"""The limit on the backends of one service in all clusters: the slots of the largest pool."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterSet:
+    """The hosts whose exports this host uses."""
+
+    me: PeerName
+    clusters: Mapping[PeerName, Cluster]
+    """The cluster of each host of the local cluster and of the joined clusters."""
+    reachable: frozenset[PeerName]
+    recent: frozenset[PeerName] = frozenset()
+    """The hosts that became unreachable a moment ago. Their backends are used only if there are no other backends:
+    the router on such a host is probably restarting, and its containers still run."""
+    unreachable_clusters: frozenset[Cluster] = frozenset()
+    """The joined clusters of which no host is reachable."""
+
+    def is_alive(self, peer: PeerName) -> bool:
+        """Return whether a host is reachable, or was reachable a moment ago."""
+        return peer in self.reachable or peer in self.recent
+
+
+@dataclass(frozen=True, slots=True)
+class ImportedBackend:
+    """A ready backend in any cluster."""
+
+    peer: PeerName
+    cluster: str
+    address: IPAddress
+    hostname: str
+    targets: Mapping[tuple[str, int], int]
+    """The backend's port, by protocol and number of the service's port."""
+
+
+@dataclass(frozen=True, slots=True)
+class Import:
+    """A service that at least one cluster exports."""
+
+    settings: Export
+    """The oldest export, with the ports and IP families of all exports, and without backends."""
+    clusters: tuple[str, ...]
+    """The exporting clusters, ordered by the age of their exports, the oldest first."""
+    conflicts: tuple[str, ...]
+    """The reasons for the condition `Conflict` of a ServiceExport."""
+    backends: tuple[ImportedBackend, ...]
+
+
+def merge(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSet) -> Import | None:
+    """Return the import that results from the hosts' exports of one service; None if no cluster exports the service.
+
+    A dead host cannot withdraw its export. So its export counts only while its whole cluster is unreachable, which
+    keeps the service's type and ports stable during a partition.
+    """
+    peers = sorted((peer for peer in entries if _may_export(key, peer, hosts)),
+                   key=lambda peer: (peer not in hosts.reachable, peer))
+    by_cluster = {hosts.clusters[peer].name: entries[peer] for peer in reversed(peers)}
+    if not by_cluster:
+        return None
+    clusters = sorted(by_cluster, key=lambda name: (by_cluster[name].created, name))
+    exports = [by_cluster[name] for name in clusters]
+    settings = replace(exports[0], ports=_union(port for export in exports for port in export.ports), backends=(),
+                       families=tuple(sorted({version for export in exports for version in export.families})))
+    backends = (backend for peer in peers if hosts.is_alive(peer)
+                for backend in _backends(peer, hosts.clusters[peer], entries[peer]))
+    return Import(settings, tuple(clusters), tuple(_conflicts(exports)), tuple(islice(backends, MAX_IMPORTED_BACKENDS)))
+
+
+def _may_export(key: str, peer: PeerName, hosts: ClusterSet) -> bool:
+    cluster = hosts.clusters.get(peer)
+    if cluster is None or not (hosts.is_alive(peer) or cluster in hosts.unreachable_clusters):
+        return False
+    return is_kubernetes(key) or (key.endswith(f".{cluster.name}") and cluster != hosts.clusters.get(hosts.me))
+
+
+def _union(ports: Iterable[Port]) -> tuple[Port, ...]:
+    """Return the ports without each port that has the name, or a number, of an earlier port."""
+    def collide(first: Port, second: Port) -> bool:
+        overlaps = max(first.number, second.number) <= min(first.last or first.number, second.last or second.number)
+        return (overlaps and first.protocol == second.protocol) or (first.name == second.name != "")
+
+    kept: list[Port] = []
+    for port in ports:
+        if len(kept) < api.MAX_PORTS and not any(collide(port, other) for other in kept):
+            kept.append(port)
+    return tuple(kept)
+
+
+def _conflicts(exports: Sequence[Export]) -> Iterator[str]:
+    def compared(export: Export) -> dict[str, object]:
+        return {"Type": export.is_headless, "Port": frozenset(export.ports), "IPFamily": export.families,
+                **{name: export.properties.get(name) for name in api.PROPERTIES},
+                "Labels": export.labels, "Annotations": export.annotations}
+
+    oldest, *others = map(compared, exports)
+    return (f"{name}Conflict" for name, value in oldest.items() if any(other[name] != value for other in others))
+
+
+def _backends(peer: PeerName, cluster: Cluster, export: Export) -> Iterator[ImportedBackend]:
+    ports = [(port.protocol, port.number) for port in export.ports]
+    for backend in export.backends:
+        if any(backend.address in range_ for range_ in cluster.ranges):
+            yield ImportedBackend(peer, cluster.name, backend.address, backend.hostname,
+                                  {port: target for port, target in zip(ports, backend.targets, strict=True) if target})
+
+
+def _eligible(service: Import, backends: Sequence[ImportedBackend], hosts: ClusterSet) -> list[ImportedBackend]:
+    """Return the backends that get the new connections of this host's clients."""
+    on_host = [item for item in backends if item.peer == hosts.me]
+    if service.settings.properties.get(api.INTERNAL_TRAFFIC_POLICY) == "Local":
+        return on_host
+    distribution = service.settings.properties.get(api.TRAFFIC_DISTRIBUTION)
+    if distribution == "PreferSameNode" and on_host:
+        return on_host
+    reachable = [item for item in backends if item.peer in hosts.reachable]
+    local = [item for item in reachable if distribution and hosts.clusters[item.peer] == hosts.clusters.get(hosts.me)]
+    return local or reachable or list(backends)
+
+
+def pools(service: Import, addresses: Iterable[IPAddress], hosts: ClusterSet) -> dict[Frontend, Pool]:
+    """Return a backend pool for each TCP and UDP port of the service's ClusterSet IPs."""
+    found, is_sticky = {}, service.settings.properties.get(api.SESSION_AFFINITY) == "ClientIP"
+    for address in addresses:
+        for port in (each for each in service.settings.ports if each.protocol in PROTOCOL_NUMBERS):
+            key = port.protocol, port.number
+            serving = [item for item in service.backends if item.address.version == address.version
+                       and key in item.targets]
+            ready = {Target(item.address, item.targets[key]) for item in _eligible(service, serving, hosts)}
+            found[Frontend(address, *key, port.last)] = Pool(
+                tuple(sorted(ready)), is_sticky,
+                frozenset(Target(item.address, item.targets[key]) for item in serving) - ready)
+    return found
+
+
+def dns_data(key: str, service: Import, addresses: Sequence[IPAddress], hosts: ClusterSet) -> ClusterService | None:
+    """Return the data of a Kubernetes service's names in `clusterset.local`; None while the service has no IP."""
+    namespace, _, name = key.partition("/")
+    ports = service.settings.ports
+    if not service.settings.is_headless:
+        return ClusterService(namespace, name, tuple(addresses), tuple(
+            PublishedPort(port.name, port.protocol, port.number) for port in ports)) if addresses else None
+    backends = [item for item in service.backends if item.peer in hosts.reachable] or service.backends
+    return ClusterService(namespace, name, endpoints=tuple(
+        ServiceEndpoint(f"{item.hostname or _spelled(item.address)}.{item.cluster}", (item.address,), tuple(
+            PublishedPort(port.name, port.protocol, target) for port in ports
+            if (target := item.targets.get((port.protocol, port.number)))))
+        for item in backends[:MAX_SERVICE_RECORDS // (1 + len(ports))]))
+
+
+def _spelled(address: IPAddress) -> str:
+    """Return an address as a DNS label, such as `10-32-0-5`."""
+    return str(address).replace(".", "-").replace(":", "-").strip("-")
+
+
+def report(key: str, service: Import, addresses: Sequence[IPAddress], hosts: ClusterSet) -> ImportReport:
+    """Return the report row of an import."""
+    settings, counts = service.settings, dict.fromkeys(service.clusters, 0)
+    for backend in service.backends:
+        counts[backend.cluster] += backend.peer in hosts.reachable
+    return {"Name": key, "Headless": settings.is_headless, "Addresses": list(map(str, addresses)),
+            "Ports": [{"Name": port.name, "Protocol": port.protocol, "Port": port.number, "Last": port.last,
+                       "AppProtocol": port.app_protocol} for port in settings.ports],
+            "Clusters": [{"Name": name, "Backends": count} for name, count in counts.items()],
+            "Conflicts": list(service.conflicts), "Properties": dict(settings.properties),
+            "Labels": dict(settings.labels), "Annotations": dict(settings.annotations)}

@@ -1,0 +1,1 @@
+"""The multi-cluster services API (KEP-1645): ServiceExports and ServiceImports."""

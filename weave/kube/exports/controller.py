@@ -1,0 +1,156 @@
+"""The agent's controller for the multi-cluster services API.
+
+    ServiceExports, services, local endpoints ──> the local router                      every agent
+    the router's imports ──> ServiceImports, and the status of ServiceExports           the leaders
+
+The routers serve the imported services without these objects. The leaders are the nodes of `allocator_delay`.
+"""
+
+import random
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from functools import partial
+
+import trio
+
+from weave.api.exports import ImportReport
+from weave.errors import EnvironmentFailure
+from weave.kube import limits
+from weave.kube.client import KubeClient
+from weave.kube.delta import Document, delta_messages
+from weave.kube.endpoint_slices import watch_slices
+from weave.kube.exports import objects
+from weave.kube.failure import CONFLICT, NOT_FOUND, ApiFailure
+from weave.kube.informer import Informer, Update, unparsed
+from weave.kube.loadbalancers.allocator import allocator_delay
+from weave.kube.loadbalancers.endpoints import Slice, read_slice
+from weave.kube.node.clients import RouterClient
+from weave.kube.node.nodes import NodeView
+from weave.kube.node.registration import timestamp
+from weave.kube.resource import NAMESPACES, SERVICE_EXPORTS, SERVICE_IMPORTS, SERVICES, Object, Resource, metadata
+from weave.kube.watch import list_and_watch
+from weave.system.reconciler import Reconciler
+
+
+class ServiceExports:
+    """Syncs the exported services to the local router, and writes the router's imports to the API server."""
+
+    def __init__(self, cluster: str, node: str, client: KubeClient, rng: random.Random, router: RouterClient,
+                 nodes: Informer[NodeView]) -> None:
+        self._cluster, self._node, self._client, self._rng = cluster, node, client, rng
+        self._router, self._nodes = router, nodes
+        self._exports, self._imports = Informer(unparsed), Informer(unparsed)
+        self._services = Informer[Object](lambda service: {"spec": service.get("spec")})
+        self._slices = Informer(read_slice, index=lambda each: each.service)
+        self._namespaces = Informer(lambda value: None if metadata(value).get("deletionTimestamp") else True)
+        self._sent: dict[str, Document] | None = None
+        """The documents that the router has; None if it needs a full sync."""
+        self._refused: Mapping[str, str] = {}
+        self._sync = Reconciler("service-exports", self._sync_router, debounce_s=limits.ENDPOINTS_DEBOUNCE_S,
+                                resync_s=limits.NAMES_RESYNC_S, impact="cannot sync ServiceExports to the router")
+        self._writer = Reconciler("service-imports", self._write_objects, resync_s=limits.POLL_ROUTER_S,
+                                  impact="cannot update ServiceImports and the status of ServiceExports")
+        self._exports.subscribe(lambda _: self._sync.trigger())
+        self._services.subscribe(lambda _: self._sync.trigger())
+        self._slices.subscribe(self._slices_changed)
+        nodes.subscribe(lambda _: self._sync.trigger())
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        watch = partial(list_and_watch, self._client, rng=self._rng)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(partial(watch, SERVICE_EXPORTS, self._exports.apply, may_be_absent=True))
+            nursery.start_soon(partial(watch, SERVICE_IMPORTS, self._imports.apply, may_be_absent=True))
+            nursery.start_soon(watch, SERVICES, self._services.apply)
+            nursery.start_soon(watch, NAMESPACES, self._namespaces.apply)
+            nursery.start_soon(watch_slices, self._client, self._slices.apply, self._rng)
+            nursery.start_soon(self._sync.run)
+            nursery.start_soon(self._writer.run)
+
+    # --- exports -------------------------------------------------------------------------------------------------
+
+    def _slices_changed(self, updates: Sequence[Update[Slice]]) -> None:
+        exports = self._exports.snapshot()
+        if self._sent is None or any(each.service in exports for update in updates for each in update.values):
+            self._sync.trigger()
+
+    async def _sync_router(self) -> None:
+        if not all(informer.is_synced for informer in (self._exports, self._services, self._slices, self._nodes)):
+            return
+        if not await self._router.is_ready():
+            self._sync.trigger_at(trio.current_time() + limits.POLL_ROUTER_S)
+            return
+        desired = dict(self._documents())
+        sent, self._sent = self._sent, None  # if this pass fails halfway, the next pass does a full sync
+        for message in list(delta_messages(desired, sent)) or [{}]:
+            is_complete, self._refused = await self._router.send_exports(message)
+        if is_complete:
+            self._sent = desired
+        else:  # the router has restarted
+            self._sync.trigger()
+
+    def _documents(self) -> Iterator[tuple[str, Document]]:
+        services = self._services.snapshot()
+        is_leader = allocator_delay(self._node, self._nodes.snapshot()) is not None
+        for key, export in sorted(self._exports.snapshot().items()):
+            if objects.validity(services.get(key)).status and (document := objects.document_of(
+                    key, export, services[key], self._slices.lookup(key), self._node, is_leader=is_leader)):
+                yield key, document
+
+    # --- imports and status --------------------------------------------------------------------------------------
+
+    async def _write_objects(self) -> None:
+        delay = allocator_delay(self._node, self._nodes.snapshot())
+        if delay is None or self._sent is None or not (self._imports.is_synced and self._namespaces.is_synced):
+            return
+        await trio.sleep(delay)
+        if not await self._router.is_ready() or not (report := await self._router.imports())["Synced"]:
+            return
+        errors = []
+        for write in list(self._writes({row["Name"]: row for row in report["Services"] if "/" in row["Name"]})):
+            try:
+                with trio.fail_after(limits.REQUEST_DEADLINE_S):
+                    await write()
+            except ApiFailure as failure:
+                if failure.status is None:
+                    raise
+                if failure.status != CONFLICT:  # after a conflict, the next pass has the new version
+                    errors.append(str(failure))
+            except EnvironmentFailure as exc:
+                errors.append(str(exc))
+        if errors:
+            raise EnvironmentFailure(errors[0])
+
+    def _writes(self, imported: Mapping[str, ImportReport]) -> Iterator[Callable[[], Awaitable[None]]]:
+        """Yield one update for each object, so that an object that the API server rejects does not block the others."""
+        present, services = self._imports.snapshot(), self._services.snapshot()
+        for key, export in self._exports.snapshot().items():
+            yield partial(self._set_status, SERVICE_EXPORTS, key, export, objects.export_status(
+                export, services.get(key), imported.get(key), self._cluster, self._refused.get(key, ""), timestamp()))
+        for key, row in imported.items():
+            if key.partition("/")[0] in self._namespaces.snapshot():
+                yield partial(self._write_import, key, row, present.get(key))
+        for key, value in present.items():
+            if key not in imported and objects.is_managed(value):
+                yield partial(self._client.delete_if_present, SERVICE_IMPORTS.path(*key.split("/")))
+
+    async def _write_import(self, key: str, imported: ImportReport, present: Object | None) -> None:
+        namespace, name = key.split("/")
+        desired = objects.import_object(imported, present)
+        if present is None:
+            present = await self._client.create(SERVICE_IMPORTS.path(namespace), desired)
+        elif not objects.is_managed(present):
+            raise EnvironmentFailure(f"the ServiceImport {key} was not created by weave; delete that object")
+        elif objects.differs(desired, present):
+            present = await self._client.replace(SERVICE_IMPORTS.path(namespace, name), desired)
+        await self._set_status(SERVICE_IMPORTS, key, present, objects.import_status(imported, present, timestamp()))
+
+    async def _set_status(self, kind: Resource, key: str, value: Object, status: Object) -> None:
+        if status == value.get("status"):
+            return
+        namespace, name = key.split("/")
+        try:
+            await self._client.replace(kind.path(namespace, name, "status"), {
+                **value, "apiVersion": f"{kind.group}/{kind.version}", "kind": kind.kind, "status": status})
+        except ApiFailure as failure:
+            if failure.status != NOT_FOUND:  # the object was deleted in the meantime
+                raise

@@ -1,0 +1,161 @@
+"""Convert between the objects of the multi-cluster services API and the router's exports and imports. No I/O.
+
+`weave/features/exports/gossip.py` describes the document of an export.
+"""
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
+from typing import NamedTuple
+
+from weave.api import exports as api
+from weave.api.exports import ImportReport
+from weave.kube.delta import Document
+from weave.kube.loadbalancers.endpoints import Slice
+from weave.kube.resource import SERVICE_IMPORTS, Object, mapping, metadata, sequence, text
+
+MANAGED_BY = {"app.kubernetes.io/managed-by": "weave"}
+"""The label of the ServiceImports that weave may change and delete."""
+
+
+class Condition(NamedTuple):
+    """The desired state of one status condition."""
+
+    type: str
+    status: bool
+    reason: str
+    message: str
+
+
+def validity(service: Object | None) -> Condition:
+    """Return the condition `Valid` of the ServiceExport for a service; None if the service does not exist."""
+    if service is None:
+        return Condition("Valid", False, "NoService", "this namespace has no Service of this name; create the Service")
+    if mapping(service.get("spec")).get("type") == "ExternalName":
+        return Condition("Valid", False, "InvalidServiceType", "a Service of type ExternalName cannot be exported")
+    return Condition("Valid", True, "Valid", "the Service can be exported")
+
+
+def document_of(key: str, export: Object, service: Object, slices: Iterable[Slice], node: str, *,
+                is_leader: bool) -> Document | None:
+    """Return what a node exports of a service: the settings, and the ready endpoints on that node.
+
+    Only a leader exports a service of which it has no endpoints; other nodes get None.
+    """
+    spec, export_spec = mapping(service.get("spec")), mapping(export.get("spec"))
+    ports = [mapping(port) for port in sequence(spec.get("ports"))]
+    names = [(text(port.get("name")), text(port.get("protocol")) or "TCP") for port in ports]
+    backends = {str(endpoint.address): [endpoint.hostname, [each.ports.get(name, 0) for name in names]]
+                for each in slices for endpoint in each.endpoints
+                if endpoint.is_ready and endpoint.node in (node, "")}  # the router skips the IPs of other nodes
+    if not backends and not is_leader:
+        return None
+    document = {
+        "service": key, "created": _unix_time(text(metadata(export).get("creationTimestamp"))),
+        "headless": spec.get("clusterIP") == "None",
+        "families": sorted({6 if name == "IPv6" else 4 for name in sequence(spec.get("ipFamilies"))}) or _family(spec),
+        "ports": [[name, protocol.lower(), port.get("port"), 0, text(port.get("appProtocol"))]
+                  for (name, protocol), port in zip(names, ports, strict=True)],
+        "properties": _properties(spec), "labels": mapping(export_spec.get("exportedLabels")),
+        "annotations": mapping(export_spec.get("exportedAnnotations")),
+        "backends": [[address, *rest] for address, rest in sorted(backends.items())]}
+    return document if len(json.dumps(document)) <= api.MAX_EXPORT_BYTES else {"service": key, "oversized": True}
+
+
+def _family(spec: Object) -> list[int]:
+    """Return the IP family of a service without `ipFamilies`, as in Kubernetes 1.20."""
+    return [6 if ":" in text(spec.get("clusterIP")) else 4]
+
+
+def _unix_time(timestamp: str) -> int:
+    try:
+        return int(datetime.fromisoformat(timestamp).timestamp())
+    except ValueError:
+        return -1  # the router refuses the export
+
+
+def _properties(spec: Object) -> dict[str, str]:
+    timeout_s = mapping(mapping(spec.get("sessionAffinityConfig")).get("clientIP")).get("timeoutSeconds")
+    found = {api.SESSION_AFFINITY: text(spec.get("sessionAffinity")) or "None",
+             api.SESSION_AFFINITY_CONFIG: str(timeout_s or ""),
+             api.INTERNAL_TRAFFIC_POLICY: text(spec.get("internalTrafficPolicy")) or "Cluster",
+             api.TRAFFIC_DISTRIBUTION: text(spec.get("trafficDistribution"))}
+    return {name: value for name, value in found.items() if value}
+
+
+def export_status(export: Object, service: Object | None, imported: ImportReport | None, cluster: str, refusal: str,
+                  now: str) -> Object:
+    """Return the status of a ServiceExport. `refusal` is the router's reason to refuse the export, if it has one."""
+    valid = validity(service)
+    exporters = [] if imported is None else [each["Name"] for each in imported["Clusters"]]
+    conflict = Condition("Conflict", False, "NoConflicts", "no export of another cluster conflicts with this export")
+    if not valid.status or refusal:
+        ready = Condition("Ready", False, "Failed", f"cannot export the Service: {refusal or valid.message}")
+    elif imported is None or cluster not in exporters:
+        ready = Condition("Ready", False, "Pending", "the routers have not published the export yet")
+    else:
+        ready = Condition("Ready", True, "Exported", "the Service is exported to all joined clusters")
+        if imported["Conflicts"]:
+            conflict = Condition("Conflict", True, ",".join(imported["Conflicts"]), (
+                f"the exports of the clusters {', '.join(exporters)} differ; the oldest export, in {exporters[0]}, "
+                "takes precedence"))
+    return {"conditions": _conditions(export, (valid, ready, conflict), now)}
+
+
+def import_object(imported: ImportReport, present: Object | None) -> Object:
+    """Return the ServiceImport for an imported service. The status and unrelated metadata of `present` are kept."""
+    namespace, _, name = imported["Name"].partition("/")
+    properties = imported["Properties"]
+    timeout_s = properties.get(api.SESSION_AFFINITY_CONFIG, "")
+    optional = {
+        "ips": imported["Addresses"], "ipFamilies": ["IPv6" if ":" in ip else "IPv4" for ip in imported["Addresses"]],
+        "sessionAffinity": properties.get(api.SESSION_AFFINITY),
+        "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": int(timeout_s)}} if timeout_s.isdecimal() else None,
+        "internalTrafficPolicy": properties.get(api.INTERNAL_TRAFFIC_POLICY),
+        "trafficDistribution": properties.get(api.TRAFFIC_DISTRIBUTION)}
+    ports = [_without_empty({"name": port["Name"], "protocol": port["Protocol"].upper(), "port": port["Port"],
+                             "appProtocol": port["AppProtocol"]}) for port in imported["Ports"]]
+    return {**(present or {}), "apiVersion": f"{SERVICE_IMPORTS.group}/{SERVICE_IMPORTS.version}",
+            "kind": SERVICE_IMPORTS.kind,
+            "metadata": _without_empty({**metadata(present), "namespace": namespace, "name": name,
+                                        "labels": imported["Labels"] | MANAGED_BY,
+                                        "annotations": imported["Annotations"]}),
+            "spec": {"type": "Headless" if imported["Headless"] else "ClusterSetIP", "ports": ports,
+                     **_without_empty(optional)}}
+
+
+def differs(desired: Object, present: Object) -> bool:
+    """Return whether a ServiceImport must be updated."""
+    return desired["spec"] != present.get("spec") or any(
+        mapping(metadata(desired).get(key)) != mapping(metadata(present).get(key)) for key in ("labels", "annotations"))
+
+
+def import_status(imported: ImportReport, present: Object, now: str) -> Object:
+    """Return the status of a ServiceImport."""
+    ready = Condition("Ready", True, "Ready", f"the service resolves in {api.CLUSTERSET_DOMAIN}")
+    if not imported["Headless"] and not imported["Addresses"]:
+        ready = Condition("Ready", False, "Pending", "no ClusterSet IP is allocated yet, or the pod network lacks the "
+                                                     "service's IP family; if this persists, run `weave status`")
+    return {"clusters": [{"cluster": name} for name in sorted(each["Name"] for each in imported["Clusters"])],
+            "conditions": _conditions(present, (ready,), now)}
+
+
+def is_managed(value: Object) -> bool:
+    """Return whether weave has created a ServiceImport."""
+    return MANAGED_BY.items() <= mapping(metadata(value).get("labels")).items()
+
+
+def _conditions(value: Object, desired: Sequence[Condition], now: str) -> list[Object]:
+    """Return an object's conditions with the desired ones set. The transition time changes only with the status."""
+    found: dict[str, Object] = {text(each.get("type")): each
+                                for each in map(mapping, sequence(mapping(value.get("status")).get("conditions")))}
+    for condition in desired:
+        before, status = found.get(condition.type, {}), str(condition.status)
+        found[condition.type] = _without_empty({
+            **condition._asdict(), "status": status, "observedGeneration": metadata(value).get("generation"),
+            "lastTransitionTime": before.get("lastTransitionTime") if before.get("status") == status else now})
+    return list(found.values())
+
+
+def _without_empty(values: Mapping[str, object]) -> dict[str, object]:
+    return {key: value for key, value in values.items() if value}
