@@ -12,6 +12,7 @@ import signal
 import sys
 from contextlib import chdir
 from dataclasses import replace
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 import pytest
@@ -48,6 +49,13 @@ while True:
     connection.close()
 """
 ASK = "import socket, sys; print(socket.create_connection((sys.argv[1], 7000), 5).recv(99).decode())"
+EXPORT = """
+import os, socket, sys
+router, body = socket.socket(socket.AF_UNIX), sys.argv[1]
+router.connect(os.environ["WEAVE_SOCKET"])
+router.sendall(f"POST /exports HTTP/1.1\\r\\nHost: localhost\\r\\nContent-Length: {len(body)}\\r\\n\\r\\n{body}".encode())
+assert b" 200 " in router.recv(999)
+"""
 
 
 class SitesLab(Lab):
@@ -123,6 +131,7 @@ def test_two_sites_behind_nat_join_through_a_relay_and_leave_again(tmp_path: Pat
         join_hub(net, "h4", token, tmp_path)
 
         check_joined(net, web, db)
+        check_services(net, web, db)
         check_old_router(net, web[0], old[0])
         controllers = Controllers(net, tmp_path / "policies")
         try:
@@ -151,6 +160,24 @@ def check_joined(net: World, web: list[str], db: list[str]) -> None:
     report = net.report("h2")
     assert report["Router"]["Warnings"] == []
     assert {row["NickName"] for row in report["Endpoints"]} == {"h2", "h3"}, "policy would select foreign containers"
+
+
+def check_services(net: World, web: list[str], db: list[str]) -> None:
+    """A weave service and an exported service of east work in west, through IPs of west's range."""
+    export = {"service": "shop/db", "created": 1, "headless": False, "families": [4, 6],
+              "ports": [["", "tcp", 7000, 0, ""]], "backends": [[address, "", [7000]] for address in db]}
+    with probes.background(net.lab, "db", sys.executable, "-ISuc", SHOW_CLIENT) as server:
+        assert server.stdout is not None
+        assert server.stdout.readline() == "up\n"
+        net.weave("h4", "service", "add", "store", "7000", "--of=db")
+        net.python("h4", EXPORT, json.dumps({"changed": [export]}))
+        for name in ("store.east.weave.local", "db.shop.svc.clusterset.local"):
+            found = net.until(lambda name=name: net.lab.execute("h2", "weave", "dns-lookup", name).stdout.split(), bool,
+                              f"{name} does not resolve")
+            assert ip_address(found[0]) in ip_network("10.32.0.0/12")
+            net.until(lambda name=name: net.lab.execute("web", sys.executable, "-ISc", ASK, name).stdout.strip(),
+                      lambda client: client == web[0], f"{name} does not answer")
+    assert "2 in east" in net.weave("h2", "cluster", "services")
 
 
 def check_old_router(net: World, web: str, old: str) -> None:
@@ -193,6 +220,7 @@ def check_leaving(net: World, db: str) -> None:
         net.until(lambda place=place: cluster_routes(net, place), lambda seen: not seen, f"{place} keeps routes")
     net.until(neighbours, lambda seen: f"{db} " not in seen, "h2 keeps the endpoint")
     assert net.lab.execute("h2", "weave", "dns-lookup", "db.east").stdout == ""
+    net.until(lambda: net.inside("web", "nft", "list", "ruleset"), lambda seen: db not in seen, "web keeps a backend")
     assert "west     10.32.0.0/12,fd00:32::/64      left" in net.weave("h4", "cluster", "ls")
     net.inside("db", "ip", "route", "add", "10.32.0.0/12", "dev", "ethwe", "metric", "6785")
     restart(net, "h4", OPTIONS["h4"])

@@ -1,0 +1,35 @@
+"""What another router publishes about exported services. Allowed: values that survive the wire and can be imported."""
+
+from contextlib import suppress
+from ipaddress import ip_address
+
+from weave.controllers.lww import Versioned
+from weave.dns.cluster.zone import ClusterZone
+from weave.features.clusters.gossip import decode_cluster
+from weave.features.exports import state
+from weave.features.exports.gossip import CLUSTERSET_IPS, EXPORTS, Backend, Export, Port
+from weave.names import PeerName
+from weave.wire import WireError
+
+PEER, KEY, ADDRESS = PeerName("e1"), "shop/web", ip_address("10.40.0.1")
+HOSTS = state.ClusterSet(PEER, {PEER: decode_cluster("east 10.40.0.0/13")}, frozenset({PEER}))
+
+
+def target(data: bytes) -> None:
+    with suppress(WireError):
+        entry = CLUSTERSET_IPS.decode(KEY, data)
+        assert CLUSTERSET_IPS.decode(KEY, CLUSTERSET_IPS.encode(entry)) == entry
+    try:
+        export = EXPORTS.decode(KEY, data)
+    except WireError:
+        return
+    assert EXPORTS.decode(KEY, EXPORTS.encode(export)) == export
+    service = state.merge(KEY, {PEER: export}, HOSTS)
+    assert service is not None
+    state.pools(service, [ADDRESS], HOSTS)
+    ClusterZone("clusterset.local", (), is_clusterset=True).put(KEY, state.dns_data(KEY, service, [ADDRESS], HOSTS))
+
+
+SEEDS: list[bytes] = [CLUSTERSET_IPS.encode(Versioned(2, (ADDRESS,))), *(EXPORTS.encode(Export(
+    (Port("http", "tcp", 80), Port("", "udp", 70, 72)), is_headless=is_headless, labels={"a": "b"},
+    backends=(Backend(ADDRESS, "web-0", (8080, 70)),))) for is_headless in (False, True))]
