@@ -53,7 +53,8 @@ EXPORT = """
 import os, socket, sys
 router, body = socket.socket(socket.AF_UNIX), sys.argv[1]
 router.connect(os.environ["WEAVE_SOCKET"])
-router.sendall(f"POST /exports HTTP/1.1\\r\\nHost: localhost\\r\\nContent-Length: {len(body)}\\r\\n\\r\\n{body}".encode())
+lines = ["POST /exports HTTP/1.1", "Host: localhost", f"Content-Length: {len(body)}", "", body]
+router.sendall("\\r\\n".join(lines).encode())
 assert b" 200 " in router.recv(999)
 """
 
@@ -169,7 +170,7 @@ def check_services(net: World, web: list[str], db: list[str]) -> None:
     with probes.background(net.lab, "db", sys.executable, "-ISuc", SHOW_CLIENT) as server:
         assert server.stdout is not None
         assert server.stdout.readline() == "up\n"
-        net.weave("h4", "service", "add", "store", "7000", "--of=db")
+        net.weave("h4", "service", "add", "store", "7000", "--of=db", "--check=none")
         net.python("h4", EXPORT, json.dumps({"changed": [export]}))
         for name in ("store.east.weave.local", "db.shop.svc.clusterset.local"):
             found = net.until(lambda name=name: net.lab.execute("h2", "weave", "dns-lookup", name).stdout.split(), bool,

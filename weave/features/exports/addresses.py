@@ -52,7 +52,7 @@ class ClusterSetIps:
     async def reconcile(self, needed: Collection[str], *, may_release: bool) -> None:
         """Give each of these services an IP, and release the IPs of other services.
 
-        Without `may_release`, unused IPs are kept until the limit is reached: an unreachable cluster may export them.
+        Without `may_release`, unused IPs are kept until the limit is reached: unreachable hosts may still export them.
         """
         now = trio.current_time()
         self._unused_since = {key: self._unused_since.get(key, now) for key in self._addresses if key not in needed}

@@ -126,7 +126,7 @@ class Exports:
         if hosts != self._hosts:
             self._hosts = hosts
             keys.update(self._entries.all_keys())
-        if hosts.reachable - {hosts.me} and not hosts.unreachable_clusters:
+        if hosts.is_connected:
             self._is_connected.set()
         self._over_limit = set()
         for key in sorted(keys, key=lambda key: (key not in self._imports, key)):
@@ -186,7 +186,7 @@ class Exports:
             self._must_compact = False
             await self._addresses.replica.compact()
         needed = {key for key, service in self._imports.items() if not service.settings.is_headless}
-        await self._addresses.reconcile(needed, may_release=not self._hosts.unreachable_clusters)
+        await self._addresses.reconcile(needed, may_release=self._hosts.is_connected)
 
     def _warnings(self) -> Iterator[str]:
         for key, reason in sorted(self.publisher.refused.items()):

@@ -39,6 +39,11 @@ class ClusterSet:
     unreachable_clusters: frozenset[Cluster] = frozenset()
     """The joined clusters of which no host is reachable."""
 
+    @property
+    def is_connected(self) -> bool:
+        """Return whether this host reaches another host, and at least one host of every joined cluster."""
+        return bool(self.reachable - {self.me}) and not self.unreachable_clusters
+
     def is_alive(self, peer: PeerName) -> bool:
         """Return whether a host is reachable, or was reachable a moment ago."""
         return peer in self.reachable or peer in self.recent

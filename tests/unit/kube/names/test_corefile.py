@@ -169,3 +169,10 @@ def test_any_text_is_refused_or_round_trips(corefile: str) -> None:
 ])
 def test_reverse_zones(network: str, zones: list[str]) -> None:
     assert reverse_zones(ip_network(network)) == zones
+
+
+def test_a_named_cluster_also_forwards_clusterset_local_unless_the_corefile_serves_it():
+    corefile = ".:53 {\n    kubernetes cluster.local\n}\n"
+    stub = StubZone("weave.local", (), ("169.254.253.53",), has_clusterset=True)
+    assert "\nweave.local:53 clusterset.local:53 {\n" in with_stub_zone(corefile, stub)
+    assert "\nweave.local:53 {\n" in with_stub_zone(f"clusterset.local:53 {{\n    whoami\n}}\n{corefile}", stub)
