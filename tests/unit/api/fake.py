@@ -268,7 +268,7 @@ class FakeControl:
     egress: FakeEgress = field(default_factory=FakeEgress)
     revocations: FakeRevocations = field(default_factory=FakeRevocations)
     invitations: Invitations = field(default_factory=Invitations)
-    clusters: SimpleNamespace = field(default_factory=lambda: SimpleNamespace(controller=None))
+    clusters: SimpleNamespace = field(default_factory=lambda: SimpleNamespace(controller=None, exports=None))
     drain: FakeDrain = field(default_factory=FakeDrain)
     extras: FakeExtras = field(default_factory=FakeExtras)
     pods: FakePods = field(default_factory=FakePods)

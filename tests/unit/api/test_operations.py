@@ -55,6 +55,8 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("GET", "/clusters", None, 404, "start it with --cluster-name"),
     ("POST", "/clusters/invite", None, 404, "start it with --cluster-name"),
     ("POST", "/clusters/leave", {"name": "east"}, 404, "start it with --cluster-name"),
+    ("GET", "/imports", None, 404, "start it with --cluster-name"),
+    ("POST", "/exports", {"begins": True}, 404, "start it with --cluster-name"),
     ("GET", "/bundle", None, 200, '{"h1": {"router.log"'),
     ("GET", "/openapi.json", None, 200, '"openapi": "3.1.0"'),
     ("POST", "/connect", {"peer": ["h9"]}, 204, ""),
