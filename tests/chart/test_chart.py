@@ -28,6 +28,8 @@ CORE = {
     "weave: /lib/modules", "weave: /run/xtables.lock",
     "agent: DAC_OVERRIDE", "agent: token", "agent: /var/lib/weave", "agent: /run/weave", "agent: /opt/cni/bin",
     "agent: /etc/cni/net.d"}
+SECRET = {"encryption": {"existingSecret": "mesh"}}
+WEST = {"name": "west", "networkRange": "10.32.0.0/11"}
 PROXY_CAPABILITIES = ("SYS_ADMIN", "SETUID", "SETGID", "SYS_CHROOT", "KILL")
 
 
@@ -144,13 +146,36 @@ def test_values_become_the_options_of_the_programs():
                                   "/it's a file")
 
 
+def test_the_cluster_values_become_the_options_of_the_router():
+    _, settings = router_of({**SECRET, "podCIDRs": ["10.48.0.0/13", "fd00:a:0:1::/64"], "cluster": {
+        "name": "east", "networkRange": "10.32.0.0/11,fd00:a::/48",
+        "peers": ["relay.example.com", "[2001:db8::7]:7000"]}})
+    assert str(settings.cluster) == "east 10.48.0.0/13 fd00:a:0:1::/64"
+    assert list(map(str, settings.network_range)) == ["10.32.0.0/11", "fd00:a::/48"]
+    assert settings.cluster_peer == ("relay.example.com", "[2001:db8::7]:7000")
+
+
+def test_joining_restarts_the_pods_and_adds_no_privileges():
+    joined = {**SECRET, "cluster": WEST}
+    before, after = (find(render(values), "DaemonSet", "weave-net")["spec"]["template"] for values in (SECRET, joined))
+    assert before != after
+    assert privileges(joined) == privileges(SECRET)
+
+
+def test_ascending_external_ranges_are_accepted():
+    ranges = ["192.0.2.9-192.0.2.10", "192.0.2.200-192.0.3.1", "192.0.2.20-192.0.2.20", "192.0.2.30",
+              "2001:db8::9-2001:db8::10", "2001:db8::1:ffff-2001:DB8:0:0:0:0:2:A", "2001:db8:1::/120"]
+    options, _ = router_of({"loadBalancer": {**ON, "ranges": ranges}})
+    assert len(options.external.ranges.parts) == len(ranges)
+
+
 def test_a_large_number_is_not_written_with_an_exponent():
     assert find(render({"options": {"CONN_LIMIT": 1000000}}), "ConfigMap", "weave-net-options")["data"][
         "CONN_LIMIT"] == "1000000"
 
 
 @pytest.mark.parametrize("values", [{"enabled": True, "global": {"clusterCIDR": "10.42.0.0/16"}},
-                                    {"options": None, "extraArgs": None, "podCIDRs": None}])
+                                    {"options": None, "extraArgs": None, "podCIDRs": None, "cluster": None}])
 def test_values_of_a_parent_chart_and_null_values_change_nothing(values):
     assert render(values) == render({})
 
@@ -211,6 +236,20 @@ def test_the_dashboard_is_that_of_the_repository():
     ({"loadBalancer": {"ranges": ["192.0.2.50/32"]}}, "set loadBalancer.enabled=true"),
     ({"httpRules": ON, "networkPolicy": OFF}, "set networkPolicy.enabled=true"),
     ({"options": {"EXTERNAL_RANGE": "192.0.2.50/32"}}, "set the value loadBalancer.ranges instead"),
+    ({"loadBalancer": {**ON, "ranges": ["192.0.2.10-192.0.2.9"]}}, "is reversed; write 192.0.2.9-192.0.2.10"),
+    ({"loadBalancer": {**ON, "pools": {"v6": ["2001:db8::1:0-2001:db8::ffff"]}}}, "loadBalancer.pools.v6: the range"),
+    ({"loadBalancer": {**ON, "ranges": ["192.0.2.50-192.0.2.256"]}}, "192.0.2.256 is not an IP address"),
+    ({"loadBalancer": {**ON, "ranges": ["192.0.2.0/33"]}}, "the prefix length is at most 32"),
+    ({**SECRET, "cluster": {**WEST, "name": "West"}}, "/cluster/name"),
+    ({**SECRET, "cluster": {**WEST, "peers": ["a,b"]}}, "/cluster/peers/0"),
+    ({**SECRET, "cluster": {"name": "west"}}, "needs both cluster.name and cluster.networkRange"),
+    ({**SECRET, "cluster": {"peers": ["192.0.2.1"]}}, "needs both cluster.name and cluster.networkRange"),
+    ({"cluster": WEST}, "set encryption.existingSecret"),
+    ({**SECRET, "cluster": {**WEST, "networkRange": "10.32.0.0/12"}}, "must contain the pod range 10.32.0.0/12"),
+    ({**SECRET, "cluster": {**WEST, "networkRange": "10.48.0.0/12"}, "distribution": "k3s"}, "range 10.42.0.0/16"),
+    ({**SECRET, "cluster": {**WEST, "networkRange": "10.32.0.0/11,fd00:b::/48"},
+      "podCIDRs": ["10.32.0.0/12", "fd00:a::/64"]}, "must contain the pod range fd00:a::/64"),
+    ({"options": {"CLUSTER_NAME": "west"}}, "set the value cluster.name instead"),
 ])
 def test_invalid_values_are_refused(values, message):
     done = template(values)

@@ -27,6 +27,15 @@ encryption:
   # With existingSecret: run the sleeve in the DaemonSet weave-sleeve, so that a router restart does not interrupt traffic.
   sleeveDaemonSet: true
 
+# Join other clusters (docs/clusters.md). encryption.existingSecret must contain the password of the joined network.
+cluster:
+  # The name of this cluster, such as eu-west.
+  name: ""
+  # The CIDR that contains the pod ranges of all clusters, such as 10.32.0.0/11. For dual stack, add a comma and an IPv6 CIDR.
+  networkRange: ""
+  # Relays, or hosts of other clusters, that the nodes connect to, such as [relay.example.com, "203.0.113.7:6783"].
+  peers: []
+
 dns:
   # Add a stub zone for weave.local to the CoreDNS configuration.
   stubZone: true

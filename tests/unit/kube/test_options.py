@@ -40,6 +40,19 @@ def test_router_gets_the_dns_address_and_cluster_domain(environ, addresses, doma
     assert settings.dns_cluster_domain == domain
 
 
+def test_router_gets_the_options_of_a_joined_cluster():
+    options = parse_options(["router"], {**NODE, "CLUSTER_NAME": "west", "NETWORK_RANGE": "10.32.0.0/11",
+                                         "CLUSTER_PEERS": "192.0.2.1,relay.example.com"})
+    settings = parse_settings(options.router_arguments(["7a:00:00:00:00:01"]), {})
+    assert (str(settings.cluster), str(settings.network_range[0]), settings.cluster_peer) == (
+        "west 10.32.0.0/12", "10.32.0.0/11", ("192.0.2.1", "relay.example.com"))
+
+
+def test_external_ips_in_the_pod_range_of_other_clusters_are_refused():
+    with pytest.raises(LocalError, match=re.escape("overlaps with the pod range 10.32.0.0/11")):
+        parse_options(["agent"], {**NODE, "NETWORK_RANGE": "10.32.0.0/11", "EXTERNAL_RANGE": "10.48.0.8/29"})
+
+
 def test_dns_domain_comes_from_the_router_arguments():
     assert parse_options(["agent"], {**NODE, "EXTRA_ARGS": "--dns-domain=Pods.Example."}).names.domain == "pods.example"
     assert parse_options(["agent"], {**NODE, "EXTRA_ARGS": "--dns-domain x.y"}).names.domain == "x.y"

@@ -241,8 +241,8 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> NodeOption
         has_uninstall_hook=is_on(environ, "UNINSTALL_HOOK", default=False),
         purge=given.purge, clears_external_ips=given.external_ips,
         log_level=level, log_format=given.log_format,
-        external=offer_from_environment(environ, _networks(range_),
-                                              takes_all=is_on(environ, "LOAD_BALANCER_DEFAULT", default=True)),
+        external=offer_from_environment(environ, _networks(range_) + _networks(environ.get("NETWORK_RANGE", "")),
+                                        takes_all=is_on(environ, "LOAD_BALANCER_DEFAULT", default=True)),
         names=read_name_options(environ, extra, 6 if ":" in range_.partition(",")[0] else 4,
                                 has_stub_zone=is_on(environ, "DNS_STUB_ZONE", default=True)),
         extra=extra if given.command != "agent" else ())
@@ -262,6 +262,8 @@ def _router_options(rest: Sequence[str], environ: Mapping[str, str]) -> tuple[st
     for name, option in (("WEAVE_MTU", "--mtu"), ("CONN_LIMIT", "--conn-limit"),
                          ("TRUSTED_SUBNETS", "--trusted-subnets"),
                          ("DIRECT_SUBNETS", "--direct-subnets"), ("WEAVE_METRICS_ADDR", "--metrics-addr"),
+                         ("CLUSTER_NAME", "--cluster-name"), ("NETWORK_RANGE", "--network-range"),
+                         ("CLUSTER_PEERS", "--cluster-peer"),
                          ("PLUGIN_MOUNT_NAMESPACE", "--plugin-mount-namespace")):
         value = text(environ.get(name))
         if value:

@@ -98,9 +98,15 @@ it has all capabilities of the proxy's container. */}}
   verbs: [get, update]
 {{- end }}
 
+{{/* The pod ranges, separated by a comma. Empty for the default range, 10.32.0.0/12. */}}
+{{- define "weave.podRanges" -}}
+{{ join "," .Values.podCIDRs | default (ternary "" "10.42.0.0/16" (empty .Values.distribution)) }}
+{{- end }}
+
 {{/* The data of the ConfigMap weave-net-options, as YAML. An option with its default value is omitted. */}}
 {{- define "weave.options" -}}
 {{- $values := .Values }}
+{{- $cluster := $values.cluster | default dict }}
 {{- $pools := list }}
 {{- range $name, $ranges := $values.loadBalancer.pools }}
   {{- $pools = append $pools (printf "%s=%s" $name (join "," $ranges)) }}
@@ -117,7 +123,10 @@ it has all capabilities of the proxy's container. */}}
   {{- $arguments = append $arguments (replace "'" "'\\''" . | squote) }}
 {{- end }}
 {{- $derived := dict
-  "IPALLOC_RANGE" (join "," $values.podCIDRs | default (ternary "" "10.42.0.0/16" (empty $values.distribution)))
+  "IPALLOC_RANGE" (include "weave.podRanges" .)
+  "CLUSTER_NAME" $cluster.name
+  "NETWORK_RANGE" $cluster.networkRange
+  "CLUSTER_PEERS" (join "," $cluster.peers)
   "SLEEVE_APART" (ternary "" "1" (empty (include "weave.hasSleeveDaemonSet" .)))
   "DNS_STUB_ZONE" (ternary "" "0" $values.dns.stubZone)
   "DNS_CLUSTER_DOMAIN" $values.dns.clusterDomain

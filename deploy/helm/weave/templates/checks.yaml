@@ -8,10 +8,29 @@
   "WEAVE_PASSWORD" "encryption.existingSecret" "DNS_CLUSTER_DOMAIN" "dns.clusterDomain" "EXPECT_NPC" "networkPolicy.enabled"
   "EXTERNAL_RANGE" "loadBalancer.ranges" "OUTSIDE_RANGE" "loadBalancer.ranges" "EXTERNAL_POOLS" "loadBalancer.pools"
   "LOAD_BALANCER_DEFAULT" "loadBalancer.default" "NETWORKS" "secondaryNetworks.enabled"
-  "NETWORK_NAMESPACES" "secondaryNetworks.namespaces" "EXTRA_ARGS" "extraArgs" }}
+  "NETWORK_NAMESPACES" "secondaryNetworks.namespaces" "EXTRA_ARGS" "extraArgs" "CLUSTER_NAME" "cluster.name"
+  "NETWORK_RANGE" "cluster.networkRange" "CLUSTER_PEERS" "cluster.peers" }}
   {{- if hasKey ($.Values.options | default dict) $name }}
     {{- fail (printf "options.%s cannot be set directly; set the value %s instead" $name $value) }}
   {{- end }}
+{{- end }}
+
+{{- range $range := .Values.loadBalancer.ranges }}
+  {{- include "weave.checkRange" (list "loadBalancer.ranges" $range) }}
+{{- end }}
+{{- range $name, $ranges := .Values.loadBalancer.pools }}
+  {{- range $ranges }}{{ include "weave.checkRange" (list (printf "loadBalancer.pools.%s" $name) .) }}{{ end }}
+{{- end }}
+
+{{- $cluster := .Values.cluster | default dict }}
+{{- if or $cluster.name $cluster.networkRange $cluster.peers }}
+  {{- if not (and $cluster.name $cluster.networkRange) }}
+    {{- fail "a joined cluster needs both cluster.name and cluster.networkRange; set both, or remove all values of cluster" }}
+  {{- end }}
+  {{- if not .Values.encryption.existingSecret }}
+    {{- fail "a joined cluster needs the password of the network; store it in a Secret, and set encryption.existingSecret (see docs/clusters.md)" }}
+  {{- end }}
+  {{- include "weave.checkNetworkRange" (list $cluster.networkRange (include "weave.podRanges" . | default "10.32.0.0/12")) }}
 {{- end }}
 
 {{- /* Adopting an installation of kubectl replaces its ConfigMap, so the values must repeat every option. */}}
