@@ -61,3 +61,11 @@ def test_other_clusters_are_exempt_from_masquerading() -> None:
     [chain] = table.chains
     assert chain.rules[0].startswith('oifname "weave" ip saddr 10.32.0.0/11 ip saddr != 10.32.0.0/13 accept')
     assert masqueraded(rule.split('"')[-2] for rule in chain.rules) == {own}
+
+
+def test_kube_proxy_cannot_masquerade_packets_to_other_clusters() -> None:
+    whole, own = ip_network("10.32.0.0/11"), ip_network("10.32.0.0/12")
+    table = nat_table([own, ip_network("fd00::/64")], bridge="weave", local=frozenset(), joined=[(whole, own)])
+    assert table is not None
+    assert [rule.partition(" comment ")[0] for rule in table.chains[0].rules if str(whole) in rule] == [
+        'oifname "weave" ip saddr 10.32.0.0/12 ip daddr 10.32.0.0/11 ip daddr != 10.32.0.0/12 snat ip to ip saddr']

@@ -7,7 +7,7 @@
                             packets that the host routes from one container subnet to another: drop
 
     table inet weave_nat    set local4, local6: local containers that see the addresses of external clients
-      chain keep_source     from a container to a container on another host: no SNAT
+      chain keep_source     from a container to a container on another host or in another cluster: no SNAT
       chain source_nat      to local4, local6: no SNAT · between a subnet and external hosts: masquerade
 
 The second table exists only while a subnet is masqueraded, because a NAT chain enables conntrack for the whole host.
@@ -15,7 +15,7 @@ With br_netfilter, every packet of a container also passes `untracked` and `forw
 chains handle the most frequent packets.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
@@ -80,7 +80,7 @@ def _between_subnets(subnets: Iterable[IPNetwork], bridge: str, mac: str) -> Ite
 
 
 def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPAddress] | None = None,
-              joined: Iterable[tuple[IPNetwork, IPNetwork]] = ()) -> Table | None:
+              joined: Sequence[tuple[IPNetwork, IPNetwork]] = ()) -> Table | None:
     """Return the table that masquerades these subnets, or None without subnets.
 
     Traffic between a subnet and external hosts is masqueraded in both directions, so that containers need no route to
@@ -92,7 +92,8 @@ def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPA
       outside its `--cluster-cidr`.
 
     Each item of `joined` is a pair: the range of all clusters (`--network-range`), and the range of the local cluster.
-    Containers of other clusters are not external hosts, and always keep their source.
+    Containers of other clusters are not external hosts, and always keep their source. With `local`, packets to other
+    clusters are SNATed to their own source IP too.
     """
     masquerading, identity_snat = [], []
     for subnet in _sorted(subnets):
@@ -103,6 +104,9 @@ def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPA
         identity_snat.append(rule(
             f'oifname "{bridge}" {ip} saddr {subnet} {ip} daddr {subnet} {ip} daddr != @{LOCAL}{subnet.version} '
             f"snat {ip} to {ip} saddr", f"keep sources between hosts {subnet}"))
+        identity_snat += [rule(
+            f'oifname "{bridge}" {ip} saddr {subnet} {ip} daddr {whole} {ip} daddr != {own} snat {ip} to {ip} saddr',
+            f"keep sources to other clusters {subnet}") for whole, own in joined if own.version == subnet.version]
     if not masquerading:
         return None
     masquerading[:0] = [
