@@ -11,7 +11,7 @@ from pathlib import Path
 from tests.kubernetes.conftest import ready
 from tests.kubernetes.test_load_balancers import MACHINE
 from tests.kubernetes.test_network import netns_of
-from tests.kubernetes.testbed import LAB, ROOT, Cluster, KubernetesError
+from tests.kubernetes.testbed import ROOT, Cluster, KubernetesError
 from tests.kubernetes.workload import HTTP, Workload
 from tests.programs import MACHINE_PATH
 
@@ -29,7 +29,7 @@ CALLER = (sys.executable, "-I", str(Path(__file__).with_name("caller.py")))
 def helm(cluster: Cluster, *words: str, values: Mapping[str, object] | None = None) -> str:
     """Run Helm as the administrator; install Helm first if it is missing."""
     subprocess.run([str(ROOT / "scripts" / "helm.sh")], check=True, env={**os.environ, "PATH": MACHINE_PATH})
-    command = ["nsenter", f"--net=/run/netns/{LAB}", "--", str(ROOT / "build" / "helm" / "bin" / "helm"),
+    command = ["nsenter", f"--net=/run/netns/{cluster.lab}", "--", str(ROOT / "build" / "helm" / "bin" / "helm"),
                "--kubeconfig", str(cluster.state / "pki" / "admin.conf"), "--namespace", "kube-system", *words,
                *(() if values is None else ("--values", "-"))]
     done = subprocess.run(command, input=json.dumps(values), capture_output=True, text=True, timeout=DEADLINE_S,

@@ -69,14 +69,14 @@ def wait_for(poll: Callable[[], Seen], holds: Callable[[Seen], object], otherwis
         time.sleep(POLL_S)
 
 
-def _drop_control_groups(node: str) -> bool:
+def _drop_control_groups(lab: str, node: str) -> bool:
     """Remove the control groups of a node's containers, as a power cut does; say whether all are gone.
 
     The kubelet of Kubernetes 1.34 spends seconds on each that it finds without its container before it registers the
     node, and ends if that takes half a minute ("Failed to initialize CSINode").
     """
     is_clean = True
-    for group in Path("/sys/fs/cgroup").glob(f"*/{LAB}/{node}"):
+    for group in Path("/sys/fs/cgroup").glob(f"*/{lab}/{node}"):
         for place, _, _ in os.walk(group, topdown=False):
             try:
                 if place != str(group):
@@ -97,6 +97,8 @@ class Cluster:
     extra: Mapping[str, str] = field(default_factory=dict)
     proxy_mode: str = "iptables"
     """How kube-proxy makes services."""
+    lab: str = LAB
+    """The network namespace of the control plane. The namespaces of the nodes have this name as their prefix."""
     booted: list["subprocess.Popen[bytes]"] = field(default_factory=list)
     """Nodes and parts of the control plane that were started again from here."""
 
@@ -104,7 +106,7 @@ class Cluster:
     def environment(self) -> dict[str, str]:
         wanted = {} if self.version == OLDEST else {"K8S_VERSION": self.version, "CONTAINERD": "2"}
         return {**os.environ, "PATH": MACHINE_PATH,  # the testbed installs its own programs
-                "K8S_DIR": str(self.programs), "S": str(self.state), "LAB": LAB, "SUB": SUBNET,
+                "K8S_DIR": str(self.programs), "S": str(self.state), "LAB": self.lab, "SUB": SUBNET,
                 "CNI": "none", "PODCIDR": POD_RANGE, "NODES": str(len(self.nodes)), **wanted, **self.extra}
 
     @property
@@ -188,7 +190,7 @@ class Cluster:
 
     def in_lab(self, *words: str, deadline_s: float = 30.0) -> str:
         """Run a command beside the control plane, outside of every node."""
-        return self._run(["nsenter", f"--net=/run/netns/{LAB}", "--", *words], deadline_s)
+        return self._run(["nsenter", f"--net=/run/netns/{self.lab}", "--", *words], deadline_s)
 
     def inside(self, pod: str, *words: str, deadline_s: float = 30.0, container: str | None = None,
                namespace: str = "default") -> str:
@@ -227,26 +229,27 @@ class Cluster:
 
     def resume(self, name: str, command: Sequence[str]) -> None:
         """Start a part of the control plane that was ended."""
-        self._start(name, ["nsenter", f"--net=/run/netns/{LAB}", "--", *command], self.state / "log" / f"{name}.log")
+        self._start(name, ["nsenter", f"--net=/run/netns/{self.lab}", "--", *command],
+                    self.state / "log" / f"{name}.log")
 
     def crash(self, node: str) -> None:
         """Cut the power of a node: processes, devices and rules are gone, disks stay."""
         self.kill(node)
-        netns = f"{LAB}-{node}"
+        netns = f"{self.lab}-{node}"
         wait_for(lambda: subprocess.run(["ip", "netns", "pids", netns], capture_output=True, text=True,
                                         check=False).stdout, lambda pids: not pids.strip(),
                  f"processes of {node} did not end", 20)
-        self._run(["ip", "-n", LAB, "link", "delete", f"v{LAB}{node[1:]}"])
+        self._run(["ip", "-n", self.lab, "link", "delete", f"v{self.lab}{node[1:]}"])
         self._run(["ip", "netns", "delete", netns])
-        wait_for(lambda: _drop_control_groups(node), bool, f"control groups of {node} are still in use", 20)
+        wait_for(lambda: _drop_control_groups(self.lab, node), bool, f"control groups of {node} are still in use", 20)
 
     def boot(self, node: str) -> None:
         """Start a node that had crashed."""
-        netns, number, address = f"{LAB}-{node}", node[1:], self.address(node)
+        netns, number, address = f"{self.lab}-{node}", node[1:], self.address(node)
         self._run(["ip", "netns", "add", netns])
-        self._run(["ip", "link", "add", f"v{LAB}{number}", "netns", LAB, "type", "veth",
+        self._run(["ip", "link", "add", f"v{self.lab}{number}", "netns", self.lab, "type", "veth",
                    "peer", "name", "eth0", "netns", netns])
-        self._run(["ip", "-n", LAB, "link", "set", f"v{LAB}{number}", "master", "br0", "up"])
+        self._run(["ip", "-n", self.lab, "link", "set", f"v{self.lab}{number}", "master", "br0", "up"])
         for words in (("link", "set", "lo", "up"), ("link", "set", "eth0", "up"),
                       ("addr", "add", f"{address}/24", "dev", "eth0"),
                       ("route", "add", "default", "via", f"{SUBNET}.1")):

@@ -1,0 +1,92 @@
+"""A node is deleted, and a cluster leaves and is revoked. These scenarios do not restore the clusters."""
+
+import base64
+import json
+
+from tests.kubernetes.conftest import ready
+from tests.kubernetes.flavour import JOINED, flavoured
+from tests.kubernetes.helm import deploy
+from tests.kubernetes.joined.sites import CONVERGE_S, JOINED_SECRET, NAMESPACE, PASSWORD, RELAY, Pod, Site, Sites
+from tests.kubernetes.joined.test_2_outages import assert_served_by
+from tests.kubernetes.testbed import wait_for
+from tests.kubernetes.workload import HTTP
+
+pytestmark = flavoured(JOINED)
+
+
+def owners(site: Site) -> set[str]:
+    """Return the peers that own a part of the cluster's pod range."""
+    return {row["Peer"] for row in site.report()["IPAM"]["Entries"]}
+
+
+def members(site: Site) -> set[str]:
+    """Return the peers in the cluster record."""
+    record = json.loads(site.cluster.objects("configmap", "weave-net", "-n", "kube-system")[0]["data"]["cluster"])
+    return {*record["members"], *record["leaving"]}
+
+
+def traces(site: Site, pod: Pod, other: Site, remote: Pod) -> list[str]:
+    """Return the routes, names and endpoints of the other cluster that a pod and its node have."""
+    cluster = site.cluster
+    outputs = {
+        "route in the pod": (other.range, pod.run("ip", "route")),
+        "route on the node": (other.range, cluster.on(pod.node, "ip", "route")),
+        "name": (remote.address, site.weave("dns-lookup", f"{remote.name}.{NAMESPACE}.{other.name}")),
+        "neighbour entry": (remote.address, cluster.on(pod.node, "ip", "neighbour", "show", "dev", "weave", "nud",
+                                                       "permanent", "nud", "noarp")),
+        "EndpointSlice": (remote.address, cluster.kubectl("-n", NAMESPACE, "get", "endpointslices", "-o", "yaml"))}
+    return [kind for kind, (word, output) in outputs.items() if word in output.split()]
+
+
+def test_07_each_cluster_reclaims_only_its_own_deleted_nodes(joined: Sites) -> None:
+    """For `west`, the node of `east` is unreachable and has no Node object, like the deleted node."""
+    west, east = joined.both
+    survivor, dead, remote = (site.report(node)["Router"]["Name"]
+                              for site, node in ((west, "n1"), (west, "n2"), (east, "n1")))
+    client, [server] = west.pods()[0], east.pods()
+    assert owners(west) == members(west) == {survivor, dead}
+    with joined.cut_off(east):
+        west.cluster.kill("n2")
+        west.cluster.kubectl("delete", "node", "n2")
+        west.cluster.nodes = ("n1",)
+        wait_for(lambda: owners(west) | members(west), {survivor}.__eq__, "west does not reclaim n2", CONVERGE_S)
+    wait_for(lambda: client.fetch(f"{server.address}:{HTTP}/hostname"), all, "east is not reached again", CONVERGE_S)
+    assert (owners(west), owners(east), members(east)) == ({survivor}, {remote}, {remote})
+
+
+def test_08_leaving_removes_routes_names_and_endpoints(joined: Sites) -> None:
+    west, east = joined.both
+    joined.export_web()
+    before = {site.name: site.pods() for site in joined.both}
+    views = [(site, before[site.name][0], other, before[other.name][0]) for site, other in ((west, east), (east, west))]
+    for view in views:
+        wait_for(lambda view=view: traces(*view), lambda found: len(found) == 5, "a cluster lacks state", CONVERGE_S)
+    west.run_documented("weave cluster leave")
+    for site, pod, other, remote in views:
+        wait_for(lambda view=(site, pod, other, remote): traces(*view), lambda found: not found,
+                 f"{site.name} keeps state of {other.name}", CONVERGE_S)
+        assert pod.fetch(f"{remote.address}:{HTTP}/hostname") == [""]
+        assert_served_by(pod, before[site.name])
+    deploy(west.cluster, "upgrade", west.values(JOINED_SECRET, is_joined=False))
+    assert not west.report().get("Clusters")
+    assert west.pods() == before["west"]
+
+
+def test_09_a_revocation_survives_a_restart_and_the_secret_gets_the_new_password(joined: Sites) -> None:
+    east = joined.east
+
+    def restart() -> str:
+        east.cluster.kubectl("-n", "kube-system", "rollout", "restart", "daemonset/weave-net")
+        ready(east.cluster)
+        wait_for(lambda: {row["Name"]: row["State"] for row in east.report()["Clusters"]},
+                 lambda states: (states["hub"], states["west"]) == ("connected", "left"),
+                 "east does not reconnect to the relay", CONVERGE_S)
+        return east.weave("password").strip()
+
+    joined.internet.weave(RELAY, "revoke", "--cluster=west", "--yes")
+    password = joined.internet.weave(RELAY, "password").strip()
+    assert restart() == password != PASSWORD == joined.west.weave("password").strip()
+    east.run_documented("--patch-file")
+    [secret] = east.cluster.objects("secret", JOINED_SECRET, "-n", "kube-system")
+    assert secret["data"] == {"password": base64.b64encode(password.encode()).decode()}
+    assert restart() == password
