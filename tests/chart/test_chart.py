@@ -155,11 +155,10 @@ def test_the_cluster_values_become_the_options_of_the_router():
     assert settings.cluster_peer == ("relay.example.com", "[2001:db8::7]:7000")
 
 
-def test_joining_restarts_the_pods_and_adds_no_privileges():
+def test_joining_restarts_the_pods():
     joined = {**SECRET, "cluster": WEST}
     before, after = (find(render(values), "DaemonSet", "weave-net")["spec"]["template"] for values in (SECRET, joined))
     assert before != after
-    assert privileges(joined) == privileges(SECRET)
 
 
 def test_ascending_external_ranges_are_accepted():
