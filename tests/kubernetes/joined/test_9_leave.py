@@ -34,7 +34,9 @@ def traces(site: Site, pod: Pod, other: Site, remote: Pod) -> list[str]:
         "name": (remote.address, site.weave("dns-lookup", f"{remote.name}.{NAMESPACE}.{other.name}")),
         "neighbour entry": (remote.address, cluster.on(pod.node, "ip", "neighbour", "show", "dev", "weave", "nud",
                                                        "permanent", "nud", "noarp")),
-        "EndpointSlice": (remote.address, cluster.kubectl("-n", NAMESPACE, "get", "endpointslices", "-o", "yaml"))}
+        "backends": (other.name, site.weave("cluster", "services").replace(",", " ")),
+        "ServiceImport": (other.name, cluster.kubectl("-n", NAMESPACE, "get", "serviceimports", "-o",
+                                                      "jsonpath={.items[*].status.clusters[*].cluster}"))}
     return [kind for kind, (word, output) in outputs.items() if word in output.split()]
 
 
@@ -60,7 +62,7 @@ def test_08_leaving_removes_routes_names_and_endpoints(joined: Sites) -> None:
     before = {site.name: site.pods() for site in joined.both}
     views = [(site, before[site.name][0], other, before[other.name][0]) for site, other in ((west, east), (east, west))]
     for view in views:
-        wait_for(lambda view=view: traces(*view), lambda found: len(found) == 5, "a cluster lacks state", CONVERGE_S)
+        wait_for(lambda view=view: traces(*view), lambda found: len(found) == 6, "a cluster lacks state", CONVERGE_S)
     west.run_documented("weave cluster leave")
     for site, pod, other, remote in views:
         wait_for(lambda view=(site, pod, other, remote): traces(*view), lambda found: not found,
