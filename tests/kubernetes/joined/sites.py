@@ -17,6 +17,7 @@ import re
 import subprocess
 import textwrap
 from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -89,6 +90,13 @@ class Site:
         joined = {"cluster": {"name": self.name, "networkRange": NETWORK_RANGE, "peers": [RELAY_ADDRESS]}}
         return {"podCIDRs": [self.range], "encryption": {"existingSecret": secret}, **(joined if is_joined else {})}
 
+    def start_pods(self) -> None:
+        """Start CoreDNS, and the service `shop/web`. The names of the pods contain the name of the site."""
+        self.cluster.kubectl("create", "namespace", NAMESPACE)
+        self.cluster.kubectl("-n", NAMESPACE, "apply", "-f", "-",
+                             stdin=WEB.replace("{name: web, labels:", f"{{name: web-{self.name}, labels:"))
+        cluster_dns.start(self.cluster)
+
     def pods(self, selector: str = "app=web", count: int | None = None, namespace: str = NAMESPACE) -> list[Pod]:
         """Wait for `count` ready pods (default: one for each node), and return them sorted by node."""
         found = wait_for(lambda: self.cluster.objects("pods", "-n", namespace, "-l", selector),
@@ -152,20 +160,25 @@ class Sites:
         self.down()
         self.internet.up(1, options=[f"--password={PASSWORD}", "--ipalloc-range=none", "--cluster-name=hub",
                                      f"--network-range={NETWORK_RANGE}"])
+        for site in self.both:
+            site.cluster.prepare()
+        with ThreadPoolExecutor() as pool:
+            for started in [pool.submit(start, image) for start in (self._start_west, self._start_east)]:
+                started.result()
+
+    def _start_west(self, image: Path) -> None:
         self._start(self.west, "weave-password", WEST_PASSWORD, image, releases.image(JOINED.release))
         self.west.cluster.apply(releases.manifest(JOINED.release))
+        ready(self.west.cluster)
+        self.west.start_pods()
+
+    def _start_east(self, image: Path) -> None:
         self._start(self.east, JOINED_SECRET, PASSWORD, image)
         deploy(self.east.cluster, "install", self.east.values(JOINED_SECRET))
-        ready(self.west.cluster)
-        for site in self.both:
-            site.cluster.kubectl("create", "namespace", NAMESPACE)
-            site.cluster.kubectl("-n", NAMESPACE, "apply", "-f", "-", stdin=WEB.replace(
-                "{name: web, labels:", f"{{name: web-{site.name}, labels:"))
-            cluster_dns.start(site.cluster)
+        self.east.start_pods()
 
     def _start(self, site: Site, secret: str, password: str, *images: Path) -> None:
         cluster = site.cluster
-        cluster.prepare()
         cluster.up()
         kernel.plug(namespace(LAB, SWITCH), cluster.lab, port=site.name, mac=underlay_mac(site.gateway_number),
                     address=f"{underlay_address(site.gateway_number)}/{UNDERLAY.prefixlen}")
