@@ -26,7 +26,9 @@ def sites(flavour: Flavour, request: pytest.FixtureRequest) -> Iterator[Sites]:
             made.up(request.getfixturevalue("image"))
         yield made
     finally:
-        if not is_kept:
+        if is_kept:
+            made.keep()
+        else:
             made.down()
 
 

@@ -16,6 +16,7 @@ import json
 import re
 import subprocess
 import textwrap
+import warnings
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -194,6 +195,12 @@ class Sites:
         for site in self.both:
             site.cluster.down()
         self.internet.down()
+
+    def keep(self) -> None:
+        """Leave the sites running after this process exits, including the API servers that a scenario restarted."""
+        with warnings.catch_warnings(action="ignore", category=ResourceWarning):  # "subprocess is still running"
+            for site in self.both:
+                site.cluster.booted.clear()
 
     def states(self) -> dict[str, str]:
         """Return the state of each cluster, as the relay reports it."""
