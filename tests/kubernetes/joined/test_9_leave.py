@@ -8,7 +8,7 @@ from tests.kubernetes.flavour import JOINED, flavoured
 from tests.kubernetes.helm import deploy
 from tests.kubernetes.joined.sites import CONVERGE_S, JOINED_SECRET, NAMESPACE, PASSWORD, RELAY, Pod, Site, Sites
 from tests.kubernetes.joined.test_2_outages import assert_served_by
-from tests.kubernetes.testbed import wait_for
+from tests.kubernetes.testbed import KubernetesError, wait_for
 from tests.kubernetes.workload import HTTP
 
 pytestmark = flavoured(JOINED)
@@ -25,13 +25,23 @@ def members(site: Site) -> set[str]:
     return {*record["members"], *record["leaving"]}
 
 
+def lookup(site: Site, name: str) -> str:
+    """Return the addresses of a name in weave DNS; empty if the name is unknown."""
+    try:
+        return site.weave("dns-lookup", name)
+    except KubernetesError as exc:
+        if "no address is known" not in str(exc):
+            raise
+        return ""
+
+
 def traces(site: Site, pod: Pod, other: Site, remote: Pod) -> list[str]:
     """Return the routes, names and endpoints of the other cluster that a pod and its node have."""
     cluster = site.cluster
     outputs = {
         "route in the pod": (other.range, pod.run("ip", "route")),
         "route on the node": (other.range, cluster.on(pod.node, "ip", "route")),
-        "name": (remote.address, site.weave("dns-lookup", f"{remote.name}.{NAMESPACE}.{other.name}")),
+        "name": (remote.address, lookup(site, f"{remote.name}.{NAMESPACE}.{other.name}")),
         "neighbour entry": (remote.address, cluster.on(pod.node, "ip", "neighbour", "show", "dev", "weave", "nud",
                                                        "permanent", "nud", "noarp")),
         "backends": (other.name, site.weave("cluster", "services").replace(",", " ")),
