@@ -155,10 +155,23 @@ def test_the_cluster_values_become_the_options_of_the_router():
     assert settings.cluster_peer == ("relay.example.com", "[2001:db8::7]:7000")
 
 
-def test_joining_restarts_the_pods():
+def test_joining_restarts_the_pods_and_adds_only_the_privileges_of_service_exports():
     joined = {**SECRET, "cluster": WEST}
     before, after = (find(render(values), "DaemonSet", "weave-net")["spec"]["template"] for values in (SECRET, joined))
     assert before != after
+    assert privileges({**ALL_OFF, **joined}) == privileges({**ALL_OFF, **SECRET}) | watching(
+        "services", "endpointslices", "serviceexports", "serviceimports") | {
+        "create serviceimports", "update serviceimports", "delete serviceimports", "update serviceimports/status",
+        "update serviceexports/status"}
+    assert router_of(joined)[0].names.cluster_name == "west"
+
+
+@pytest.mark.parametrize(("values", "served", "kinds"), [
+    ({}, "", []), ({"cluster": WEST}, "", ["ServiceExport", "ServiceImport"]),
+    ({"cluster": WEST}, "multicluster.x-k8s.io/v1alpha1/ServiceExport", ["ServiceImport"])])
+def test_a_named_cluster_gets_the_missing_crds_of_service_exports(values, served, kinds):
+    documents = render({**SECRET, **values}, "--api-versions", served or "v1")
+    assert [each["spec"]["names"]["kind"] for each in documents if each["kind"] == "CustomResourceDefinition"] == kinds
 
 
 def test_ascending_external_ranges_are_accepted():
