@@ -71,8 +71,12 @@ class Network:
         self._has_new_records = False
         """Whether any peer published a new record of itself since the last refresh."""
         self._refused: list[str] = []
-        self._views: list[PeerView] | None = None
-        """The cached result of `peers`, which is called often while many peers start; None after a change."""
+        self._views: dict[PeerName, PeerView] = {}
+        """The views that `peers` has built and that are still valid. A change of one peer rebuilds only its view."""
+        self._sorted_views: list[PeerView] | None = None
+        """The cached result of `peers`; None after a change."""
+        self._renamed: set[PeerName] = set()
+        """The peers whose nickname is outdated in the links of `_views`."""
 
     @property
     def is_stale(self) -> bool:
@@ -81,18 +85,18 @@ class Network:
 
     def apply(self, changes: Iterable[ChannelChange]) -> list[str]:
         """Apply gossiped topology changes. Treat invalid records as absent, and return the rejection reasons."""
-        self._views = None
         for change in changes:
+            self._invalidate(change.owner)
             if change.key == topology.PEER_KEY:
-                self._has_new_records |= self._topology.set_peer(change.owner, self._read_peer(change.value))
+                self._set_peer(change.owner, self._read_peer(change.value))
             elif change.key == topology.LINKS_KEY and change.owner != self._me:
                 self._set_links(change.owner, self._read_links(change.owner, change.value))
         refused, self._refused = self._refused, []
         return refused
 
     def set_own_links(self, links: tuple[LinkRecord, ...]) -> None:
-        """Replace this peer's own links in the topology."""
-        self._views = None
+        """Replace the local links."""
+        self._invalidate(self._me)
         self._set_links(self._me, topology.links_record(self._me, links))
 
     def refresh(self) -> Reach:
@@ -107,8 +111,9 @@ class Network:
         before, self.reachable = self.reachable, self.graph.component(self._me)
         if before is self.reachable or before == self.reachable:
             return Reach((), (), has_new_records, is_rewired, is_mass_change)
-        self._views = None
         appeared, vanished = sorted(self.reachable - before), sorted(before - self.reachable)
+        for name in (*appeared, *vanished):
+            self._invalidate(name)
         return Reach(tuple(appeared), tuple(vanished), has_new_records, is_rewired, is_mass_change)
 
     def below(self, owner: PeerName, neighbours: Iterable[PeerName]) -> list[PeerName]:
@@ -135,9 +140,15 @@ class Network:
 
     def peers(self) -> list[PeerView]:
         """Return all known peers, reachable or not, sorted by name."""
-        if self._views is None:
-            self._views = [self._peer_view(name) for name in sorted(self._topology.peers.keys() | self.reachable)]
-        return self._views.copy()
+        if self._sorted_views is None:
+            valid, renamed, self._renamed = self._views, self._renamed, set()
+            if renamed:
+                valid = {name: view for name, view in valid.items()
+                         if renamed.isdisjoint([link.peer for link in view.links])}
+            self._views = {name: valid.get(name) or self._peer_view(name)
+                           for name in sorted(self._topology.peers.keys() | self.reachable)}
+            self._sorted_views = list(self._views.values())
+        return self._sorted_views.copy()
 
     def nicknames(self) -> dict[PeerName, str]:
         """Return the nicknames of all known peers; some may be empty."""
@@ -161,6 +172,16 @@ class Network:
     def _build(self) -> Graph:
         claims = {name: record.established for name, record in self._topology.links.items()}
         return self.graph.updated(claims, self._rewired)
+
+    def _invalidate(self, name: PeerName) -> None:
+        self._views.pop(name, None)
+        self._sorted_views = None
+
+    def _set_peer(self, owner: PeerName, record: PeerRecord | None) -> None:
+        before = self.nickname(owner)
+        self._has_new_records |= self._topology.set_peer(owner, record)
+        if self._views and self.nickname(owner) != before:
+            self._renamed.add(owner)
 
     def _set_links(self, owner: PeerName, record: LinksRecord) -> None:
         if self._topology.set_links(owner, record):
