@@ -15,7 +15,7 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.api.check import FindingReport
-from weave.api.report import EndpointReport
+from weave.api.report import EndpointReport, NameReport, Report
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.trace import StepReport
 from weave.api.virtual_servers import VirtualServer
@@ -55,6 +55,8 @@ class Part:
     """Why this part keeps a client from reaching an address. The client is None if it is outside the weave network.
 
     `weave check` calls it after a probe has failed, and searches for other causes only if no part has a reason."""
+    resolve: Callable[[str], Iterable[IPAddress]] = lambda _fqdn: ()
+    """The addresses of a name in the weave domain that the report does not list, as a destination of `weave check`."""
     refused: Callable[[], Counter[str]] = Counter
     """Number of refused entries and messages of other peers, by reason."""
 
@@ -122,6 +124,18 @@ class Parts:
     def explain(self, client: EndpointReport | None, destination: IPAddress) -> list[StepReport]:
         """Ask each component why a client cannot reach `destination`, and return all their explanations."""
         return [item for part in self.parts for item in part.explain(client, destination)]
+
+    def with_name(self, report: Report, name: str) -> Report:
+        """Return the report with the components' DNS records for a name that it lacks. The domain is optional."""
+        dns = report["DNS"]
+        if dns is None:
+            return report
+        fqdn = f"{name.lower().rstrip('.')}.".removesuffix(f".{dns['Domain']}").rstrip(".") + f".{dns['Domain']}"
+        if any(row["Hostname"] == fqdn for row in dns["Entries"]):
+            return report
+        rows = [NameReport(Hostname=fqdn, Origin="", ContainerID="", Address=str(address), Reachable=True)
+                for part in self.parts for address in part.resolve(fqdn)]
+        return {**report, "DNS": {**dns, "Entries": [*dns["Entries"], *rows]}}
 
     def refused(self) -> Counter[str]:
         """Return the counts of rejected gossip entries and peer messages, by reason."""

@@ -74,6 +74,11 @@ class JoinedNames:
         return [(owner, entry.address) for owner, entry in found
                 if entry.container == SERVICE or entry.fqdn not in services]
 
+    def registered(self, fqdn: str) -> list[IPAddress]:
+        """Return the addresses of a plain or qualified name, including those on unreachable hosts."""
+        entries = self._nodes.get(labels_of(fqdn), {}) if is_registrable(fqdn) else {}
+        return [entry.address for entry in entries.values()]
+
     def names(self, reverse: Labels) -> set[str]:
         """Resolve a reverse name to cluster-qualified names such as `db.east.weave.local`. Skip unreachable peers."""
         return {entry.fqdn for (owner, _), entry in self._nodes.get(reverse, {}).items() if owner in self.reachable}

@@ -10,12 +10,14 @@ from typing import TYPE_CHECKING
 from weave.addresses import IPAddress
 from weave.api.clusters import ClusterReport
 from weave.api.control import ContainerAttachment
+from weave.api.report import MODE_NONE, MODE_SLEEVE
 from weave.controllers.change_counter import ChangeCounter
 from weave.controllers.containers import endpoints, names
 from weave.controllers.part import Part
 from weave.features.docker.networks import Networks
 from weave.features.networks.pods import PodInterfaces
 from weave.features.services.controller import Services
+from weave.names import PeerName
 from weave.router.controllers import GENERATION_BITS, Controllers
 from weave.router.state import SelfState
 
@@ -85,6 +87,14 @@ def _cluster_routes(router: Controllers) -> "ClusterRoutes":
     return ClusterRoutes(interfaces, router.settings.ipalloc_default_subnet)
 
 
+def _dead_links(router: Controllers) -> set[PeerName]:
+    """Return the peers without a link, and the peers that do not answer the sleeve after it has had time to start."""
+    answering = {name for name, status in router.sleeve.statuses.items() if status.established}
+    links, starting = router.link_manager.links, router.link_manager.starting()
+    return {link.peer for link in links if link.mode == MODE_NONE
+            or (link.mode == MODE_SLEEVE and link.peer not in answering and link.peer not in starting)}
+
+
 def _controller(router: Controllers, routes: "ClusterRoutes", networks: Networks, watch: ChangeCounter,
                 balancer: Services) -> "Clusters":
     from weave.features.clusters.controller import ClusterHost, Clusters
@@ -102,7 +112,7 @@ def _controller(router: Controllers, routes: "ClusterRoutes", networks: Networks
         me=router.me, mesh=router.mesh, inter_cluster=router.inter_cluster, store=router.disk,
         persister=router.persister, linked=router.linked, routes=routes, network_of=networks.network_of,
         imports=Imports(links.joined_table, router.catalogue, router.multicast.entries_changed, endpoints_changed),
-        routes_into=router.datapath.routes_into))
+        routes_into=router.datapath.routes_into, dead_links=lambda: _dead_links(router)))
     networks.on_changed.append(lambda: controller.exporter.channel_changed(names.CHANNEL))
     router.exposure.on_addresses.append(lambda _addresses: routes.reconciler.trigger())
     return controller

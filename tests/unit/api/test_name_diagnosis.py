@@ -71,3 +71,13 @@ def test_a_router_without_dns() -> None:
     seen = report()
     seen["DNS"] = None
     assert diagnose_name(seen, "c1").sentences == ("This router runs without DNS (--no-dns).",)
+
+
+def test_a_name_of_a_joined_cluster_resolves_although_the_report_omits_it() -> None:
+    seen = report()
+    seen["Clusters"] = [{"Name": "west", "Ranges": [], "Local": True, "State": "local", "Hosts": 1,
+                         "ReachableHosts": 1, "Version": 1}]
+    for word in ("db.east", "db.east.weave.local"):
+        found = diagnose_name(seen, word, ["10.48.0.1"])
+        assert found.sentences[0] == "db.east.weave.local. has the address 10.48.0.1."
+    assert not diagnose_name(seen, "db.east.weave.local").resolves

@@ -33,7 +33,7 @@ def diagnose_name(report: "Report", word: str, addresses: Sequence[str] = ()) ->
     """Explain the router's DNS answer for a name, or for the reverse lookup of an address.
 
     `addresses` is the router's lookup result for the name. The status report is not enough: it omits Kubernetes
-    services.
+    services, and the names of joined clusters.
     """
     dns = report["DNS"]
     if dns is None:
@@ -47,6 +47,9 @@ def diagnose_name(report: "Report", word: str, addresses: Sequence[str] = ()) ->
         return NameDiagnosis(False, (f"A name has at most {MAX_NAME_CHARACTERS - 1} characters.",))
     if is_in_cluster(dns, name):
         return _diagnose_service(dns, name, addresses)
+    if addresses and report.get("Clusters") and all(entry["Hostname"] != name for entry in dns["Entries"]):
+        full = name if name.endswith(f".{dns['Domain']}") else name + dns["Domain"]  # the domain is optional
+        return NameDiagnosis(True, (_found(full, addresses), *_servers(dns)))
     if not f".{name}".endswith(f".{dns['Domain']}"):
         upstream = _join(dns["Upstream"])
         return NameDiagnosis(bool(upstream), (

@@ -6,7 +6,7 @@ peers, DNS and the routes. It also updates the registry of clusters for `weave c
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 
 import trio
@@ -15,6 +15,8 @@ from store import Store
 from weave.addresses import IPAddress, IPNetwork
 from weave.api.clusters import UNREACHABLE, ClusterReport, JoinedEndpointReport
 from weave.api.errors import Conflict, NotFound
+from weave.api.report import EndpointReport
+from weave.api.trace import StepReport
 from weave.clusters import CLUSTER, JOIN_VERSION, Cluster
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.controllers.containers.range_watch import is_inside
@@ -24,6 +26,7 @@ from weave.controllers.part import Part
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.errors import WeaveError
 from weave.features.clusters.exchange import Exporter, Importer, Imports
+from weave.features.clusters.findings import ClusterHealth, unreachable_text
 from weave.features.clusters.gossip import MAX_VERSION, REGISTRY, cluster_in
 from weave.features.clusters.kernel_routes import ClusterRoutes
 from weave.features.clusters.state import ClusterState
@@ -63,6 +66,8 @@ class ClusterHost:
     """Returns the name of an address's Docker network."""
     routes_into: Callable[[IPNetwork], Sequence[ForeignRoute]]
     """Returns the host's routes that overlap a range and do not point to the bridge."""
+    dead_links: Callable[[], Collection[PeerName]] = tuple
+    """Returns the peers to which container traffic does not pass."""
 
 
 class Clusters:
@@ -83,7 +88,7 @@ class Clusters:
         self._targets: frozenset[str] = frozenset()
         self._closing: dict[PeerName, float] = {}
         """The connected peers of clusters that have left, each with the time at which to disconnect."""
-        self._route_conflicts: list[str] = []
+        self._route_conflicts: dict[IPNetwork, str] = {}
         self._problems: dict[str, float] = {}
         """The warnings about disconnected clusters and hosts, each with the time at which it first applied."""
         self._reconciler = Reconciler("clusters", self._reconcile, debounce_s=DEBOUNCE_S, resync_s=COMPACT_INTERVAL_S,
@@ -113,6 +118,7 @@ class Clusters:
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this feature."""
         return Part(name="clusters", warnings=self._warnings, refused=self._refused,
+                    findings=lambda: self._health().findings(), explain=self._explain, resolve=self._resolve,
                     peers_changed=lambda _reachable: self._reconciler.trigger(),
                     tasks=(self._reconciler.run, self.exporter.reconciler.run, self._cleanup.run,
                            self._host.routes.reconciler.run))
@@ -240,9 +246,10 @@ class Clusters:
                                              if is_inside(route, range_)]
                     for cluster in self.state.joined for range_ in cluster.ranges}
         self._host.routes.set_ranges(range_ for (_, range_), routes in overlaps.items() if not routes)
-        self._route_conflicts = [
-            f"this host has no route to the cluster {name}: the range {range_} overlaps the host's route {routes[0]}; "
-            "move that network out of --network-range" for (name, range_), routes in overlaps.items() if routes]
+        self._route_conflicts = {
+            range_: f"this host has no route to the cluster {name}: the range {range_} overlaps the host's route "
+                    f"{routes[0]}; move that network out of --network-range"
+            for (name, range_), routes in overlaps.items() if routes}
 
     async def _clean_up(self) -> None:
         """Close each connection to a cluster that has left, `DISCONNECT_DELAY_S` after noticing the departure."""
@@ -258,11 +265,23 @@ class Clusters:
 
     # --- status --------------------------------------------------------------------------------------------------
 
+    def _health(self) -> ClusterHealth:
+        core = self._inter.core
+        return ClusterHealth(self.state, core.nicknames(), core.reachable(), self._host.dead_links(),
+                             self._route_conflicts)
+
+    def _explain(self, client: EndpointReport | None, destination: IPAddress) -> Iterator[StepReport]:
+        if client is not None:
+            owners = (endpoint.peer for endpoint in self._host.imports.endpoints.at(destination))
+            yield from self._health().explain(destination, next(owners, None))
+
+    def _resolve(self, fqdn: str) -> Sequence[IPAddress]:
+        """Resolve a name as weave DNS does, or else to the addresses on unreachable hosts of other clusters."""
+        catalogue = self._host.imports.catalogue
+        return () if catalogue is None else catalogue.addresses(fqdn) or catalogue.joined.registered(fqdn)
+
     def _disconnected(self) -> Iterator[str]:
-        for row in self.reports():
-            if row["State"] == UNREACHABLE:
-                yield (f"no host of the cluster {row['Name']} is reachable; check its routers and their "
-                       f"--cluster-peer, or remove the cluster with `weave cluster leave {row['Name']}`")
+        yield from (unreachable_text(row["Name"]) for row in self.reports() if row["State"] == UNREACHABLE)
         own, core = self._host.mesh.core.reachable(), self._inter.core
         missing = [peer for peer, cluster in self.state.peers.items()
                    if cluster == self.state.local and peer not in own and core.is_reachable(peer)]
@@ -278,7 +297,7 @@ class Clusters:
         for cluster, (_, detail) in self.state.conflicts.items():
             yield (f"this host ignores the cluster {cluster.name}: {detail}; to remove that cluster, run `weave "
                    f"cluster leave {cluster.name}`")
-        yield from self._route_conflicts
+        yield from self._route_conflicts.values()
         yield from (text for text, since in self._problems.items() if trio.current_time() >= since + WARNING_DELAY_S)
         for target in self._inter.core.targets():
             is_failing = target.state in ("failed", "retrying") and Reason.SELF_CONNECTION.sentence not in target.info

@@ -113,7 +113,7 @@ class Checker:
 
     async def between(self, source: str, destination: str, flow: Flow) -> CheckReport:
         """Check the path from the source to each address of the destination."""
-        report = self._report()
+        report = self._parts.with_name(self._report(), destination)
         not_found, pairs = None, []
         try:
             pairs = find_pairs(report, source, destination, self._parts.virtual_servers())

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from store import MemoryStore
+from tests.unit.api.fake import report
 from tests.unit.mesh.loopback import address_of, connected_to, make_service, running, until
 from weave.addresses import IPNetwork
 from weave.api.errors import Conflict, NotFound
@@ -17,6 +18,7 @@ from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import encode_endpoint
 from weave.controllers.disk import Persister
 from weave.controllers.links.linked_peers import LinkedPeers
+from weave.controllers.part import Parts
 from weave.dns import Catalogue
 from weave.errors import LocalError
 from weave.features.clusters import controller
@@ -24,6 +26,7 @@ from weave.features.clusters.controller import ClusterHost, Clusters
 from weave.features.clusters.exchange import Imports
 from weave.features.clusters.gossip import decode_cluster
 from weave.features.clusters.kernel_routes import ClusterRoutes
+from weave.features.diagnosis.trace.endpoints import find_pairs
 from weave.install.joining import _fetch
 from weave.mesh.core import MeshCore
 from weave.mesh.identity import KeyVerifier
@@ -128,6 +131,30 @@ async def test_addresses_outside_the_clusters_range_and_names_of_isolated_networ
         await until(lambda: w1.catalogue.addresses("db") and w1.containers())
         assert w1.containers() == {"db", "hidden"}
         assert w1.catalogue.addresses("static") == w1.catalogue.addresses("hidden") == []
+
+
+async def test_weave_check_resolves_qualified_names_and_reports_an_unreachable_cluster_at_once() -> None:
+    w1 = Host("w1", WEST)
+    e1, parts = Host("e1", EAST, w1), Parts([w1.clusters.part])
+
+    def destinations(name: str) -> list[str]:
+        return [str(end.address) for _, end in find_pairs(parts.with_name(report(), name), "c1", name, ())]
+
+    async with started(w1):
+        async with started(e1):
+            e1.run_container("db", "10.40.0.7")
+            e1.run_container("c2", "10.40.0.8")
+            w1.catalogue.entries_changed([(w1.me, *w1.catalogue.add("web", "web", ip_address("10.32.0.9")))])
+            await until(lambda: w1.catalogue.addresses("db") and w1.catalogue.addresses("c2"))
+            assert [destinations(name) for name in ("db.east", "DB.east.weave.local.", "db", "web.west", "c2")] == [
+                ["10.40.0.7"], ["10.40.0.7"], ["10.40.0.7"], ["10.32.0.9"], ["10.40.0.1"]]
+        await until(lambda: w1.states()["east"] == "unreachable")
+        assert parts.findings()[0]["Cause"] == "no host of the cluster east is reachable"
+        assert destinations("db.east") == ["10.40.0.7"]
+        assert parts.explain(report()["Endpoints"][0], ip_address("10.40.0.7"))[0]["Text"].startswith("no host of")
+        for name in ("db.north", "bad name..east"):
+            with pytest.raises(NotFound):
+                destinations(name)
 
 
 async def test_an_overlapping_cluster_is_refused_and_reports_a_free_range() -> None:

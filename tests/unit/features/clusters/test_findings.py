@@ -1,0 +1,66 @@
+"""What `weave check` reports about joined clusters."""
+
+from dataclasses import replace
+from ipaddress import ip_address, ip_network
+
+import pytest
+
+from weave.api.check import read_finding
+from weave.controllers.lww import Versioned
+from weave.features.clusters.findings import ClusterHealth, unreachable_text
+from weave.features.clusters.gossip import decode_cluster
+from weave.features.clusters.state import ClusterState
+from weave.features.diagnosis.findings.verdict import in_order
+from weave.names import PeerName
+
+WEST, EAST, TWIN = map(decode_cluster, ("west 10.32.0.0/13", "east 10.40.0.0/14", "twin 10.40.0.0/13"))
+W1, E1, E2 = (PeerName(f"02:00:00:00:00:0{number}") for number in range(3))
+
+
+def healthy() -> ClusterHealth:
+    state = ClusterState(WEST, [ip_network("10.32.0.0/11")])
+    for cluster in (WEST, EAST, TWIN):
+        state.registry.set(W1, cluster, Versioned(1, True))
+    state.update({W1: WEST, E1: EAST, E2: EAST})
+    return ClusterHealth(state, {W1: "w1", E1: "e1", E2: "e2"}, {W1, E1, E2}, (), {})
+
+
+def faults(health: ClusterHealth) -> list[tuple[str, str]]:
+    return [(item["State"], item["Cause"]) for item in health.findings() if item["State"] != "note"]
+
+
+def test_a_note_lists_the_clusters() -> None:
+    [note] = healthy().findings()
+    assert (note["State"], note["Cause"]) == ("note", "west (local), east (connected), twin (conflict)")
+
+
+def test_a_cluster_that_has_joined_no_other_cluster_has_no_finding() -> None:
+    assert not list(replace(healthy(), state=ClusterState(WEST, [])).findings())
+
+
+def test_faults_of_a_cluster_and_of_its_hosts() -> None:
+    assert faults(replace(healthy(), reachable={W1})) == [("broken", "no host of the cluster east is reachable")]
+    assert faults(replace(healthy(), reachable={W1, E1}, dead_links={W1, E1, E2})) == [
+        ("doubt", "cannot reach e2 in the cluster east"), ("broken", "there is no data path to e1 in the cluster east")]
+
+
+def test_the_finding_and_the_warning_about_an_unreachable_cluster_are_shown_once() -> None:
+    found, _note = replace(healthy(), reachable={W1}).findings()
+    assert len(in_order([found, read_finding("broken", "router", found["Host"], unreachable_text("east"))])) == 1
+
+
+@pytest.mark.parametrize(("health", "address", "owner", "reason"), [
+    (healthy(), "10.40.0.1", E1, ""),
+    (healthy(), "10.32.0.1", None, ""),
+    (healthy(), "192.0.2.1", None, ""),
+    (healthy(), "fd00::1", None, ""),
+    (healthy(), "10.40.0.1", None, "no container or host of the cluster east has 10.40.0.1"),
+    (healthy(), "10.44.0.1", None, "this host ignores the cluster twin: 10.40.0.0/13 overlaps cluster east"),
+    (healthy(), "10.60.0.1", None, "10.60.0.1 is in --network-range, but in no joined cluster"),
+    (replace(healthy(), reachable={W1}), "10.40.0.1", E1, "no host of the cluster east is reachable"),
+    (replace(healthy(), reachable={W1, E2}), "10.40.0.1", E1, "cannot reach e1 in the cluster east"),
+    (replace(healthy(), dead_links={E1}), "10.40.0.1", E1, "there is no data path to e1 in the cluster east"),
+    (replace(healthy(), unrouted={EAST.ranges[0]: "no route; move it"}), "10.40.0.1", E1, "no route"),
+])
+def test_why_an_address_does_not_answer(health: ClusterHealth, address: str, owner: PeerName, reason: str) -> None:
+    assert "".join(item["Text"].partition(";")[0] for item in health.explain(ip_address(address), owner)) == reason

@@ -1,0 +1,87 @@
+"""Describe the joined clusters for `weave check`: their faults, and why one of their addresses does not answer. No I/O.
+
+`weave check` queries only the hosts of the local cluster, so these findings show what this host knows of the others.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from weave.addresses import IPAddress, IPNetwork
+from weave.api.check import THIS_HOST, FindingReport, finding, read_finding
+from weave.api.clusters import CONNECTED, UNREACHABLE, summarise_clusters
+from weave.api.trace import BROKEN, WARNING, StepReport, step
+from weave.features.clusters.state import ClusterState
+from weave.names import PeerName
+
+SUBJECT = "clusters"
+MAX_HOSTS_SHOWN = 3
+
+
+def unreachable_text(name: str) -> str:
+    """Return the cause and the fix for a cluster without a reachable host."""
+    return (f"no host of the cluster {name} is reachable; check its routers and their --cluster-peer, or remove the "
+            f"cluster with `weave cluster leave {name}`")
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterHealth:
+    """A snapshot of the joined clusters, and of the paths to their hosts."""
+
+    state: ClusterState
+    nicknames: Mapping[PeerName, str]
+    reachable: Collection[PeerName]
+    dead_links: Collection[PeerName]
+    """The peers to which container traffic does not pass."""
+    unrouted: Mapping[IPNetwork, str]
+    """The ranges to which this host has no route, each with the cause and the fix."""
+
+    def findings(self) -> Iterator[FindingReport]:
+        """Yield the faults of the joined clusters, and a note that lists the clusters."""
+        rows, peers = self.state.reports(self.reachable), self.state.joined_peers()
+        for row in rows:
+            if row["State"] == UNREACHABLE:  # equal to the router's delayed warning, so that `weave check` shows one
+                yield read_finding(BROKEN, "router", THIS_HOST, unreachable_text(row["Name"]))
+            elif row["State"] == CONNECTED:
+                hosts = [peer for peer, cluster in peers.items() if cluster.name == row["Name"]]
+                yield from self._host_findings(row["Name"], hosts)
+        if len(rows) > 1:
+            yield finding("note", SUBJECT, "", summarise_clusters(rows), "to check another cluster, run `weave check` "
+                          "on one of its hosts")
+
+    def explain(self, destination: IPAddress, owner: PeerName | None) -> Iterator[StepReport]:
+        """Yield why an address of another cluster does not answer. `owner` is the host that announces the address."""
+        state = self.state
+        cluster, range_ = next(((each, range_) for each in (state.local, *state.joined, *state.conflicts)
+                                for range_ in each.ranges if destination in range_), (None, None))
+        if cluster is None or range_ is None:
+            if any(destination in network for network in state.network_ranges):
+                yield step(SUBJECT, BROKEN, f"{destination} is in --network-range, but in no joined cluster",
+                           "to list the clusters, run", "weave cluster ls")
+        elif cluster in state.conflicts:
+            yield step(SUBJECT, BROKEN, f"this host ignores the cluster {cluster.name}: {state.conflicts[cluster][1]}")
+        elif range_ in self.unrouted:
+            yield step(SUBJECT, BROKEN, self.unrouted[range_])
+        elif cluster == state.local:
+            return
+        elif not any(peer in self.reachable for peer, each in state.peers.items() if each == cluster):
+            yield step(SUBJECT, BROKEN, unreachable_text(cluster.name))
+        elif owner is None:
+            yield step(SUBJECT, BROKEN, f"no container or host of the cluster {cluster.name} has {destination}",
+                       "check in that cluster that the container is running")
+        else:
+            for item in self._host_findings(cluster.name, [owner]):
+                yield step(SUBJECT, BROKEN, item["Cause"], item["Remedy"])
+
+    def _host_findings(self, cluster: str, hosts: Sequence[PeerName]) -> Iterator[FindingReport]:
+        if down := [peer for peer in hosts if peer not in self.reachable]:
+            yield finding(WARNING, SUBJECT, THIS_HOST, f"cannot reach {self._list(down)} in the cluster {cluster}",
+                          "for the cause, run `weave check` on a host of that cluster")
+        if dead := [peer for peer in hosts if peer in self.reachable and peer in self.dead_links]:
+            yield finding(BROKEN, SUBJECT, THIS_HOST, f"there is no data path to {self._list(dead)} in the cluster "
+                          f"{cluster}", "allow UDP on the router's port between the sites, or to a relay; `weave "
+                          "status links` shows the reason")
+
+    def _list(self, peers: Sequence[PeerName]) -> str:
+        names = sorted(self.nicknames.get(peer) or peer for peer in peers)
+        more = len(names) - MAX_HOSTS_SHOWN
+        return ", ".join(names[:MAX_HOSTS_SHOWN]) + (f" and {more} more" if more > 0 else "")
