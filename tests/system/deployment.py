@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -20,13 +21,14 @@ from tests.lab.dockerd import IMAGE, Dockerd
 from tests.lab.releases import release
 from tests.lab.world import World
 from tests.system import agent
-from tests.system.matrix import HOSTS, OWNER, Link, Nic, Setup
+from tests.system.matrix import HOSTS, JOINED_HOST, OWNER, Link, Nic, Setup
 from tests.system.policies import policies
 from tests.system.underlay import ANNOUNCED, GATEWAY, LAN, Underlay
 from weave.lab import kernel, probes
 from weave.lab.controllers import start_controllers
 from weave.lab.lab import Lab, temporary
 from weave.lab.names import namespace
+from weave.lab.state import LabState
 
 DEADLINE_S = 120.0
 """For anything that must happen. A busy machine takes many times longer than an idle one."""
@@ -38,13 +40,25 @@ would fall from 1450 at the first restart, and later events would meet another n
 RANGES = "10.32.0.0/12,fd00:32::/48"
 DEFAULT_SUBNETS = ("10.32.0.0/16", "fd00:32::/64")
 SECOND_SUBNETS = ("10.33.0.0/16", "fd00:32:0:1::/64")
+WEST, EAST = "west", "east"
+EAST_RANGES = ("10.48.0.0/16", "fd00:33::/64")
+NETWORK_RANGES = "10.32.0.0/11,fd00:32::/31"
 SERVICE_PORTS = {agent.HTTP_PORT: 80, agent.STREAM_PORT: 70, agent.UDP_PORT: 50}
 """The port of a service for each port of its backends. The hosts listen on the latter."""
 ARP_VIP, BGP_VIP, EGRESS_IP = 50, 50, 60
 """The last number of each VIP; the number of the service is added to the first two."""
-CONTAINERS = {"c1": "h1", "c2": "h2", "c3": "h3", "web1": "h1", "web2": "h2", "spare1": "h2", "spare2": "h2"}
+CONTAINERS = {"c1": "h1", "c2": "h2", "c3": "h3", "web1": "h1", "web2": "h2", "spare1": "h2", "spare2": "h2",
+              "c4": JOINED_HOST, "web4": JOINED_HOST}
 LINK_OPTIONS = {Link.VXLAN: [], Link.SLEEVE: ["--no-vxlan"],
                 Link.DIRECT: [f"--direct-subnets={','.join(LAN.prefixes)}"]}
+
+
+class ClustersLab(Lab):
+    """A lab in which a router's peers are only the hosts of its own cluster."""
+
+    def _start(self, state: LabState, name: str, *, initial_peers: int) -> None:
+        own = {key: host for key, host in state.hosts.items() if (key == JOINED_HOST) == (name == JOINED_HOST)}
+        super()._start(replace(state, hosts=own), name, initial_peers=initial_peers)
 
 
 class AgentProcess:
@@ -109,6 +123,8 @@ class Deployment:
         for name in ("web1", "web2", "c1", "c2"):
             self.attach(name)
         self._run_docker("c3") if self.setup.docker else self.attach("c3")
+        if self.setup.second_cluster:
+            self._join_second_cluster()
         self.wait_for_links()
         self.wait_for_backends("web1", "web2")
         for host in HOSTS:
@@ -128,8 +144,9 @@ class Deployment:
     def wait_for_links(self) -> None:
         """Wait until every link has the mode of the setup. ARP flux can make a direct link fall back to VXLAN."""
         modes = {self.setup.link, *[Link.VXLAN] * (self.setup.link is Link.DIRECT and self._has_arp_flux)}
+        expected = [True] * (len(HOSTS) - 1 + self.setup.second_cluster)
         for host in HOSTS:
-            self.wait(host, lambda report: [link["Mode"] in modes for link in report["Links"]] == [True, True],
+            self.wait(host, lambda report: [link["Mode"] in modes for link in report["Links"]] == expected,
                       f"the links are not in the mode {self.setup.link}")
 
     def wait_for_backends(self, *names: str) -> None:
@@ -177,25 +194,39 @@ class Deployment:
         return namespace(self.lab.name, CONTAINERS[name], name)
 
     def _labels(self, name: str) -> list[str]:
-        if name in ("c1", "c3"):
+        if name in ("c1", "c3", "c4"):
             return ["--label=role=friend", "--label=app=bank"]
         return ["--label=role=other"] if name == "c2" else ["--label=role=backend", f"--label=app=shop{name[-1]}"]
 
     def _subnets(self, number: int) -> list[str]:
+        if f"h{number}" == JOINED_HOST:
+            return [f"net:{subnet}" for subnet in EAST_RANGES]
         return [f"net:{subnet}" for subnet in
                 (SECOND_SUBNETS if self.setup.second_subnet and number == 2 else DEFAULT_SUBNETS)]
 
     def _start_routers(self) -> None:
         options = [f"--ipalloc-range={RANGES}", f"--ipalloc-default-subnet={','.join(DEFAULT_SUBNETS)}",
-                   f"--bgp={LAN.address(GATEWAY, 4)},as=64512", f"--mtu={MTU}", *LINK_OPTIONS[self.setup.link],
-                   *["--no-flow-cache"] * self.setup.no_flow_cache]
+                   f"--bgp={LAN.address(GATEWAY, 4)},as=64512", *self._common_options(WEST)]
         if self.setup.docker:
             self.lab.up(len(HOSTS) - 1, options=options)
             options.append(f"--docker={self._directory}/docker.sock")
         self.lab.up(len(HOSTS), options=options)
 
+    def _common_options(self, cluster: str) -> list[str]:
+        return [f"--mtu={MTU}", *LINK_OPTIONS[self.setup.link], *["--no-flow-cache"] * self.setup.no_flow_cache,
+                *[f"--cluster-name={cluster}", f"--network-range={NETWORK_RANGES}"] * self.setup.second_cluster]
+
+    def _join_second_cluster(self) -> None:
+        """Start h4 last, so that running containers must get their routes. Its --cluster-peer h3 never fails."""
+        self.lab.up(len(HOSTS) + 1, options=[f"--ipalloc-range={','.join(EAST_RANGES)}",
+                                             f"--cluster-peer={LAN.address(3, 4)}", *self._common_options(EAST)])
+        self.underlay.configure_host(JOINED_HOST)
+        self._expose(JOINED_HOST)
+        for name in ("web4", "c4"):
+            self.attach(name)
+
     def _expose(self, host: str) -> None:
-        subnets = dict.fromkeys(self._subnets(1) + self._subnets(2))
+        subnets = self._subnets(4) if host == JOINED_HOST else dict.fromkeys(self._subnets(1) + self._subnets(2))
         self.bridge_addresses[host] = self.weave(host, "expose", *subnets).split()
         self.resolvers[host] = self.lab.report(host)["DNS"]["Address"].rpartition(":")[0]
 
@@ -245,7 +276,7 @@ def deployment(setup: Setup) -> Iterator[Deployment]:
         directory = Path(stack.enter_context(TemporaryDirectory(prefix="system", ignore_cleanup_errors=True)))
         if setup.oldest_nft:
             stack.enter_context(mock.patch.dict(os.environ, PATH=f"{_oldest_nft(directory)}:{os.environ['PATH']}"))
-        made = Deployment(stack.enter_context(temporary("system")), setup, directory, stack)
+        made = Deployment(ClustersLab(stack.enter_context(temporary("system")).name), setup, directory, stack)
         try:
             made.build()
             yield made

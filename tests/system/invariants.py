@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-from tests.system.matrix import HOSTS, OWNER
+from tests.system.matrix import OWNER
 from weave.lab.lab import Lab
 from weave.lab.state import load
 
@@ -16,7 +16,7 @@ Usage = Mapping[str, int]
 
 def tracebacks(lab: Lab) -> Iterator[str]:
     """Yield the end of each log of a router or policy controller that contains a traceback."""
-    for host in HOSTS:
+    for host in (view.name for view in lab.hosts()):
         for log in sorted(lab.log_file(host).parent.glob("*.log")):
             _, found, rest = log.read_text(errors="replace").partition("Traceback")
             if found:

@@ -3,8 +3,8 @@
          server   remote                      h1 owns every VIP and runs the backend web1
             └───┬───┘                         h2 runs the backend web2, and the spare backends
              gateway (BIRD)                   h3 runs no backend
-     ┌──────┬───┴──┬──────┐                   cN is a client container on hN
-    h1     h2     h3     lan
+     ┌──────┬───┴──┬──────┬──────┐            cN is a client container on hN
+    h1     h2     h3     lan    h4            h4 is a second cluster, with the backend web4; only some labs have it
 
 A `Setup` is one lab, an `Event` happens to the lab, and a `Cell` is one client that calls one target.
 """
@@ -16,6 +16,8 @@ from itertools import product
 
 HOSTS = ("h1", "h2", "h3")
 OWNER = "h1"
+JOINED_HOST, JOINED_BACKEND = "h4", 4
+"""The host of the second cluster, and the number of its backend."""
 
 
 class Link(StrEnum):
@@ -56,6 +58,8 @@ class Setup:
     """The routers run with `--no-flow-cache`. Otherwise some open connections are cached when each event starts."""
     forward_drop: bool = False
     oldest_nft: bool = False
+    second_cluster: bool = False
+    """h1, h2 and h3 are the cluster west, and h4 is the cluster east. East has no policies and no services."""
 
     @property
     def is_supported(self) -> bool:
@@ -105,6 +109,8 @@ class Client(StrEnum):
     C1 = "c1"
     C2 = "c2"
     C3 = "c3"
+    C4 = "c4"
+    """Has the labels of c1, but is in the second cluster."""
     H1 = "h1"
     H3 = "h3"
     LAN = "lan"
@@ -117,6 +123,7 @@ class Client(StrEnum):
 
     @property
     def is_container(self) -> bool:
+        """Whether the client is a container of the first cluster."""
         return self in (Client.C1, Client.C2, Client.C3)
 
 
@@ -175,8 +182,13 @@ class Cell:
     traffic: Traffic
     family: int
     backend: int | None = None
-    """The number of the backend behind the target: 1 for web1, 2 for web2."""
+    """The number of the backend behind the target: 1 for web1, 2 for web2, 4 for web4."""
     phase: Phase = Phase.NEW
+
+    @property
+    def crosses_clusters(self) -> bool:
+        """Whether the client and the backend are in different clusters."""
+        return (self.client is Client.C4) != (self.backend == JOINED_BACKEND)
 
     @property
     def is_balanced_by_bgp(self) -> bool:
@@ -226,7 +238,7 @@ def cells(setup: Setup, event: Event = Event.NONE) -> Iterator[Cell]:
             continue
         if setup.docker and client is Client.C3 and family == 6:
             continue
-        for backend in (1, 2) if target in (*CONTAINER_TARGETS, *BALANCED) else (None,):
+        for backend in _backends(setup, client, target, traffic):
             cell = Cell(client, target, traffic, family, backend)
             yield cell
             if event is not Event.NONE and traffic in (Traffic.STREAM, Traffic.UDP) and target not in HOST_PORTS:
@@ -235,7 +247,18 @@ def cells(setup: Setup, event: Event = Event.NONE) -> Iterator[Cell]:
                 yield replace(cell, phase=Phase.RACING)
 
 
+def _backends(setup: Setup, client: Client, target: Target, traffic: Traffic) -> tuple[int | None, ...]:
+    if target not in (*CONTAINER_TARGETS, *BALANCED):
+        return (None,)
+    calls_east = (setup.second_cluster and client.host in HOSTS and target in CONTAINER_TARGETS
+                  and traffic is not Traffic.POST)
+    return (1, 2, JOINED_BACKEND) if calls_east else (1, 2)
+
+
 def _exists(setup: Setup, client: Client, target: Target, traffic: Traffic) -> bool:
+    if client is Client.C4:  # services and VIPs stay in their cluster
+        return setup.second_cluster and target in CONTAINER_TARGETS and (
+            setup.http_rules or traffic is not Traffic.POST)
     if traffic is Traffic.POST:
         return setup.http_rules and client.is_container and target in (Target.ADDRESS, Target.SERVICE)
     if target in OUTBOUND:

@@ -1,8 +1,8 @@
 """What the docs promise for each cell. No I/O, and independent of the product's code.
 
-The sources are services.md, outside.md, egress.md, policy.md and guide.md. Where the docs promise nothing, the
-outcome is `ANY`: the client may get an answer or not, but an answer must still come from the right server and show the
-right source.
+The sources are services.md, outside.md, egress.md, policy.md, clusters.md and guide.md. Where the docs promise nothing,
+the outcome is `ANY`: the client may get an answer or not, but an answer must still come from the right server and show
+the right source.
 """
 
 from dataclasses import dataclass
@@ -14,6 +14,7 @@ from tests.system.matrix import (
     DATAGRAMS,
     EXTERNAL_IPS,
     HOST_PORTS,
+    JOINED_BACKEND,
     OUTBOUND,
     OWNER,
     OWNER_DOWN,
@@ -89,6 +90,8 @@ def _at_rest(case: Case) -> Outcome:
         return Outcome.RESET if is_refused else Outcome.NO_ANSWER
     if cell.target in OUTBOUND:
         return Outcome.ANSWER
+    if cell.crosses_clusters:
+        return _between_clusters(case)
     if setup.policy and cell.client is Client.C2:
         return Outcome.NO_ANSWER
     if setup.policy and cell.client is Client.REMOTE and cell.traffic in DATAGRAMS:
@@ -96,6 +99,16 @@ def _at_rest(case: Case) -> Outcome:
         return Outcome.NO_ANSWER if cell.target in EXTERNAL_IPS else Outcome.ANY
     if setup.second_subnet and cell.client.is_container and (cell.client is Client.C2) != (cell.backend == 2):
         return Outcome.ANY if cell.target in EXTERNAL_IPS else Outcome.NO_ANSWER
+    return Outcome.FORBIDDEN if cell.traffic is Traffic.POST else Outcome.ANSWER
+
+
+def _between_clusters(case: Case) -> Outcome:
+    """Return the outcome at rest of a cell whose client and backend are in different clusters."""
+    setup, cell = case.setup, case.cell
+    if setup.second_subnet and (cell.client is Client.C2 or cell.backend == 2):
+        return Outcome.NO_ANSWER  # only the default subnets are joined
+    if setup.policy and cell.client is Client.C4:
+        return Outcome.NO_ANSWER  # a selector without the cluster label matches only the local cluster
     return Outcome.FORBIDDEN if cell.traffic is Traffic.POST else Outcome.ANSWER
 
 
@@ -107,6 +120,8 @@ def _is_reachable(case: Case) -> bool:
             return False  # either side may own the address
         ends = {cell.client.host, case.backend_host} - {None}
         return OWNER not in ends or len(ends) == 1
+    if cell.backend == JOINED_BACKEND:
+        return True
     if cell.target in CONTAINER_TARGETS:
         return event not in (Event.EXIT, Event.REMOVE) and not (event in OWNER_DOWN and cell.backend == 1)
     # After a power loss, the gateway keeps the routes to the host for the BGP hold time of 30 s.

@@ -25,6 +25,9 @@ NOISE = 3
 DIMENSIONS: Mapping[str, tuple[Any, ...]] = {
     field.name: (False, True) if field.type is bool else tuple(type(field.default))  # type: ignore[arg-type]
     for field in fields(Setup)}
+COSTLY = "second_cluster"
+"""This dimension needs another router. The planner chooses it last, and turns it on in as few labs as possible."""
+SEARCHED = tuple(name for name in DIMENSIONS if name != COSTLY)
 SETTINGS = {name if value is True else value.name.lower(): (name, value)
             for name, choices in DIMENSIONS.items() for value in choices[1:]}
 """The word on the command line for each value that is not a default."""
@@ -70,15 +73,15 @@ class Scenario:
     def __str__(self) -> str:
         return f"{self.setup}; events: {' '.join(self.events)}"
 
-    def pairs(self) -> set[Pair]:
-        """Return the pairs of values that the scenario covers."""
-        values = [(name, getattr(self.setup, name)) for name in DIMENSIONS]
+    def pairs(self, dimensions: Iterable[str] = SEARCHED) -> set[Pair]:
+        """Return the pairs of values that the scenario covers, among these dimensions and the events."""
+        values = [(name, getattr(self.setup, name)) for name in dimensions]
         return {*combinations(values, 2), *product(values, [("event", event) for event in self.events])}
 
 
-def required_pairs() -> set[Pair]:
-    """Return every pair of values that a supported lab can have."""
-    values = [(name, value) for name, choices in DIMENSIONS.items() for value in choices]
+def required_pairs(dimensions: Iterable[str] = SEARCHED) -> set[Pair]:
+    """Return every pair of values that a supported lab can have, among these dimensions and the events."""
+    values = [(name, value) for name in dimensions for value in DIMENSIONS[name]]
     settings = {(a, b) for a, b in combinations(values, 2) if a[0] != b[0] and Setup(**dict([a, b])).is_supported}
     return settings | set(product(values, [("event", event) for event in Event]))
 
@@ -86,6 +89,13 @@ def required_pairs() -> set[Pair]:
 def plan(seed: int) -> list[Scenario]:
     """Return scenarios that cover every pair. The first has the defaults, so that no setting masks a fault."""
     random = Random(seed)
+    while (scenarios := _with_costly(_search(random))) is None:
+        pass
+    return scenarios
+
+
+def _search(random: Random) -> list[Scenario]:
+    """Return scenarios that cover every pair of the `SEARCHED` dimensions and the events."""
     scenarios = [Scenario(Setup(), (Event.NONE, *REVERSIBLE_EVENTS, random.choice(FINAL_EVENTS))),
                  *(_random_scenario(random) for _ in range(LABS - 1))]
     while not _cover(scenarios, random):
@@ -99,14 +109,15 @@ def soak(seed: int, length: int) -> Scenario:
     """Return one random lab with a long random schedule of events."""
     random = Random(seed)
     start = _random_scenario(random)
-    return replace(start, events=(Event.NONE, *random.choices(REVERSIBLE_EVENTS, k=length), start.events[-1]))
+    events = (Event.NONE, *random.choices(REVERSIBLE_EVENTS, k=length), start.events[-1])
+    return Scenario(replace(start.setup, second_cluster=random.random() < 0.5), events)
 
 
 def chaos(seed: int, rounds: int) -> Scenario:
     """Return one random lab with rounds of overlapping faults."""
     random = Random(seed)
-    return Scenario(_random_scenario(random).setup, (Event.NONE,),
-                    chaos=tuple(_random_faults(random) for _ in range(rounds)))
+    setup, faults = _random_scenario(random).setup, tuple(_random_faults(random) for _ in range(rounds))
+    return Scenario(replace(setup, second_cluster=random.random() < 0.5), (Event.NONE,), chaos=faults)
 
 
 def parse_setup(words: Iterable[str]) -> Setup:
@@ -121,7 +132,7 @@ def replay_command(seed: int, selection: str) -> str:
 
 def _random_scenario(random: Random) -> Scenario:
     while True:
-        setup = Setup(**{name: random.choice(choices) for name, choices in DIMENSIONS.items()})
+        setup = Setup(**{name: random.choice(DIMENSIONS[name]) for name in SEARCHED})
         if setup.is_supported:
             return Scenario(setup, (Event.NONE, random.choice(FINAL_EVENTS)))
 
@@ -154,6 +165,18 @@ def _cover(scenarios: list[Scenario], random: Random) -> bool:
         if moves:
             _, index, scenarios[index], covered[index] = min(moves, key=lambda move: move[0])
     return False
+
+
+def _with_costly(scenarios: list[Scenario]) -> list[Scenario] | None:
+    """Turn `COSTLY` on in the fewest labs that cover all its pairs; None if no choice of labs covers them."""
+    required = required_pairs(DIMENSIONS) - required_pairs()
+    variants = [(each, replace(each, setup=replace(each.setup, second_cluster=True))) for each in scenarios]
+    covered = [[each.pairs(DIMENSIONS) & required for each in both] for both in variants]
+    for size in range(len(scenarios)):
+        for chosen in combinations(range(1, len(scenarios)), size):
+            if required == set().union(*(both[index in chosen] for index, both in enumerate(covered))):
+                return [both[index in chosen] for index, both in enumerate(variants)]
+    return None
 
 
 def _with_values(scenario: Scenario, values: dict[str, Any]) -> Scenario:

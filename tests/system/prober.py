@@ -4,8 +4,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from tests.system import agent
-from tests.system.deployment import ARP_VIP, BGP_VIP, EGRESS_IP, SERVICE_PORTS, Deployment
-from tests.system.matrix import BALANCED, Case, Cell, Event, Phase, Target, Traffic
+from tests.system.deployment import ARP_VIP, BGP_VIP, EAST, EGRESS_IP, SERVICE_PORTS, WEST, Deployment
+from tests.system.matrix import BALANCED, JOINED_BACKEND, Case, Cell, Event, Phase, Target, Traffic
 from tests.system.model import Outcome, Source, expect
 from tests.system.underlay import ANNOUNCED, LAN, MACHINES, WAN
 from tests.system.verdict import Reply, Result
@@ -80,7 +80,8 @@ def destination(site: Deployment, cell: Cell) -> str:
         case Target.ADDRESS:
             return site.addresses[f"web{number}"][cell.family == 6]
         case Target.NAME:
-            return f"web{number}.weave.local"
+            cluster = f".{EAST if number == JOINED_BACKEND else WEST}" if cell.crosses_clusters else ""
+            return f"web{number}{cluster}.weave.local"
         case Target.SERVICE:
             return site.addresses[f"shop{number}"][cell.family == 6]
         case Target.ARP_VIP | Target.PORT_AT_ARP_VIP:

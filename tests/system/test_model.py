@@ -37,6 +37,11 @@ def known(monkeypatch: pytest.MonkeyPatch) -> None:
     (case(event=Event.PARTITION), Outcome.ANSWER),
     (case(Client.C1, Target.SERVICE, event=Event.PARTITION), Outcome.ANY),
     (case(Client.C2, Target.SERVICE, event=Event.PARTITION, backend=1, policy=True), Outcome.NO_ANSWER),
+    (case(Client.C4, Target.NAME, second_cluster=True), Outcome.ANSWER),
+    (case(Client.C4, Target.NAME, second_cluster=True, policy=True), Outcome.NO_ANSWER),
+    (case(Client.C4, Target.ADDRESS, second_cluster=True, second_subnet=True), Outcome.NO_ANSWER),
+    (case(Client.C2, Target.NAME, backend=4, second_cluster=True, policy=True), Outcome.ANSWER),
+    (case(Client.C2, Target.NAME, event=Event.REMOVE, backend=4, second_cluster=True), Outcome.ANSWER),
 ])
 def test_outcome_of_a_new_connection(given: Case, outcome: Outcome) -> None:
     assert expect(given).outcome is outcome

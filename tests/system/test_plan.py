@@ -41,7 +41,7 @@ def test_only_the_last_event_of_a_lab_moves_the_vips() -> None:
 
 @pytest.mark.parametrize("event", Event)
 def test_a_lab_has_every_client_target_and_traffic_after_each_event(event: Event) -> None:
-    found = list(cells(Setup(egress=True, http_rules=True), event))
+    found = list(cells(Setup(egress=True, http_rules=True, second_cluster=True), event))
     assert {cell.target for cell in found} == set(Target)
     assert {(cell.traffic, cell.family) for cell in found} == set(product(Traffic, (4, 6)))
     assert {client for client in Client if client.host != "h1"} <= {cell.client for cell in found}

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from ipaddress import ip_network
 from pathlib import Path
 
-from tests.system.matrix import HOSTS, OWNER, Nic, Setup
+from tests.system.matrix import HOSTS, JOINED_HOST, OWNER, Nic, Setup
 from weave.lab import kernel
 from weave.lab.names import SWITCH, namespace
 
@@ -126,7 +126,7 @@ class Underlay:
     def partition(self) -> None:
         """Drop IP packets between h1 and the other hosts, as a wrong firewall rule does. ARP and NDP still pass."""
         owner = ", ".join(self._ports(OWNER))
-        others = ", ".join(port for host in HOSTS if host != OWNER for port in self._ports(host))
+        others = ", ".join(port for host in (*HOSTS, JOINED_HOST) if host != OWNER for port in self._ports(host))
         self.run(SWITCH, "nft", f"""table bridge partition {{ chain forward {{
             type filter hook forward priority 1; ether type arp accept; icmpv6 type {{ 135, 136 }} accept
             iifname {{ {owner} }} oifname {{ {others} }} drop
