@@ -7,6 +7,7 @@ import argparse
 import time
 from collections.abc import Sequence
 
+from bench.clusters_idle import idle_traffic
 from bench.harness import need_program, need_root, run
 from bench.iperf import Path, servers
 from bench.report import AT_MOST, Result, Row, Verdict
@@ -24,9 +25,6 @@ LAB = "benchclusters"
 DEADLINE_S = 60.0
 GIGA = 1e9
 CLUSTERS = 10
-SETTLE_S = 120.0
-"""Virtual time in which the simulated meshes form, and close their surplus connections."""
-IDLE_S = 60.0
 
 
 def main(argv: Sequence[str]) -> int:
@@ -51,14 +49,18 @@ def measure(given: argparse.Namespace) -> Result:
         with servers([namespace(lab.name, "h2", "p2"), namespace(lab.name, "h3", "p3")]):
             direct, relayed = zip(*([path.bits_per_second(given.seconds) / GIGA for path in paths]
                                     for _ in range(given.rounds)), strict=True)
-    unnamed, alone, joined = _idle_bytes(given.hosts)
+    unnamed, alone, joined = idle_traffic(CLUSTERS, given.hosts)
     return Result(NAME, [
         Row.of("direct, encrypted", direct, "Gb/s"), Row.of("through the relay", relayed, "Gb/s"),
-        Row("idle host without --cluster-name", unnamed, "B/s"), Row("idle host of one named cluster", alone, "B/s"),
-        Row(f"idle host with {CLUSTERS} clusters of {given.hosts} hosts", joined, "B/s"),
+        *(Row(f"idle host {what}", idle.total, "B/s", note=str(idle)) for what, idle in (
+            ("without --cluster-name", unnamed), ("of one named cluster", alone),
+            (f"with {CLUSTERS} clusters of {given.hosts} hosts", joined))),
+        Row("idle growth of the mesh messages alone", joined.messages / alone.messages),
+        Row("idle traffic of a named cluster ÷ an unnamed cluster", alone.total / unnamed.total),
     ], [Verdict("relayed_over_direct", paired_ratio(relayed, direct), 0.4),
-        Verdict("outage", outage_s, 6, AT_MOST, "s"), Verdict("idle_growth", joined / alone, 1.5, AT_MOST)],
-        ["idle bytes are mesh messages only, without TCP keepalives and without the probes of data links"])
+        Verdict("outage", outage_s, 6, AT_MOST, "s"),
+        Verdict("idle_growth", joined.total / alone.total, 1.5, AT_MOST)],
+        ["idle bytes are IPv4 packets sent: mesh messages are simulated; TCP and the sleeve's probes are calculated"])
 
 
 def _join(lab: Lab) -> dict[str, str]:
@@ -86,29 +88,3 @@ def _cut(lab: Lab, address: str) -> float:
 def _await_ping(lab: Lab, place: str, address: str) -> None:
     probes.wait_for(lambda: lab.execute(place, "ping", "-c1", "-i0.1", "-w1", address).returncode,
                     lambda status: status == 0, f"{place} does not reach {address}", DEADLINE_S)
-
-
-def _idle_bytes(hosts: int) -> tuple[float, float, float]:
-    """Return the bytes per second of an idle host: in its own mesh, in both meshes, and with all clusters joined."""
-    from tests.sim.joined import Site, Sites
-    from tests.sim.world import World
-
-    world = World(1)
-    sites = Sites(world, CLUSTERS, hosts)
-    measured = sites.joined[1]
-
-    def sent() -> tuple[int, int]:
-        return (sum(host.sent_bytes for host in measured.hosts),
-                sum(host.inter.sent_bytes for host in measured.hosts if host.inter is not None))
-
-    def start_and_idle(started: Sequence[Site]) -> list[float]:
-        for host in (host for site in started for host in site.hosts):
-            sites.start(host)
-            sites.start_container(host)
-        world.run(world.now + SETTLE_S)
-        before = sent()
-        world.run(world.now + IDLE_S)
-        return [(after - first) / hosts / IDLE_S for first, after in zip(before, sent(), strict=True)]
-
-    alone = start_and_idle([measured])
-    return alone[0], sum(alone), sum(start_and_idle([site for site in sites.joined if site is not measured]))

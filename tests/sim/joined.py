@@ -1,10 +1,14 @@
-"""Joined clusters: every host runs its cluster's own mesh with an allocator, and most also run the inter-cluster mesh.
+"""Joined clusters: every host runs its cluster's own mesh and IPAM; the named hosts also run the inter-cluster mesh.
 
-    cluster 0: the --cluster-peer hosts, and hosts without a cluster name (as routers of earlier releases)
+    cluster 0: has the --cluster-peer hosts; every second host has no cluster name, as routers of earlier releases
     cluster 1 … n: each has one host that lists a host of the previous cluster as an ordinary peer, by mistake
     twin: has the range of cluster 1, and keeps trying to join
 
 One ledger entry exists per address of the joined clusters, so an address that is given twice fails the run.
+
+At most `MAX_NAMED` hosts of each cluster have a cluster name. A change of one link costs work on every peer of the
+inter-cluster mesh, and one process does the work of all peers, so partitions of 1,000 such peers would take hours. The
+scenario `large` runs one mesh of that size. Links, routes, DNS and the cluster controller's I/O are not simulated.
 """
 
 from __future__ import annotations
@@ -43,11 +47,14 @@ if TYPE_CHECKING:
 
 NETWORK = ip_network("10.32.0.0/11")
 MIN_HOSTS = 5
+MAX_NAMED = 5
 MIN_CLUSTERS, MAX_CLUSTERS = 3, 20
 """`--peers 100` simulates 20 clusters of 5 hosts, and `--peers 1000` simulates 20 clusters of 50 hosts."""
 OWN_CONFIG = replace(CONFIG, conn_limit=DEFAULT_CONNECTION_LIMIT)
 INTER_CONFIG = MeshConfig(channels=(REGISTRY_CHANNEL, *SHARED_CHANNELS), durable=frozenset({REGISTRY_CHANNEL}),
                           conn_limit=DEFAULT_CONNECTION_LIMIT)
+HOSTS_PER_EVENT = 10
+"""For each ten hosts of a cluster, one container starts or stops per second, and the partition cuts off one host."""
 SETTLE_S = 120.0
 """Longer than the maximum backoff between two dials."""
 
@@ -146,11 +153,13 @@ class Site:
 class Sites:
     """Several clusters on one underlay."""
 
-    def __init__(self, world: World, clusters: int, size: int) -> None:
-        self.world, self.rng, self.size = world, world.rng("sites"), size
+    def __init__(self, world: World, clusters: int, size: int, is_named: Callable[[int, int], bool]) -> None:
+        """`is_named` gets the number of a cluster and of a host in it, and returns whether that host is named."""
+        self.world, self.rng, self.size, self._is_named = world, world.rng("sites"), size, is_named
+        self.events = max(1, size // HOSTS_PER_EVENT)
         self.own, self.inter = CheckedNetwork(world, self._check_own), CheckedNetwork(world, self._check_inter)
         self.allocations: dict[int, tuple[str, str]] = {}
-        self._memos, self._count = (Memo.shared(), Memo.shared()), 0
+        self._inter_memo, self._count = Memo.shared(), 0
         self.joined = [self._site(index, f"c{index}", index) for index in range(clusters)]
         self.twin = self._site(clusters, "twin", 1)
         for site in self.joined:
@@ -162,17 +171,18 @@ class Sites:
         ledger.has_unique_owners = False
         ledger.range = ip_network((int(NETWORK[0]) + block * ledger.range.num_addresses, ledger.range.prefixlen))
         cluster, first, hosts = Cluster(name, (ledger.range,)), index * self.size, []
+        memo = Memo.shared()
         for number in range(first, first + self.size):
             peers = [self.rng.randrange(first, number)] if number > first else []
             mistake = [first - self.size] if index and number == first + 1 else []
-            host = OwnNode(make_app=lambda node: ContainerHost(node, ledger), config=OWN_CONFIG, memo=self._memos[0],
+            host = OwnNode(make_app=lambda node: ContainerHost(node, ledger), config=OWN_CONFIG, memo=memo,
                            network=self.own, world=self.world, name=name_of(number), ip=ip_of(number),
                            targets=_targets([*peers, *mistake]))
-            if index or number < 2 or number % 2:
+            if self._is_named(index, number - first):
                 observer = number == first
                 host.inter = Node(
                     make_app=lambda node, observer=observer: InterClusterApp(node, cluster, is_observer=observer),
-                    config=INTER_CONFIG, memo=self._memos[1], network=self.inter, world=self.world, name=host.name,
+                    config=INTER_CONFIG, memo=self._inter_memo, network=self.inter, world=self.world, name=host.name,
                     ip=host.ip, targets=_targets([*peers, number % 2 if index else 0]))
             hosts.append(host)
         return Site(cluster, ledger, hosts)
@@ -201,7 +211,7 @@ class Sites:
     def live(self, seconds: float) -> None:
         """Start and stop containers on random hosts; a few hosts of each cluster run out of addresses."""
         for _ in range(round(seconds)):
-            for site in (*self.joined, self.twin):
+            for site in (*self.joined, self.twin) * self.events:
                 host = self.rng.choice(site.hosts[:2] if self.rng.random() < 0.7 else site.hosts)
                 is_full = sum(_allocator(each).core.space.active + len(_allocator(each).waiting())
                               for each in site.hosts) >= site.ledger.range.num_addresses // 2
@@ -210,6 +220,13 @@ class Sites:
                 elif host.is_up:
                     self.start_container(host)
             self.world.run(self.world.now + 1.0)
+            self._check_twin()
+
+    def _check_twin(self) -> None:
+        """Enter the twin's addresses into the common ledger if any cluster has accepted the twin."""
+        if any(self.twin.cluster in site.observer.state.joined for site in self.joined):
+            for address, (host, container) in self.twin.ledger.allocations.items():
+                self.joined[0].ledger.promise(host, container, address)
 
     def partition(self, *groups: list[str]) -> None:
         for network in (self.own, self.inter):
@@ -235,6 +252,10 @@ class Sites:
             self.world.run(self.world.now + 2.0)
 
 
+def _is_named(cluster: int, host: int) -> bool:
+    return host < MAX_NAMED and (cluster > 0 or host == 0 or host % 2 == 1)
+
+
 def _targets(numbers: list[int]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(f"{ip_of(number)}:6783" for number in numbers))
 
@@ -246,14 +267,15 @@ def _allocator(host: Node) -> HostAllocator:
 def joined_clusters(world: World, peers: int) -> dict[str, object]:
     """Clusters join, allocate through a partition and a takeover, and one cluster leaves."""
     clusters = min(MAX_CLUSTERS, max(MIN_CLUSTERS, peers // MIN_HOSTS))
-    sites = Sites(world, clusters, max(3, peers // clusters))
+    sites = Sites(world, clusters, max(3, peers // clusters), _is_named)
     for site in (*sites.joined, sites.twin):
         world.run(world.now + (5.0 if site is sites.twin else 0.1))
         for host in site.hosts:
             sites.start(host)
     sites.live(10.0)
     sites.settle(sites.joined)
-    cut_off = {host.ip for host in sites.joined[-1].hosts} | {sites.rng.choice(site.hosts).ip for site in sites.joined}
+    cut_off = {host.ip for host in sites.joined[-1].hosts} | {
+        host.ip for site in sites.joined for host in sites.rng.sample(site.hosts, sites.events)}
     sites.partition(sorted(cut_off), [host.ip for host in sites.hosts if host.ip not in cut_off])
     sites.live(NOTICED_S)
     for site in sites.joined:  # each cluster can take over only the space of its own unreachable hosts
@@ -269,5 +291,7 @@ def joined_clusters(world: World, peers: int) -> dict[str, object]:
     for site in (*sites.joined, sites.twin):
         if conflicts := [text for host in site.hosts for text in _allocator(host).core.view().conflicts]:
             raise InvariantBroken(f"{site.cluster.name} shows {conflicts[0]}")
-    return {"clusters": clusters, "containers": sum(site.ledger.granted for site in sites.joined),
+    hosts = [host for site in sites.joined for host in site.hosts]
+    return {"clusters": clusters, "hosts": len(hosts), "named_hosts": sum(host.inter is not None for host in hosts),
+            "containers": sum(site.ledger.granted for site in sites.joined),
             "refused_as_member": sites.own.refusals, "refused_as_cluster": sites.inter.refusals}
