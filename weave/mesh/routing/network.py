@@ -95,7 +95,7 @@ class Network:
         return refused
 
     def set_own_links(self, links: tuple[LinkRecord, ...]) -> None:
-        """Replace the local links."""
+        """Replace this peer's own links in the topology."""
         self._invalidate(self._me)
         self._set_links(self._me, topology.links_record(self._me, links))
 
