@@ -87,9 +87,10 @@ def idle_traffic(clusters: int, hosts: int) -> tuple[Idle, Idle, Idle]:
     own, inter = Meter(sites.own, measured), Meter(sites.inter, measured)
 
     def start_and_idle(started: Sequence["Site"]) -> None:
-        for host in (host for site in started for host in site.hosts):
-            sites.start(host)
-            sites.start_container(host)
+        for site in started:
+            sites.start(site)
+            for host in site.hosts:
+                sites.start_container(host)
         world.run(world.now + SETTLE_S)
         own.messages = own.tcp = inter.messages = inter.tcp = 0
         world.run(world.now + IDLE_S)

@@ -4,6 +4,7 @@ Prints one line of JSON a run. A failure prints the seed and the last events, an
 """
 
 import argparse
+import gc
 import json
 import sys
 import time
@@ -27,6 +28,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--seeds", type=int, default=1, help="how many seeds to try, from --seed on")
     arguments = parser.parse_args()
+    gc.set_threshold(100_000)  # a large mesh has millions of live objects, and little cyclic garbage
     chosen = GROUPS.get(arguments.scenario, [arguments.scenario])
     seeds = range(arguments.seed, arguments.seed + arguments.seeds)
     failures = sum(run(name, arguments.peers, seed) for seed in seeds for name in chosen)

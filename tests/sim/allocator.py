@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from tests.sim.world import InvariantBroken
 from weave.errors import LocalError
-from weave.ipam.bootstrap.modes import Consensus
+from weave.ipam.bootstrap.modes import Consensus, Observer
 from weave.ipam.core import IpamCore
 from weave.ipam.effects import Answer, Effect, Outcome, Persist, Publish, SendTo
 from weave.ipam.encoding.rows import table_names
@@ -23,8 +23,6 @@ from weave.ipam.intervals import Intervals
 from weave.mesh.effects import CloneSeen, Foreign, IncarnationBumped, Resumed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from tests.sim.node import Node
     from weave.mesh.effects import LocalEvent, PeersChanged
     from weave.mesh.gossip.entries import ChannelChange
@@ -50,6 +48,8 @@ class Ledger:
         """Whether no two hosts may own an address in their own views; clones and removed hosts that live break that."""
         self.excused: set[str] = set()
         """Hosts that got an old state file."""
+        self.observers: set[str] = set()
+        """Hosts that take no part in the initial consensus, and so must request all their space from other hosts."""
         self.granted = 0
         self.released = 0
         self._owned: dict[str, tuple[object, object]] = {}
@@ -123,11 +123,12 @@ class Ledger:
 class Allocator:
     """The application of one node."""
 
-    def __init__(self, node: Node, ledger: Ledger, is_elector: Callable[[Node], bool] = lambda _node: True) -> None:
+    def __init__(self, node: Node, ledger: Ledger) -> None:
         self.node = node
         self.ledger = ledger
         self.core = IpamCore(
-            me=node.name, range_=ledger.range, default_subnet=None, init=Consensus(ledger.electors),
+            me=node.name, range_=ledger.range, default_subnet=None,
+            init=Observer() if node.ip in ledger.observers else Consensus(ledger.electors),
             rng=node.world.rng(f"allocator {node.ip} {node.life}"),
             stored={table: node.disk.read(table) for table in table_names(ledger.range.version)},
             is_copied=node.is_copied)

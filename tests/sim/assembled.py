@@ -4,7 +4,7 @@ The links are those that planners choose in the end; every node gets the full to
 cores, which nothing else in the simulator does; what it builds is checked like any other mesh.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 
 from tests.sim.cluster import Cluster
 from tests.sim.network import End
@@ -24,20 +24,25 @@ def assemble(world: World, size: int, make_app: Callable[[Node], App] = Scribe) 
     cluster = Cluster(world, size, seeds=0, make_app=make_app)
     for node in cluster.nodes:
         node.start()
-    for here, there in _links(cluster):
-        _connect(cluster, here, there)
-    world.now += 0.06
-    for node in cluster.nodes:
-        node._run(node.core.tick(world.now))
-    groups = tuple(group for node in cluster.nodes for group in _topology_of(node))
-    for node in cluster.nodes:
-        _hand_over(node, Delta("topology", groups), world.now)
+    converge(world, cluster.nodes)
     world.run(world.now + WARM_UP_S)
     return cluster
 
 
-def _links(cluster: Cluster) -> list[tuple[Node, Node]]:
-    by_name = {node.name: node for node in cluster.nodes}
+def converge(world: World, nodes: Sequence[Node]) -> None:
+    """Connect nodes that have just started to their final neighbours, and give each node the whole topology."""
+    for here, there in _links(nodes):
+        _connect(here, there)
+    world.now += 0.06
+    for node in nodes:
+        node._run(node.core.tick(world.now))
+    groups = tuple(group for node in nodes for group in _topology_of(node))
+    for node in nodes:
+        _hand_over(node, Delta("topology", groups), world.now)
+
+
+def _links(nodes: Sequence[Node]) -> list[tuple[Node, Node]]:
+    by_name = {node.name: node for node in nodes}
     pairs = {(min(name, other), max(name, other)) for name in by_name for other in _wanted(name, by_name)}
     return [(by_name[here], by_name[there]) for here, there in sorted(pairs)]
 
@@ -48,12 +53,11 @@ def _wanted(name: PeerName, names: Collection[PeerName]) -> list[PeerName]:
     return desired_links(ring_sides(name, names))
 
 
-def _connect(cluster: Cluster, here: Node, there: Node) -> None:
-    network = cluster.network
-    network._connect(here, there, f"{there.ip}:6783")
+def _connect(here: Node, there: Node) -> None:
+    here.network._connect(here, there, f"{there.ip}:6783")
     end: End = max(here.ends.values(), key=lambda each: each.conn)
     for side in (end, end.peer):
-        side.node._run(side.node.core.message(side.conn, Unknown(0), cluster.world.now))
+        side.node._run(side.node.core.message(side.conn, Unknown(0), here.world.now))
 
 
 def _topology_of(node: Node) -> list[Group]:

@@ -7,8 +7,9 @@
 One ledger entry exists per address of the joined clusters, so an address that is given twice fails the run.
 
 At most `MAX_NAMED` hosts of each cluster have a cluster name. A change of one link costs work on every peer of the
-inter-cluster mesh, and one process does the work of all peers, so partitions of 1,000 such peers would take hours. The
-scenario `large` runs one mesh of that size. Links, routes, DNS and the cluster controller's I/O are not simulated.
+inter-cluster mesh, and one process does the work of all peers, so partitions of 1,000 such peers are too slow. The
+scenario `large` runs one mesh of that size. The own mesh of a cluster above `FULL_MESH_PEERS` starts converged.
+Links, routes, DNS and the cluster controller's I/O are not simulated.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING, cast
 
 from tests.sim.addresses import CONFIG, NOTICED_S, RESTED_S
 from tests.sim.allocator import Ledger
+from tests.sim.assembled import converge
 from tests.sim.cluster import ip_of, name_of
 from tests.sim.containers import ContainerHost, HostAllocator
 from tests.sim.network import Network
@@ -32,6 +34,7 @@ from weave.controllers.lww import Versioned
 from weave.features.clusters.exchange import Importer, Imports
 from weave.features.clusters.gossip import REGISTRY, cluster_in
 from weave.features.clusters.state import ClusterState
+from weave.mesh.dialing.neighbours import FULL_MESH_PEERS
 from weave.mesh.inter_cluster import REGISTRY_CHANNEL, SHARED_CHANNELS
 from weave.mesh.peers import MeshConfig
 from weave.mesh.routing.network import Memo
@@ -48,6 +51,8 @@ if TYPE_CHECKING:
 NETWORK = ip_network("10.32.0.0/11")
 MIN_HOSTS = 5
 MAX_NAMED = 5
+MAX_ELECTORS = 5
+"""The other hosts of a cluster run with `--ipalloc-init observer`."""
 MIN_CLUSTERS, MAX_CLUSTERS = 3, 20
 """`--peers 100` simulates 20 clusters of 5 hosts, and `--peers 1000` simulates 20 clusters of 50 hosts."""
 OWN_CONFIG = replace(CONFIG, conn_limit=DEFAULT_CONNECTION_LIMIT)
@@ -168,7 +173,7 @@ class Sites:
 
     def _site(self, index: int, name: str, block: int) -> Site:
         ledger = Ledger(electors=self.size, addresses_per_host=8)
-        ledger.has_unique_owners = False
+        ledger.has_unique_owners, ledger.electors = False, min(self.size, MAX_ELECTORS)
         ledger.range = ip_network((int(NETWORK[0]) + block * ledger.range.num_addresses, ledger.range.prefixlen))
         cluster, first, hosts = Cluster(name, (ledger.range,)), index * self.size, []
         memo = Memo.shared()
@@ -177,7 +182,7 @@ class Sites:
             mistake = [first - self.size] if index and number == first + 1 else []
             host = OwnNode(make_app=lambda node: ContainerHost(node, ledger), config=OWN_CONFIG, memo=memo,
                            network=self.own, world=self.world, name=name_of(number), ip=ip_of(number),
-                           targets=_targets([*peers, *mistake]))
+                           targets=_targets(mistake if self.size > FULL_MESH_PEERS else [*peers, *mistake]))
             if self._is_named(index, number - first):
                 observer = number == first
                 host.inter = Node(
@@ -185,6 +190,7 @@ class Sites:
                     config=INTER_CONFIG, memo=self._inter_memo, network=self.inter, world=self.world, name=host.name,
                     ip=host.ip, targets=_targets([*peers, number % 2 if index else 0]))
             hosts.append(host)
+        ledger.observers = {host.ip for host in hosts[MAX_ELECTORS:]}
         return Site(cluster, ledger, hosts)
 
     def _state(self, ip: str) -> ClusterState | None:
@@ -199,10 +205,13 @@ class Sites:
         here, there = (cast("ClusterState", self._state(ip)) for ip in (dialler, dialled))
         return here.check_responder(there.local) or there.check_initiator(here.local)
 
-    def start(self, host: OwnNode) -> None:
-        if host.inter is not None:
-            host.inter.start()
-        host.start()
+    def start(self, site: Site) -> None:
+        for host in site.hosts:
+            if host.inter is not None:
+                host.inter.start()
+            host.start()
+        if self.size > FULL_MESH_PEERS:
+            converge(self.world, site.hosts)
 
     def start_container(self, host: Node) -> None:
         self._count += 1
@@ -270,8 +279,7 @@ def joined_clusters(world: World, peers: int) -> dict[str, object]:
     sites = Sites(world, clusters, max(3, peers // clusters), _is_named)
     for site in (*sites.joined, sites.twin):
         world.run(world.now + (5.0 if site is sites.twin else 0.1))
-        for host in site.hosts:
-            sites.start(host)
+        sites.start(site)
     sites.live(10.0)
     sites.settle(sites.joined)
     cut_off = {host.ip for host in sites.joined[-1].hosts} | {
