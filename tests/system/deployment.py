@@ -144,9 +144,11 @@ class Deployment:
     def wait_for_links(self) -> None:
         """Wait until every link has the mode of the setup. ARP flux can make a direct link fall back to VXLAN."""
         modes = {self.setup.link, *[Link.VXLAN] * (self.setup.link is Link.DIRECT and self._has_arp_flux)}
+        to_east = {Link.VXLAN if self.setup.link is Link.DIRECT else self.setup.link}  # never direct
         expected = [True] * (len(HOSTS) - 1 + self.setup.second_cluster)
         for host in HOSTS:
-            self.wait(host, lambda report: [link["Mode"] in modes for link in report["Links"]] == expected,
+            self.wait(host, lambda report: expected == [
+                link["Mode"] in (to_east if link["NickName"] == JOINED_HOST else modes) for link in report["Links"]],
                       f"the links are not in the mode {self.setup.link}")
 
     def wait_for_backends(self, *names: str) -> None:
