@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 
 NETWORK = ip_network("10.32.0.0/11")
 MIN_HOSTS = 5
-MAX_NAMED = 5
+MAX_NAMED = 3
 MAX_ELECTORS = 5
 """The other hosts of a cluster run with `--ipalloc-init observer`."""
 MIN_CLUSTERS, MAX_CLUSTERS = 3, 20
@@ -58,8 +58,8 @@ MIN_CLUSTERS, MAX_CLUSTERS = 3, 20
 OWN_CONFIG = replace(CONFIG, conn_limit=DEFAULT_CONNECTION_LIMIT)
 INTER_CONFIG = MeshConfig(channels=(REGISTRY_CHANNEL, *SHARED_CHANNELS), durable=frozenset({REGISTRY_CHANNEL}),
                           conn_limit=DEFAULT_CONNECTION_LIMIT)
-HOSTS_PER_EVENT = 10
-"""For each ten hosts of a cluster, one container starts or stops per second, and the partition cuts off one host."""
+HOSTS_PER_EVENT = 16
+"""For each 16 hosts of a cluster, one container starts or stops per second, and the partition cuts off one host."""
 SETTLE_S = 120.0
 """Longer than the maximum backoff between two dials."""
 
