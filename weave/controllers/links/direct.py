@@ -76,7 +76,9 @@ class DirectPaths:
         found = {link.peer: candidate(views[link.peer], link, self._subnets, self._ranges)
                  for link in links if link.peer in views}
         self._refused = {name: item for name, item in found.items() if isinstance(item, str)}
-        self.links.want({name: item for name, item in found.items() if isinstance(item, DirectPeer)}, endpoints, mtu)
+        # After a restart, the inherited endpoints of a host that is not known yet have a placeholder for a peer name.
+        known = [endpoint for endpoint in endpoints if endpoint.peer in views]
+        self.links.want({name: item for name, item in found.items() if isinstance(item, DirectPeer)}, known, mtu)
 
     def shown(self, links: Sequence[LinkDecision]) -> list[LinkDecision]:
         """Return the links for the status report, each with the state of its direct (unencapsulated) path."""

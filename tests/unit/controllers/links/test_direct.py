@@ -1,15 +1,17 @@
 """Which hosts may receive packets without VXLAN, and the reason reported for the others."""
 
 from ipaddress import ip_address, ip_network
+from unittest import mock
 
 import pytest
 
 from weave.api.report import MODE_DIRECT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN, VXLAN_FAILED
-from weave.controllers.links.direct import DIRECT, candidate, offer, shown
+from weave.controllers.links.adopted_entries import AdoptedEntries
+from weave.controllers.links.direct import DIRECT, DirectPaths, candidate, offer, shown
 from weave.controllers.links.underlay import LinkDecision
 from weave.mesh.views import PeerView
 from weave.names import PeerName
-from weave.net import DirectPeer
+from weave.net import DirectPeer, Endpoint
 
 NAME = PeerName("02:00:00:00:00:02")
 THERE = ip_address("192.0.2.2")
@@ -51,3 +53,10 @@ def test_a_direct_link_is_reported_as_such() -> None:
     assert shown(PLAIN, None) == PLAIN
     nothing = LinkDecision(NAME, "h2", MODE_NONE, None, "no sleeve")
     assert shown(nothing, "it is not there") == nothing
+
+
+def test_inherited_endpoints_of_an_unknown_host_are_not_passed_on() -> None:
+    known, links = Endpoint("02:00:00:00:01:01", (), "web", "ethwe", NAME), mock.Mock()
+    inherited = AdoptedEntries({THERE + 1: [Endpoint("02:00:00:00:01:02", (), "", "", None)]}, 0.0)
+    DirectPaths([LAN], [RANGE], links).decide([peer()], [PLAIN], [known, *inherited.endpoints([], lambda _: False)], 1)
+    assert links.want.call_args.args[1] == [known]
