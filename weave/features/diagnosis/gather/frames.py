@@ -70,7 +70,7 @@ class PacketCounter:
 
     def _seen(self, sniffer: socket.socket) -> tuple[int, int]:
         seen: set[tuple[int, bool] | None] = set()
-        with suppress(BlockingIOError):
+        with suppress(OSError):  # no more frames, or ENETDOWN: the interface is down, such as an unused sleeve
             while True:
                 seen.add(read_mark(sniffer.recv(MAX_BYTES), self._probe))
         replies = sum(is_reply for _, is_reply in filter(None, seen))
