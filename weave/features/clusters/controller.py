@@ -143,7 +143,7 @@ class Clusters:
         return sorted(peer for peer, cluster in self.state.peers.items() if cluster.name == name)
 
     def members(self) -> dict[PeerName, Cluster]:
-        """Return the cluster of each known named peer of the local cluster and of the joined clusters."""
+        """Map each known peer of the local cluster and of the joined clusters to its cluster, if it announces one."""
         own = self._host.mesh.core.nicknames()
         return {self._host.me: self.state.local,
                 **{peer: cluster for peer, cluster in self.state.peers.items()
@@ -155,7 +155,7 @@ class Clusters:
             raise Conflict(self._left_text())
 
     async def leave(self, name: str | None) -> list[str]:
-        """Remove a cluster from the network (None: the local cluster); return the unreachable other clusters."""
+        """Remove a cluster (None: the local one) from the network; return the other clusters that are unreachable."""
         self.require_joined()
         cluster = self.state.local if name is None else self.state.named(name)
         if cluster is None:
@@ -230,8 +230,8 @@ class Clusters:
     def _update_targets(self) -> None:
         """Set the addresses that the inter-cluster mesh dials.
 
-        They are the `--cluster-peer` addresses, and each peer with a cluster name that the cluster's own mesh has
-        dialled.
+        They are the `--cluster-peer` addresses, and the addresses of this router's outbound connections in the local
+        cluster's mesh whose peers announce a cluster name.
         """
         neighbours = (view.address for view in self._host.mesh.core.connections()
                       if view.outbound and CLUSTER in view.features)
@@ -276,7 +276,7 @@ class Clusters:
             yield from self._health().explain(destination, next(owners, None))
 
     def _resolve(self, fqdn: str) -> Sequence[IPAddress]:
-        """Resolve a name as weave DNS does, or else to the addresses on unreachable hosts of other clusters."""
+        """Resolve a name with weave DNS. If it has no address, return those on unreachable hosts of other clusters."""
         catalogue = self._host.imports.catalogue
         return () if catalogue is None else catalogue.addresses(fqdn) or catalogue.joined.registered(fqdn)
 

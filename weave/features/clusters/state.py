@@ -75,13 +75,13 @@ class ClusterState:
         return Reason.OTHER_CLUSTER, f"{self.local}, and {remote}"
 
     def check_responder(self, remote: Cluster | None) -> Refusal | None:
-        """Return why to refuse a peer that the inter-cluster mesh dialled, or None. That peer checks the IP ranges."""
+        """Return the reason to refuse an outbound inter-cluster connection, or None. The peer checks the IP ranges."""
         if remote is None:
             return Reason.NO_CLUSTER, ""
         return (Reason.CLUSTER_LEFT, remote.name) if remote != self.local and self.has_left(remote) else None
 
     def check_initiator(self, remote: Cluster | None) -> Refusal | None:
-        """Return why to refuse a peer that has dialled this router in the inter-cluster mesh, or None."""
+        """Return the reason to refuse an inbound inter-cluster connection, or None."""
         if remote is None or self.has_left(remote):
             return self.check_responder(remote)
         if remote == self.local:
@@ -100,7 +100,7 @@ class ClusterState:
         return self._conflict(remote, others)
 
     def _conflict(self, cluster: Cluster, others: Iterable[Cluster]) -> Refusal | None:
-        """Return why a cluster cannot coexist with the local cluster and the others, or None."""
+        """Return why `cluster` conflicts with the local cluster, `others` or `--network-range`; None if it does not."""
         known = (self.local, *others)
         for range_ in cluster.ranges:
             network = next((each for each in self.network_ranges if each.version == range_.version), None)

@@ -178,7 +178,7 @@ class Checker:
     async def _check(self, src: End, dst: End, flow: Flow, *, is_fallback: bool, is_thorough: bool) -> list[PathReport]:
         """Check the path to one address. Also check a service's backends if a probe fails or `is_thorough` is set.
 
-        `is_fallback`: the destination's name also has an IPv4 address, which clients try after a refused connection.
+        Set `is_fallback` if clients that are refused at `dst` can fall back to an IPv4 address of the same name.
         """
         server = dst.server
         ports = [Flow(protocol, port, is_chosen=True) for protocol, port in server.ports] if server else []
@@ -206,7 +206,7 @@ class Checker:
         return [path, *(item for item in found if item["Trace"]["To"]["Address"] in current)]
 
     async def _own_findings(self, report: Report, *, is_initiator: bool) -> list[FindingReport]:
-        """Return the findings of this host, of its features, and of its probes. The initiator probes the VIPs."""
+        """Return this host's findings. If `weave check` ran here (`is_initiator`), also probe service IPs and VIPs."""
         servers, host = self._parts.virtual_servers() if is_initiator else [], report["Router"]["NickName"]
         checked, probed = await gather(lambda job: job(), [
             partial(self._host_checker.findings, report, is_initiator=is_initiator),
@@ -239,7 +239,7 @@ class Checker:
         return conclude(causes, hosts=[host], silent=(), summary="")
 
     async def _services(self, src: End, dst: End) -> list[Flow]:
-        """Return the ports to probe: the destination's listening ports, or the TCP ports of its recorded flows."""
+        """Return the ports to probe: the listening ports of `dst`, or else its TCP ports that `src` has used."""
         served = await self._paths.listening(dst)
         if dst.endpoint is not None and served:
             return served

@@ -183,7 +183,7 @@ def _causes(path: PathReport, *, is_proven: bool) -> Iterator[FindingReport]:
 
 
 def _most_likely(causes: Sequence[FindingReport]) -> FindingReport | None:
-    """Return the most likely cause of packet loss: the first `BROKEN` finding, or else the first suspect finding."""
+    """Return the likeliest cause of loss: the first `BROKEN` finding, else a link or fixable `SUSPECTS` finding."""
     return next((item for item in causes if item["State"] == BROKEN), None) or next(
         (item for item in causes if item["Subject"] == LINK or (item["Subject"] in SUSPECTS and item["Command"])), None)
 

@@ -89,7 +89,7 @@ async def measure_links(report: Report, *, is_initiator: bool) -> Mapping[str, Q
 
 
 def host_addresses(report: Report, *, is_initiator: bool) -> dict[IPAddress, str]:
-    """Map overlay address to nickname for each reachable host that shares a subnet with this host. No I/O."""
+    """Map overlay IP to nickname for the reachable hosts in this host's subnets that it should probe. No I/O."""
     me = report["Router"]["Name"]
     near = [ip_interface(text).network for text in report["Bridge"]["Addresses"]]
     others = {peer["Name"]: peer["NickName"] or peer["Name"] for peer in report["Router"]["Peers"]

@@ -71,7 +71,7 @@ class Paths:
         self._report = report
 
     async def check(self, src: End, dst: End, flows: Sequence[Flow], served: Sequence[Flow]) -> PathReport:
-        """Probe each flow between two endpoints, and trace the path. The `served` flows must all work."""
+        """Probe `flows` between two endpoints, and trace the path. `served` are the flows that `dst` must answer."""
         report = self._report()
 
         async def send(flow: Flow) -> tuple[list[PacketsReport], list[StepReport]]:

@@ -112,7 +112,7 @@ class Prober:
         self._captures = captures
 
     async def probe(self, report: Report, end: End, other: End, flow: Flow) -> tuple[PacketsReport, Quality]:
-        """Probe from a local endpoint. If `PING` is answered, also measure the path with a burst of echo requests."""
+        """Probe from a local endpoint. If an explicit ICMP probe is answered, also measure the path with a burst."""
         source = end.address if is_address(end.arg) and other.endpoint is not None else None
         places, watched = self._reader.place_of(end), None if other.is_local else other
         if other.endpoint is not None:
@@ -135,7 +135,7 @@ class Prober:
             return packets, (await burst.measure())[other.address]
 
     async def _bypasses_bridge(self, end: End, other: End) -> bool:
-        """Return whether packets to an address without an endpoint may not pass the sender's bridge port."""
+        """Return whether packets to `other`, which is not a container or weave host, might skip `end`'s bridge port."""
         if other.server is not None:
             return end.address in other.server.backends
         route = await self._reader.inside(end, partial(kernel.route, other.address))
@@ -173,9 +173,9 @@ class Prober:
 
     async def _run(self, attempts: Sequence[Attempt], flow: Flow, end: End, watched: End | None,
                    places: Mapping[str, str]) -> tuple[list[AttemptOutcome], list[HopReport], int]:
-        """Send probes and close their sockets. Count them at `places`, and on the host of `watched`.
+        """Send probes and close their sockets. Count them on the local interfaces `places` and on `watched`'s host.
 
-        Return the outcomes, the counters, and the MTU of the bridge port of `watched`.
+        Return each probe's outcome, the counts per interface, and the MTU of the endpoint `watched`'s bridge port.
         """
         probe = ProbePacket(flow.transport, end.address, attempts[0].destination,
                             tuple(attempt.mark for attempt in attempts))
@@ -190,7 +190,7 @@ class Prober:
         return outcomes, [*here, *far], mtu
 
     async def _start_capture(self, other: End, probe: ProbePacket) -> tuple[int | None, int]:
-        """Request a capture from an endpoint's router. Return its id and the port's MTU, or None and 0."""
+        """Ask `other`'s router to count probes. Return the capture id and `other`'s bridge port MTU, or None and 0."""
         if other.endpoint is None or not (
                 other.is_local or self._mesh.core.is_reachable(PeerName(other.endpoint["Peer"]))):
             return None, 0
@@ -216,7 +216,7 @@ class Prober:
 
 
 def _egress_owner(report: Report, end: End) -> End | None:
-    """Return the egress IP of a container as an address of its owner; None if there is no such IP or owner."""
+    """Return a trace endpoint for a container's egress IP on the host that owns the IP; None without an IP or owner."""
     rule = egress_rule(report, end)
     owner = bridge_of(report, rule["Holder"], end) if rule and rule["Holder"] else None
     return replace(owner, address=ip_address(rule["Address"])) if rule and owner else None
@@ -233,7 +233,7 @@ async def _send(attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
 
 
 async def _drops_large(source: IPAddress, other: End, port: int, size: int) -> bool:
-    """Return whether TCP segments of `size` bytes are lost. The small segment shows that no firewall drops all data."""
+    """Return whether TCP segments of `size` bytes are lost while a 2-byte segment gets through."""
     async def send(payload: int) -> bool:
         with trio.move_on_after(TIMEOUT_S):
             return await is_syn_answered(source, other.address, port, payload)

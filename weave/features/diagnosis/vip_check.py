@@ -27,7 +27,7 @@ Check = Callable[[End, End, Flow], Awaitable[CheckReport]]
 
 
 async def probe_findings(report: Report, servers: Sequence[VirtualServer], check: Check) -> list[FindingReport]:
-    """Probe `servers`, and the egress IPs of this host's containers. Denials by network policy are no findings."""
+    """Probe the service IPs and VIPs in `servers`, and the egress IPs of local containers. Ignore policy denials."""
     host = report["Router"]["NickName"]
 
     async def probe(job: tuple[End, End, str]) -> list[FindingReport]:
@@ -54,7 +54,7 @@ async def probe_findings(report: Report, servers: Sequence[VirtualServer], check
 
 
 def first_fault(found: CheckReport, what: str) -> list[FindingReport]:
-    """Return the first fault of a probed path, except a denial by policy and a missing owner, of which routers warn."""
+    """Return a path's first fault. Skip policy denials, and VIPs without an owner, which routers already report."""
     is_complete = all(item["Subject"] != "router" for item in found["Findings"])  # a silent router may hide a denial
     return [finding(BROKEN if is_complete else WARNING, item["Subject"], item["Host"],
                     f"{what} does not work: {item['Cause']}", item["Remedy"], item["Command"], seen=item["Seen"])
@@ -63,14 +63,14 @@ def first_fault(found: CheckReport, what: str) -> list[FindingReport]:
 
 
 async def _answers(bridge: End | None, gateway: End, check: Check) -> bool:
-    """Return whether the gateway answers the host itself. Only then does its silence prove a fault."""
+    """Return whether the default gateway answers this host's ping. If not, a container's lost ping proves no fault."""
     if bridge is None or gateway.address.is_link_local or gateway.address in EXTERNAL.values():
         return False
     return any(item["Answered"] for item in (await check(bridge, gateway, QUICK_PING))["Paths"][0]["Packets"])
 
 
 def _egress_paths(report: Report) -> Iterator[tuple[End, End, str]]:
-    """Yield the path from one local container of each egress IP to this host's default gateway."""
+    """For each egress IP, yield the path from one local container that uses it to this host's default gateway."""
     for rule in report.get("Egress", ()):
         clients = (named_end(report, ip_address(row["Address"])) for row in rule["Clients"] if rule["Holder"])
         if (client := next((end for end in clients if end.is_local), None)) is not None:
@@ -80,7 +80,7 @@ def _egress_paths(report: Report) -> Iterator[tuple[End, End, str]]:
 
 
 def _server_paths(report: Report, servers: Sequence[VirtualServer]) -> Iterator[tuple[End, End, str]]:
-    """Yield the path to each VIP from the LAN, and to each service IP from this host if it is in that subnet."""
+    """Yield the paths from the LAN to each VIP, and from this host's bridge to each service IP in its subnet."""
     for server in sorted(servers, key=lambda item: not item.is_external):
         dst = End(str(server.address), server.address, None, server)
         bridge = bridge_of(report, report["Router"]["NickName"], dst)

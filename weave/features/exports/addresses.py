@@ -33,7 +33,7 @@ RELEASE_DELAY_S = 300.0
 
 
 class ClusterSetIps:
-    """Owns this host's entries in the channel `imports`, and their IPAM allocations."""
+    """Owns the ClusterSet IPs that this host gossips in the channel `imports`, and their IPAM allocations."""
 
     def __init__(self, mesh: MeshService, me: PeerName, store: Store, addressing: Addressing, reserve: Reserve) -> None:
         self.values = LwwMap[str, tuple[IPAddress, ...]]()
@@ -50,9 +50,9 @@ class ClusterSetIps:
         return self._addressing.has_range
 
     async def reconcile(self, needed: Collection[str], *, may_release: bool) -> None:
-        """Give each of these services an IP, and release the IPs of other services.
+        """Allocate a ClusterSet IP for each service in `needed`, and release the IPs of other services.
 
-        Without `may_release`, unused IPs are kept until the limit is reached: unreachable hosts may still export them.
+        Without `may_release`, keep unused IPs up to `MAX_SERVICES`: unreachable hosts may still export their services.
         """
         now = trio.current_time()
         self._unused_since = {key: self._unused_since.get(key, now) for key in self._addresses if key not in needed}
@@ -89,7 +89,7 @@ class ClusterSetIps:
                         await self._addressing.release(ident, address.ip)
 
     def _changed(self, keys: Sequence[str]) -> None:
-        """Reserve the IPs in the local allocator, because address space may move to this host."""
+        """Reserve changed ClusterSet IPs in local IPAM, so that it cannot reuse them if it acquires their range."""
         changed: list[IPAddress] = []
         for key in keys:
             old, new = self._addresses.pop(key, ()), self.values.get(key) or ()

@@ -1,10 +1,10 @@
 """Import the services that clusters export: serve their DNS names, and pass their backends to the load balancer.
 
     agent, weave services  ->  `Publisher`  ->  channel `exports`  --+
-                                                                     +->  imports  ->  DNS, tables of clients
+                                                                     +->  imports  ->  DNS, load balancer
                            `ClusterSetIps`  ->  channel `imports`  --+
 
-No step after the agent needs an API server. The backends of a host are used only while the mesh reaches that host.
+Only `weave-kube agent` needs an API server. The backends of a host are used only while the mesh reaches that host.
 """
 
 from collections import Counter
@@ -39,7 +39,7 @@ DEBOUNCE_S = 0.02
 
 @dataclass(frozen=True, slots=True)
 class ExportHost:
-    """The components of the router that exported services use."""
+    """The router components that the `Exports` controller depends on."""
 
     me: PeerName
     cluster: Cluster

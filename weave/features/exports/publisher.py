@@ -37,7 +37,7 @@ class Publisher:
 
     def __init__(self, table: GossipTable[str, Export], store: Store, cluster: str, subnets: Sequence[IPNetwork],
                  services: LocalServices, attached: Callable[[], Collection[IPAddress]]) -> None:
-        """`subnets` are the default subnets; other subnets are isolated. `attached` returns the local container IPs."""
+        """Only backends in `subnets`, the default subnets, are exported. `attached` returns the local container IPs."""
         self.reconciler = Reconciler("service-exports", self._publish, debounce_s=DEBOUNCE_S,
                                      impact="cannot export services to other clusters")
         self.refused: dict[str, str] = {}
@@ -60,7 +60,7 @@ class Publisher:
                 log.warning("ignoring an invalid export in the state file", extra=fields(service=key, reason=exc))
 
     async def update(self, data: bytes) -> Mapping[str, object]:
-        """Apply a message of the agent (`weave.kube.delta`).
+        """Apply a message from `weave-kube agent` that lists changed and removed exports (see `weave.kube.delta`).
 
         Return whether a full sync has arrived since the router started (`complete`), and the `refused` exports.
         """
@@ -125,7 +125,7 @@ class Publisher:
 
 
 def _read(key: str, document: Mapping[str, object], count: int) -> Export:
-    """Validate a document of the agent; `count` is the number of other exports."""
+    """Validate an export from `weave-kube agent`. Refuse it if the `count` of other exports is at the limit."""
     if not is_kubernetes(check_key(key)):
         raise WireError("the name should be NAMESPACE/NAME")
     if count >= api.MAX_SERVICES:

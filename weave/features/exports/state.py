@@ -102,7 +102,7 @@ def _may_export(key: str, peer: PeerName, hosts: ClusterSet) -> bool:
 
 
 def _union(ports: Iterable[Port]) -> tuple[Port, ...]:
-    """Return the ports without each port that has the name, or a number, of an earlier port."""
+    """Return the ports in order, skipping each port whose name, or protocol and number, an earlier port uses."""
     def collide(first: Port, second: Port) -> bool:
         overlaps = max(first.number, second.number) <= min(first.last or first.number, second.last or second.number)
         return (overlaps and first.protocol == second.protocol) or (first.name == second.name != "")
@@ -161,7 +161,7 @@ def pools(service: Import, addresses: Iterable[IPAddress], hosts: ClusterSet) ->
 
 
 def dns_data(key: str, service: Import, addresses: Sequence[IPAddress], hosts: ClusterSet) -> ClusterService | None:
-    """Return the data of a Kubernetes service's names in `clusterset.local`; None while the service has no IP."""
+    """Return a Kubernetes service's DNS data for `clusterset.local`; None while a non-headless service has no IP."""
     namespace, _, name = key.partition("/")
     ports = service.settings.ports
     if not service.settings.is_headless:
@@ -181,7 +181,7 @@ def _spelled(address: IPAddress) -> str:
 
 
 def report(key: str, service: Import, addresses: Sequence[IPAddress], hosts: ClusterSet) -> ImportReport:
-    """Return the report row of an import."""
+    """Describe an imported service for the API: its IPs, ports, and number of reachable backends per cluster."""
     settings, counts = service.settings, dict.fromkeys(service.clusters, 0)
     for backend in service.backends:
         counts[backend.cluster] += backend.peer in hosts.reachable

@@ -3,7 +3,7 @@
     ServiceExports, services, local endpoints ──> the local router                      every agent
     the router's imports ──> ServiceImports, and the status of ServiceExports           the leaders
 
-The routers serve the imported services without these objects. The leaders are the nodes of `allocator_delay`.
+The routers serve the imported services without these objects. The leaders are the first few ready nodes by name.
 """
 
 import random

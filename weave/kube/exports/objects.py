@@ -28,7 +28,7 @@ class Condition(NamedTuple):
 
 
 def validity(service: Object | None) -> Condition:
-    """Return the condition `Valid` of the ServiceExport for a service; None if the service does not exist."""
+    """Return the `Valid` condition of a service's ServiceExport. `service` is None if the service does not exist."""
     if service is None:
         return Condition("Valid", False, "NoService", "this namespace has no Service of this name; create the Service")
     if mapping(service.get("spec")).get("type") == "ExternalName":
@@ -40,7 +40,7 @@ def document_of(key: str, export: Object, service: Object, slices: Iterable[Slic
                 is_leader: bool) -> Document | None:
     """Return what a node exports of a service: the settings, and the ready endpoints on that node.
 
-    Only a leader exports a service of which it has no endpoints; other nodes get None.
+    Return None if the node has no ready endpoint, unless it is a leader (a node that writes the ServiceImports).
     """
     spec, export_spec = mapping(service.get("spec")), mapping(export.get("spec"))
     ports = [mapping(port) for port in sequence(spec.get("ports"))]

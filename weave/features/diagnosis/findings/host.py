@@ -125,7 +125,7 @@ def _routes(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
 
 
 def _other_source(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
-    """Yield a finding for each failed VXLAN link whose peer knows this host by another of its addresses."""
+    """Yield a finding for each failed VXLAN link on which this host sends from an IP that the peer does not expect."""
     known = own_addresses(report)
     for link in report["Links"]:
         remote, own = host_of(link["Address"]), known.get(link["Peer"])

@@ -75,7 +75,7 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
 
 
 def lan_fault(packets: PacketsReport, address: IPAddress, owner: str, *, is_overlay: bool) -> StepReport | None:
-    """Return a more precise verdict on probes from the LAN that did not arrive. `owner` is set for a VIP."""
+    """Diagnose LAN probes that missed `address`; None if no cause is found. `owner` is its host if it is a VIP."""
     (near, *far), flow = packets["Hops"], packets["Flow"]
     if any(hop["There"] for hop in far) or packets["Verdict"]["State"] == WARNING:
         return None

@@ -50,7 +50,7 @@ class PacketCounter:
     """Counts probe packets with one packet socket per interface, in the network namespace of the creating thread."""
 
     def __init__(self, probe: ProbePacket, devices: Mapping[str, str]) -> None:
-        """Start counting. `devices` maps the description of each interface to its name; "" means all."""
+        """Start counting. `devices` maps a description to an interface name; the name "" means all interfaces."""
         self._probe = probe
         self._sockets: dict[str, socket.socket] = {}
         for place, device in devices.items():
@@ -94,7 +94,7 @@ def _listen(device: str, probe: ProbePacket) -> socket.socket:
 
 
 def _filter(probe: ProbePacket) -> Sequence[bytes]:
-    """Return a BPF program that accepts the packets that have one of the probe's marks as a port or ICMP id."""
+    """Return a BPF program that accepts only packets whose port or ICMP id is one of `probe.marks`."""
     ethertype, protocol_at, body_at = (0x0800, 23, 34) if probe.source.version == 4 else (0x86DD, 20, 54)
     rows = [(_LOAD_HALF, 0, 0, 12), (_JUMP_IF_EQUAL, 0, 2, ethertype), (_LOAD_BYTE, 0, 0, protocol_at),
             (_JUMP_IF_EQUAL, 1, 0, _PROTOCOLS[probe.protocol, probe.source.version]), (_RETURN, 0, 0, 0)]

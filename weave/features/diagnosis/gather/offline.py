@@ -16,7 +16,7 @@ TUNNEL = "vxlan-"
 
 
 def read_host_state(host: str, state_directory: Path) -> tuple[Report, HostFacts]:
-    """Return the state of the kernel as a substitute report and as host facts."""
+    """Read the kernel's state; return a substitute for the router's status report, and the facts about this host."""
     with Netlink() as netlink:
         links = kernel.list_links(netlink)
         tunnels = [link for link in links if link.name.startswith(TUNNEL) and link.master]

@@ -53,7 +53,7 @@ class Attempt:
         """The source port, or the identifier of the echo request."""
 
     def leave_by_lan(self, device: str) -> None:
-        """Bypass this host's own load balancer. With a `device`, also bypass the routes to the bridge."""
+        """Make the probe bypass this host's load balancer. With `device`, send it through that interface."""
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, LAN_PROBE)
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
 

@@ -89,7 +89,7 @@ def find_ends(report: Report, source: str, destination: str) -> tuple[End, End]:
 
 def find_pairs(report: Report, source: str, destination: str,
                servers: Sequence[VirtualServer]) -> list[tuple[End, End]]:
-    """Return the address pairs that a client program would use. The source of an external client has no endpoint."""
+    """Return the address pairs that a client would use. For an external client, the source's `endpoint` is None."""
     given = [at_address(report, parse_address(source))] if is_address(source) else []
     is_outside = is_external(report, given[0]) if given else source == LAN and not is_known(report, LAN)
     senders = given or [End(LAN, ip_address(text), None) for text in ("0.0.0.0", "::")]  # noqa: S104 - not bound
