@@ -42,7 +42,7 @@ class PodLabels:
 
     @property
     def value(self) -> dict[str, Labels]:
-        """Return the form for JSON and for gossip, which omits unknown labels."""
+        """Return the pod's and the namespace's labels as a dict. Omit a label set that has not been received."""
         both = {"namespace": self.namespace, "pod": self.pod}
         return {key: labels for key, labels in both.items() if labels is not None}
 

@@ -92,7 +92,7 @@ class Channel:
         return self.durable or owner in self._covered
 
     def cover(self, owners: frozenset[PeerName]) -> None:
-        """Set the reachable peers. Unless it is persisted, the channel gossips and hashes only those peers' entries."""
+        """Limit gossip and anti-entropy to the entries of these reachable peers. A durable channel has no limit."""
         changed = self._covered ^ owners
         self._covered = owners
         if self.durable:

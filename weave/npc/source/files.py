@@ -43,8 +43,8 @@ def place_for(files: Mapping[str, Set[ObjectKey]], name: str, objects: Set[Objec
     """
     matches = sorted(place for place, contained in files.items() if contained & objects)
     if len(matches) > 1:
-        raise LocalError(f"the objects in {name} are already defined in several files ({', '.join(matches)}), and "
-                         f"one file can replace only one; split {name} in the same way")
+        raise LocalError(f"the objects in {name} are already defined in several files ({', '.join(matches)}), but "
+                         f"a file can replace only one other file; split {name} to match the existing files")
     place = matches[0] if matches else name
     lost = sorted(map(str, files.get(place, frozenset()) - objects))
     if lost:
