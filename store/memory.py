@@ -125,7 +125,7 @@ class MemoryStore:
         self._release(None)
 
     def crash(self, keep: int = 0) -> None:
-        """Simulate a crash: store only the first `keep` pending commits, and fail every pending commit."""
+        """Simulate a crash. Every waiting `commit` call fails, although the first `keep` of them are stored."""
         self.disk.crash(keep)
         self._release("the machine crashed")
 

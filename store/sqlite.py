@@ -106,7 +106,10 @@ class _Thread:
         self._queue.put(None)
 
     def _run(self) -> None:
-        """Run the worker thread: open the database, serve requests, then close it. Exit if trio has finished."""
+        """Run the worker thread: open the database, serve requests, then close the database.
+
+        The thread also exits if the trio event loop has ended.
+        """
         with suppress(trio.RunFinishedError):
             try:
                 database = Database(self._file)

@@ -47,7 +47,7 @@ class Timer:
             await trio.sleep_forever()
 
     def update(self) -> None:
-        """Call the `deadline` callback again, and reschedule the timer without waking the sleeping task."""
+        """Recompute the time at which the sleeping task wakes up, without waking the task now."""
         self._scope.deadline = self._deadline()
 
 

@@ -34,7 +34,7 @@ class Cluster:
         return " ".join([self.name, *map(str, self.ranges)])
 
     def within_families(self, network_ranges: Iterable[IPNetwork]) -> "Cluster":
-        """Return a copy of this cluster that keeps only the address families found in `network_ranges`."""
+        """Return a copy of this cluster without the IP ranges whose address family is not in `network_ranges`."""
         versions = {network.version for network in network_ranges}
         return Cluster(self.name, tuple(range_ for range_ in self.ranges if range_.version in versions))
 

@@ -113,7 +113,10 @@ def finding(state: FindingState, subject: str, host: str, cause: str, remedy: st
 
 
 def read_finding(state: FindingState, subject: str, host: str, text: str) -> FindingReport:
-    """Parse a finding whose cause and fix are one string, as in a router's warnings and in older routers' reports."""
+    """Build a finding by splitting `text` into a cause and a fix.
+
+    A router's warnings, and the check reports of older routers, have the cause and the fix in one string.
+    """
     cause, remedy = _split_cause(text)
     command = _COMMAND.search(remedy)
     return {**finding(state, subject, host, cause, remedy, "" if command is None else command[1]), "Text": text}

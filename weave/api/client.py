@@ -171,7 +171,10 @@ def _send_and_receive(connection: socket.socket, data: bytes, deadline: float) -
 
 
 def refusal_in(answer: HttpResponse) -> Refused | None:
-    """Return the API error in a response, if any. A status page with HTTP 503 (router not ready) is not an error."""
+    """Return the API error in a response; None unless the response has an error status and a JSON error body.
+
+    For example, a router that is not ready sends its status page with HTTP 503. That page is not an API error.
+    """
     if answer.status < 400:
         return None
     try:

@@ -176,7 +176,10 @@ class ExtraInterfaces(Protocol):
     """Attaches containers to secondary networks."""
 
     async def attach(self, container: str, netns: Path, description: bytes) -> ExtraAttachment:
-        """Run the plugins of a secondary network to create an interface. `weave.cni.extra` defines `description`."""
+        """Add a secondary interface to a container by running CNI plugins.
+
+        `description` is the JSON request for the interface, in the format of `weave.cni.extra`.
+        """
 
     def attachments(self) -> Sequence[ExtraAttachment]:
         """Return the secondary interfaces of this host's containers."""
@@ -246,7 +249,7 @@ class Diagnosis(Protocol):
 
     async def check(self, source: str | None, destination: str | None, port: str | None, *,
                     repair: bool = True) -> CheckReport:
-        """Return the findings for all hosts, or probe the path from `source` to `destination`.
+        """Run `weave check` on all hosts, or on the path from `source` to `destination`.
 
         With `repair`, a host on the path reconciles its datapath at once if its kernel state differs from the desired
         state.
@@ -350,7 +353,7 @@ class Control(Protocol):
         """Take over the IPAM ranges of a dead peer, given by name or nickname; return the number of addresses."""
 
     async def hand_over(self) -> None:
-        """Hand the local address space over to another peer, before this host leaves the network permanently."""
+        """Hand this host's IPAM ranges over to another peer, before this host leaves the network permanently."""
 
     async def stop(self, *, wipe: bool) -> None:
         """Start the router's shutdown and return. With `wipe`, also remove the router's state and kernel objects."""
@@ -375,14 +378,17 @@ class Control(Protocol):
     def hosts(self) -> tuple[Sequence[HostAddresses], bool]:
         """Return the IPs of all hosts, and whether that list is complete.
 
-        A change of these IPs increments the generation that `endpoints` returns.
+        When a host's IPs change, the generation number that the method `endpoints` returns increases.
         """
 
     def cluster(self) -> LocalCluster | None:
         """Return the name and the IPAM ranges of the local cluster; None without `--cluster-name`."""
 
     async def joined_generation(self, after: int | None) -> int:
-        """Wait until the generation number of other clusters' endpoints differs from `after`; return that number."""
+        """Wait for a change to the endpoints of other clusters; return their new generation number.
+
+        `after` is the generation number that the caller already has.
+        """
 
     def joined_endpoints(self) -> Sequence[JoinedEndpointReport]:
         """Return the container interfaces in the other clusters of the network."""

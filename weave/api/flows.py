@@ -211,7 +211,10 @@ def merged(flows: Sequence[FlowReport], missing: Mapping[str, str], left_out: in
 
 
 def pair_key(client: FlowEndReport, server: FlowEndReport, protocol: str, port: int) -> PairKey:
-    """Identify a flow by client, server and port. All pods of one workload count as one client or server."""
+    """Return a key for grouping flows by client, server, protocol, port and address family.
+
+    All pods of one workload count as one client or server.
+    """
     return _identity(client), _identity(server), protocol, port, ":" in server["Address"]
 
 

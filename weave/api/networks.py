@@ -10,7 +10,7 @@ REMOVAL_DEADLINE_S = 300.0
 
 
 class NetworkReport(TypedDict):
-    """A Docker network: its name, its subnets, and the hosts that have the network with these subnets."""
+    """A Docker network: its name, its subnets, and the hosts on which it exists with exactly these subnets."""
 
     Name: str
     Subnets: list[str]

@@ -78,7 +78,7 @@ class ServicePort:
         return first if self.protocol == other.protocol and first <= min(self.last, other.last) else None
 
     def select(self, port: int) -> "ServicePort | None":
-        """Reduce this port range to the single port `port`; return None if the range does not include that port."""
+        """Return the mapping of `port` to its target port; None if `port` is outside this service port range."""
         if not self.port <= port <= self.last:
             return None
         return ServicePort(port, self.target + port - self.port, self.protocol)
@@ -288,13 +288,19 @@ def find_service(services: Sequence[ServiceReport], word: str, domain: str) -> S
 
 
 def containers_of(service: ServiceReport) -> frozenset[str]:
-    """Return the IPs of a service's backends, plus the container name if the service selects backends by name."""
+    """Return the IPs of a service's backends.
+
+    If the service selects its backends by container name rather than by labels, the result includes that name.
+    """
     names = [service["Of"]] if member_labels(service["Of"]) is None else []
     return frozenset([*names, *(row["Address"] for row in service["Backends"])])
 
 
 def find_port(service: ServiceReport, protocol: str, port: int) -> ServicePort:
-    """Return the matching service port, or raise `NotFound`. For port 0, default to 80/tcp or the first port."""
+    """Return the service's port with this protocol and number; raise `NotFound` if there is none.
+
+    If `port` is 0, return 80/tcp if the service has it, and otherwise the service's first port.
+    """
     ports = list(map(parse_port, service["Ports"]))
     protocol, number = (protocol, port) if port else DEFAULT_PORT
     matching = [found for each in ports if each.protocol == protocol and (found := each.select(number))]

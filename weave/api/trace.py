@@ -72,7 +72,10 @@ class TraceReport(TypedDict):
 
 def step(name: str, state: State, cause: str, remedy: str = "", command: str = "", *, seen: str = "",
          safe: bool = False) -> StepReport:
-    """Build the result of one check in a trace. The fields for a fix are set only if `remedy` or `command` is given."""
+    """Build the result of one check in a trace.
+
+    Without `remedy` and `command`, the result has only the keys `Step`, `State` and `Text`.
+    """
     found: StepReport = {"Step": name, "State": state, "Text": sentence(cause, remedy, command)}
     if remedy or command:
         found |= {"Cause": cause, "Remedy": remedy, "Command": command, "Seen": seen, "Safe": safe}

@@ -100,7 +100,10 @@ def invalid_vip(address: IPAddress) -> LocalError:
 
 
 def host_reasons(report: VipReport) -> str:
-    """Return one line that gives, for each host, why it cannot own the VIP, or else its state in the VIP's election."""
+    """Return one line that says why each host cannot own the VIP.
+
+    A host that reports no reason is listed with its state instead.
+    """
     return "; ".join(f"{host['NickName']}: {host['Reason'] or host['State']}" for host in report["Hosts"])
 
 
@@ -111,7 +114,10 @@ def ownerless_warnings(vips: Iterable[VipReport]) -> list[str]:
 
 
 def _why_ownerless(vip: VipReport) -> str:
-    """Return the address conflict with its fix if all hosts report the same conflict, or else each host's reason."""
+    """Return the end of the warning about a VIP without an owner: why each host cannot own the VIP.
+
+    If all hosts report that the same machine already uses the address, give that reason once, with its fix.
+    """
     reasons = {host["Reason"] for host in vip["Hosts"]}
     if len(reasons) == 1 and (reason := reasons.pop()).startswith(IN_USE):
         return f": {reason} (address conflict); remove the address from that machine, or choose another address"

@@ -47,7 +47,8 @@ def membership(container: str, names: Sequence[str], labels: Labels) -> Membersh
 def _compose_service(names: Sequence[str], labels: Labels) -> tuple[str, str] | None:
     """Return the Compose project and service of a container, or None.
 
-    The Docker driver does not gossip Compose's labels, but it registers the names SERVICE and PROJECT-SERVICE-NUMBER.
+    A container attached by weave's Docker driver has no Compose labels in gossip. Its project and service are derived
+    from its DNS names, SERVICE and PROJECT-SERVICE-NUMBER.
     """
     if labels.get(_COMPOSE_PROJECT) and labels.get(_COMPOSE_SERVICE):
         return labels[_COMPOSE_PROJECT], labels[_COMPOSE_SERVICE]
@@ -57,7 +58,7 @@ def _compose_service(names: Sequence[str], labels: Labels) -> tuple[str, str] | 
 
 
 def _without_suffix(name: str) -> str:
-    """Strip the suffix that Kubernetes generates from a pod name. If the name has none, strip a trailing number."""
+    """Return a pod name without its Kubernetes-generated suffix, or else without its trailing number."""
     owner = workload_of(name)
     return owner if owner != name else _NUMBER.sub("", name)
 
@@ -115,9 +116,9 @@ def _merged(flows: Sequence[FlowReport], workloads: Mapping[str, str]) -> FlowRe
 
 
 def _merged_end(ends: Sequence[FlowEndReport], workloads: Mapping[str, str]) -> FlowEndReport:
-    """Merge the flow endpoints of one workload into one endpoint with a name such as `web (3)`.
+    """Merge the flow endpoints of one workload into one endpoint.
 
-    If all endpoints belong to the same container, the result keeps that container's name.
+    The merged name includes the number of containers, as in `web (3)`. A single container keeps its own name.
     """
     count = len({(end["ContainerID"], end["NickName"]) for end in ends})
     return ends[0] if count == 1 else {**ends[0], "Name": f"{workload_at(ends[0], workloads)} ({count})"}

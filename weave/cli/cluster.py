@@ -85,7 +85,7 @@ def _running_router() -> "Report | None":
 def _check_destination(password_file: Path | None, root: Path, *, is_running: bool) -> None:
     """Raise `LocalError` if `weave cluster join` would be unable to save the password or the router's options.
 
-    Call this before the one-time token is redeemed.
+    Call this before redeeming the invitation token, because the token works only once.
     """
     from weave.install import files
 

@@ -104,7 +104,10 @@ _OUTPUT_FOR_SHELL: dict[tuple[str, ...], str] = {
 
 
 def output_for_shell(words: Sequence[str]) -> str:
-    """Return output that makes `eval $(weave env)` or `docker $(weave config)` fail; empty for other commands."""
+    """Return the text that a removed command prints on standard output; empty for most commands.
+
+    The text makes `eval $(weave env)` and `docker $(weave config)` fail, because both ignore weave's exit status.
+    """
     return _OUTPUT_FOR_SHELL.get(tuple(words), "")
 
 
@@ -115,10 +118,10 @@ def advice_for_command(name: str) -> str | None:
 
 
 def advice_for_option(words: Sequence[str], known: Sequence[str]) -> str | None:
-    """Return the error message for the first removed option among unrecognised arguments.
+    """Return an error message for the first outdated Weave Net option in `words`; None if there is none.
 
-    An option is also recognised with a single dash, as in Weave Net. The message omits the option's value, which may
-    be a password.
+    An option is outdated if it no longer exists, or if it is in `known` but was typed with a single dash. The message
+    omits the option's value, which may be a password.
     """
     for word in words:
         option = word.partition("=")[0]

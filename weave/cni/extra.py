@@ -41,7 +41,7 @@ class ExtraInterface:
         return written if _MAC.fullmatch(written) else ""
 
     def cni_args(self, of_runtime: str) -> str:
-        """Return the runtime's `CNI_ARGS` with the requested MAC added.
+        """Return the container runtime's `CNI_ARGS`, with the MAC requested for this interface added.
 
         The macvlan plugin reads the MAC only from `CNI_ARGS` or `runtimeConfig`.
         """
@@ -59,7 +59,7 @@ class ExtraInterface:
 
 
 def read_extra(top: Fields) -> ExtraInterface:
-    """Parse the description of a requested interface; raise `CniError` if the description is invalid."""
+    """Parse the JSON request for a container's secondary interface; raise `CniError` if it is invalid."""
     interface = top.text("interface")
     check_interface_name(interface)
     chain = read_chain(Fields(top.fields("configuration").values), top.text("network"))

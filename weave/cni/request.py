@@ -105,9 +105,9 @@ def read_call(request: Request) -> CniCall:
 
 
 def read_variables(request: Request, conf: NetConf) -> CniCall:
-    """Validate only the environment variables of a CNI request; raise `CniError` if they are invalid.
+    """Build a CNI call from a request's environment variables; raise `CniError` if they are invalid.
 
-    The caller supplies `conf`, because the request's standard input is not a CNI configuration.
+    This function is for requests whose standard input is not a CNI configuration. It uses `conf` instead.
     """
     verb = _read_verb(request.environment)
     _check_environment(verb, request.environment)

@@ -137,7 +137,10 @@ class Settings:
 
     @property
     def container_ranges(self) -> tuple[IPNetwork, ...]:
-        """Return the IP range that covers the containers of all clusters, for each address family of this cluster."""
+        """Return one container IP range for each address family of this cluster.
+
+        The range is `--network-range`, which covers all joined clusters, or else `--ipalloc-range`.
+        """
         whole = {network.version: network for network in self.network_range}
         return tuple(whole.get(range_.version, range_) for range_ in self.ipalloc_range)
 
@@ -423,7 +426,7 @@ def _advertised(text: str) -> IPAddress:
 
 
 def _at_most(values: Iterable[T], option: str) -> tuple[T, ...]:
-    """Deduplicate an option's values; raise `LocalError` if there are more than a peer can advertise."""
+    """Deduplicate an option's IPs or subnets; raise `LocalError` if a router cannot advertise that many."""
     unique = tuple(dict.fromkeys(values))
     if len(unique) > MAX_ADDRESSES:
         raise LocalError(f"{option} has {len(unique)} values; a peer can advertise at most {MAX_ADDRESSES}")
@@ -454,8 +457,8 @@ def _metrics_address(text: str, option: str) -> tuple[str, int] | None:
 def hide_password(argv: Sequence[str]) -> tuple[list[str], str | None]:
     """Remove `--password` from the arguments, so that the password does not appear in the process list.
 
-    Raise `LocalError` if the password is empty or `--password-file` is also given; the option parser cannot check
-    a removed option. A `--password` without a value stays, so that the parser reports the missing value.
+    The option parser never sees the password, so this function raises `LocalError` if the password is empty or
+    `--password-file` is also given. A `--password` without a value stays, so that the parser reports the error.
     """
     kept: list[str] = []
     secret: str | None = None

@@ -27,7 +27,7 @@ Answer = Callable[[Scope, Receive, Send, bytes], Awaitable[None]]
 
 @dataclass(slots=True)
 class BodyLimit:
-    """The outermost ASGI application. It limits the size, upload time and number of concurrent requests."""
+    """The outermost ASGI application. It limits body size, upload time, and the number of concurrent requests."""
 
     answer: Answer
     active_requests: int = 0

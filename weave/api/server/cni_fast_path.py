@@ -83,7 +83,7 @@ async def _read(stream: trio.SocketStream, begun: bytes) -> tuple[str, bytes | N
 
 async def _until_disconnected(stream: trio.SocketStream, plugin: str, body: bytes,
                               answer: Answerer) -> tuple[int, str] | None:
-    """Return the CNI response. If the client disconnects first, roll back the request and return None."""
+    """Return the CNI response. If the client disconnects first, cancel the CNI operation and return None."""
     result: tuple[int, str] | None = None
     async with trio.open_nursery() as nursery:
         async def watch() -> None:

@@ -31,7 +31,10 @@ def line(item: FindingReport) -> str:
 
 
 def tried(path: PathReport) -> Iterable[str]:
-    """Yield one line per probe. For a probe with loss, also yield the counters of each interface on the path."""
+    """Yield a heading, then one line for each probed protocol and port.
+
+    If probes were lost, also yield the number of packets seen at each interface on the path.
+    """
     yield f"tried: {end_text(path['Trace']['From'])} -> {end_text(path['Trace']['To'])}"
     shown: Sequence[HopReport] = ()
     for packets in path["Packets"]:

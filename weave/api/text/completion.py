@@ -12,7 +12,7 @@ from weave.labels import pod_of
 
 
 def refuse_extra(extras: Iterable[ExtraAttachment], words: Iterable[str]) -> None:
-    """Raise `NotFound` if an argument is the IP of a secondary interface, whose traffic bypasses weave."""
+    """Raise `NotFound` if one of `words` is the IP of a secondary interface, whose traffic bypasses weave."""
     found = {address.partition("/")[0]: extra for extra in extras for address in extra.addresses}
     for word in words:
         if word in found:

@@ -72,7 +72,10 @@ def _oci(ident: str) -> Iterator[tuple[str, int]]:
 
 
 def _named(place: Path, above: str, ident: str) -> list[Path]:
-    """Return a runtime's state directories for the containers whose ID is, or starts with, `ident`."""
+    """Return the state directories of the containers whose ID is, or starts with, `ident`.
+
+    `place` is a runtime's state directory. `above` is a glob for the directories between `place` and the ID.
+    """
     pattern = f"{above}{ident}*" if len(ident) >= MIN_ID_CHARACTERS else f"{above}{ident}"
     return sorted(path for path in place.glob(pattern) if path.is_dir())
 

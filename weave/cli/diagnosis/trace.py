@@ -50,7 +50,10 @@ def trace(source: str, destination: str, port: str | None, npc_socket: str, as_j
 
 
 def query_path(operation: str, source: str, destination: str, port: str | None = None) -> "TraceReport":
-    """Run a trace or a check. If the router cannot resolve a container name, retry with the container ID."""
+    """Ask the router to trace or check the path from `source` to `destination`.
+
+    If the router does not know a container name, look up the container's ID locally and retry with that ID.
+    """
     try:
         return _request(operation, source, destination, port)
     except Refused as exc:

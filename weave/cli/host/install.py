@@ -68,7 +68,7 @@ def _install(peers: Sequence[str], root: Path) -> None:
 
 
 def _command_name(package: "Package", root: Path) -> str:
-    """Return the command that runs weave: the program name, or the full path if no symlink could be created."""
+    """Return the command that runs weave: `weave` if it is on the PATH, otherwise the program's full path."""
     is_linked = shutil.which("weave") if root == Path("/") else os.path.lexists(root / "usr/local/bin/weave")
     return "weave" if is_linked else f"{package.programs}/weave"
 

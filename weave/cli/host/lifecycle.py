@@ -310,7 +310,10 @@ def _warn_of_docker_networks(settings: Settings) -> None:
 
 
 def _remove_directories(settings: Settings) -> None:
-    """Remove the router's log and its empty state and runtime directories, if they are at the default paths."""
+    """Remove the router's log file, then its state and runtime directories if they are empty.
+
+    A directory at a non-default path is left unchanged.
+    """
     from weave.install.layout import RUNTIME, STATE
 
     if settings.state_dir == STATE:

@@ -63,7 +63,7 @@ def _request(body: Mapping[str, list[str] | str | bool]) -> "RevocationReport":
 
 
 def _names(hosts: Sequence["RevocationHost"]) -> list[str]:
-    """Pack the hosts' peer names into a few comma-separated strings, because the API limits the items in a list."""
+    """Join the hosts' peer names into comma-separated batches, because the API limits the length of a list."""
     return [",".join(host["Name"] for host in hosts[start:start + NAMES_PER_ITEM])
             for start in range(0, len(hosts), NAMES_PER_ITEM)]
 

@@ -96,9 +96,10 @@ def apply(files: Sequence[Path], watch: str, deny: Sequence[str], policy_dir: Pa
 
 def _destinations(policy_dir: Path | None, kubeconfig: Path | None, data: Mapping[Path, bytes],
             changes: "Mapping[Path, FileContents]") -> tuple[dict[str, bytes], dict[str, str] | None]:
-    """Return the new policies, keyed by where to write them, and the Kubernetes credentials.
+    """Return the new policies as `{destination: content}`, and the credentials for the Kubernetes API.
 
-    If weave-npc reads Kubernetes, the keys are API paths. Otherwise they are file paths, and the credentials are None.
+    If weave-npc reads its policies from Kubernetes, a destination is an API path. Otherwise a destination is a file
+    path, and the credentials are None.
     """
     from weave.cli.policy.destinations import access_to_kubernetes, in_directory, in_kubernetes
 
@@ -120,7 +121,10 @@ def _destinations(policy_dir: Path | None, kubeconfig: Path | None, data: Mappin
 
 def _watch(change: "WatchedChange", before: "Cluster", desired: "Cluster", record: "FlowHistory",
           watch_s: int) -> "Sequence[FlowReport]":
-    """Poll until the new policies deny a previously used connection, or for `watch_s`; return the denied flows."""
+    """Poll for previously used connections that the new policies deny; return the first such flows found.
+
+    Return no flows if the policy change ends, or if none are denied within `watch_s` seconds.
+    """
     from weave.npc.explain.replay import refused_by_change
 
     is_enforced = False
@@ -137,7 +141,11 @@ def _watch(change: "WatchedChange", before: "Cluster", desired: "Cluster", recor
 
 
 def _is_enforced(before: "Cluster", desired: "Cluster") -> bool:
-    """Return whether the policy controller has loaded the new policies, which the API server may have normalised."""
+    """Return whether the policy controller has loaded the `desired` policies.
+
+    A policy also counts as loaded if it merely differs from its version in `before`, because the Kubernetes API server
+    may have normalised the policy.
+    """
     try:
         now = running(controller_socket())
     except Unreachable:  # the controller is restarting

@@ -11,7 +11,10 @@ if TYPE_CHECKING:
 
 
 def backend_of(word: str, port: str | None) -> tuple[str, str | None]:
-    """Resolve a service name and port to a backend IP and target port. Return other arguments unchanged."""
+    """Resolve a service name and port to the IP and target port of one backend.
+
+    If `word` does not name a service, return `word` and `port` unchanged.
+    """
     from weave.api.services import find_port
     from weave.errors import LocalError
     from weave.npc.explain.ends import parse_port

@@ -1,4 +1,7 @@
-"""Validate `weave policy apply --deny`: the endpoint must exist, and the new policies must deny its traffic."""
+"""Validate the `--deny` values of `weave policy apply`.
+
+Each value must name a known client or server, and the new policies must deny its traffic.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -34,7 +37,10 @@ def require_denied(words: Sequence[str], after: Cluster, change: Cluster, histor
 
 
 def _ends_named(word: str, cluster: Cluster, history: FlowHistory, namespace: str) -> list[ConnectionEnd]:
-    """Resolve a name, an address or a subnet to pods or to an address; return nothing for an unknown name."""
+    """Return the connection endpoints that a `--deny` value names; empty for an unknown name.
+
+    A value that names pods gives one endpoint per pod IP. Any other name, address or subnet gives one endpoint.
+    """
     policies = Policies(cluster)
     connections = locate(policies, history.flows, history.owners).connections
     pods = {id(pod): pod for pod in pods_named(cluster, connections, word, namespace)} if word else {}

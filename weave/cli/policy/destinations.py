@@ -98,7 +98,10 @@ def _kubeconfigs(data: bytes) -> Iterator[object]:
 
 
 def _fields(config: "ApiConfig") -> dict[str, str]:
-    """Serialise the Kubernetes credentials with the token inline, as the router may lack access to the token file."""
+    """Serialise the Kubernetes credentials for the router.
+
+    The result contains the bearer token itself, because the router may be unable to read the token file.
+    """
     try:
         token = config.token if config.token_file is None else config.token_file.read_text(encoding="ascii").strip()
     except (OSError, ValueError) as exc:

@@ -19,7 +19,8 @@ STANDARD_INPUT = Path("-")
 def read_directory(directory: Path, namespace: str) -> "Cluster":
     """Load the pods and policies from a directory of manifests.
 
-    If no pod has an IP and every pod is a running container, all running containers are used as the pods.
+    All running containers count as pods if the manifests give no pod IPs and every pod in the manifests is a running
+    container.
     """
     if not directory.is_dir():
         raise LocalError(f"{directory} is not a directory; specify a directory of *.yaml, *.yml or *.json manifests")
@@ -98,7 +99,10 @@ def _compared(cluster: "Cluster", change: "Cluster", *, replace: bool) -> "tuple
 
 
 def before_and_after(cluster: "Cluster", change: "Cluster", *, replace: bool = False) -> "tuple[Cluster, Cluster]":
-    """Return the cluster states before and after a policy change. Warn about new selectors that match nothing."""
+    """Return the pods and policies before and after a policy change.
+
+    Print a warning for each node, service or CIDR selector in `change` that matches nothing.
+    """
     from weave.npc.explain.replay import with_policies
 
     before, desired = _compared(cluster, change, replace=replace)
@@ -167,9 +171,10 @@ def parsed(path: Path, data: bytes, namespace: str) -> "FileContents":
 
 
 def _with_containers(cluster: "Cluster") -> "Cluster":
-    """Return `cluster` with the running containers added as pods, and with the router's joined clusters.
+    """Add the running containers, as pods, to the pods and policies in `cluster`; return the result.
 
-    If `cluster` has a pod that is not a running container, return `cluster` unchanged.
+    The result also includes the endpoints of joined clusters. If no container is running, or if `cluster` has a pod
+    that is not a running container, return `cluster` unchanged.
     """
     import dataclasses
 
@@ -188,7 +193,10 @@ def _with_containers(cluster: "Cluster") -> "Cluster":
 
 
 def _endpoints(*, is_needed: bool) -> object:
-    """Return the router's response to `GET /endpoints`; None if the router is unreachable and not needed."""
+    """Return the router's response to `GET /endpoints`.
+
+    If the request fails, raise `LocalError` if `is_needed` is true, and otherwise return None.
+    """
     from weave.api.client import Refused, Unreachable
     from weave.cli.common import client
 

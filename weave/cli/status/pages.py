@@ -88,7 +88,10 @@ def _quality(rtt_ms: float | None, loss_percent: float | None) -> tuple[str, str
 
 
 def _reasons(report: Report, screen: Screen, omit: re.Pattern[str] | None = None) -> Iterable[str]:
-    """Yield each reason why links cannot use a faster mode, with the affected hosts. Skip reasons that match `omit`."""
+    """Yield the lines that explain why links to other hosts use a slower mode, such as sleeve.
+
+    Hosts with the same mode and reason are listed together. Parts of a reason that match `omit` are skipped.
+    """
     reachable = {peer["Name"] for peer in report["Router"]["Peers"] if peer["Reachable"]}
     links = [link for link in report["Links"] if link["Reason"] and link["Peer"] in reachable]
     hosts: dict[tuple[str, str], list[str]] = {}
@@ -105,7 +108,10 @@ def _reasons(report: Report, screen: Screen, omit: re.Pattern[str] | None = None
 
 
 def _clauses(link: LinkReport) -> Iterable[str]:
-    """Split the reason for a link's mode into clauses. Omit the peer's IP, so that equal clauses can be grouped."""
+    """Split the text that explains a link's mode at its semicolons.
+
+    The peer's IP is replaced with "its address", so that the same reason compares equal for different peers.
+    """
     address = host_of(link["Address"])
     reason = link["Reason"] if address is None else link["Reason"].replace(str(address), "its address")
     return reason.split("; ")
