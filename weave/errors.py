@@ -1,8 +1,11 @@
 """The three kinds of errors, and how each is handled.
 
-A `RemoteError` is refused and counted, a `LocalError` is returned to the caller, an `EnvironmentFailure` is retried or
-reported. Every error says what was attempted, on what, and what the operator can do; it becomes one line on a
-terminal and one structured line in a log. Foreign exceptions are translated once, in the adapter of their package.
+* `RemoteError`: the remote input is refused, and the error is counted.
+* `LocalError`: the error is returned to the caller.
+* `EnvironmentFailure`: the operation is retried, or the error is reported.
+
+Every error says what was attempted, on what, and what the operator can do; it becomes one line on a terminal and one
+structured line in a log. A library's exceptions are translated once, in the module that wraps that library.
 """
 
 

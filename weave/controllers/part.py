@@ -126,7 +126,10 @@ class Parts:
         return [item for part in self.parts for item in part.explain(client, destination)]
 
     def with_name(self, report: Report, name: str) -> Report:
-        """Return the report with the components' DNS records for a name that it lacks. The domain is optional."""
+        """Return the status report, extended with the addresses to which the router's components resolve `name`.
+
+        `name` may omit the weave domain. A report that already has a DNS record for `name` is returned unchanged.
+        """
         dns = report["DNS"]
         if dns is None:
             return report

@@ -81,7 +81,10 @@ class GossipTable(Generic[K, V]):
 
 
 class ReplicatedMap(GossipTable[K, Versioned[V]]):
-    """Writes to a last-writer-wins map in a persisted gossip channel. Callers read from the `LwwMap` they pass in."""
+    """The writer of a last-writer-wins map that is replicated through a persisted gossip channel.
+
+    To read the map, callers use the `LwwMap` that they pass to the constructor.
+    """
 
     _IS_DURABLE = True
 

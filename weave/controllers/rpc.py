@@ -1,6 +1,7 @@
 """Remote procedure calls between routers, carried by unicast messages of the mesh.
 
-    request  map {"q": request ID, ...}     response  map {"a": request ID, ...}
+    request   map {"q": request ID, ...}
+    response  map {"a": request ID, ...}
 
 The caller defines the other keys. By default, a router handles at most `MAX_CONCURRENT` requests at a time and queues
 `MAX_QUEUED` more. It drops and counts further requests, whose senders time out.

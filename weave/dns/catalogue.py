@@ -295,14 +295,21 @@ class Catalogue:
         return [Found(address, owner == self._me) for owner, address in found]
 
     def _in_clusters(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
-        """Resolve a name such as `db.east` that has the local cluster's label, or else look in the joined clusters."""
+        """Resolve a name that may include a cluster name, such as `db.east.weave.local`.
+
+        If the name includes the local cluster's name, use the local cluster's records. Otherwise use the records of the
+        joined clusters.
+        """
         plain = self._unqualified(name)
         if plain is None:
             return [] if name == self.name_server else self.joined.addresses(name)
         return self._preferred([item for item in self._live(plain) if self.network_of(item[1]) == COMMON])
 
     def _unqualified(self, name: Labels) -> Labels | None:
-        """Return a name without the label of the local cluster; None if the name does not have that label."""
+        """Remove the local cluster's name from a DNS name: in the cluster `east`, `db.east` becomes `db`.
+
+        Return None if the DNS name does not include the local cluster's name.
+        """
         length = len(self._qualified_apex)
         return name[:-length] + self.apex if name[-length:] == self._qualified_apex else None
 

@@ -46,7 +46,10 @@ class JoinedNames:
             self._below.update(name[depth:] for depth in range(1, len(name)))
 
     def put_service(self, me: PeerName, name: str, cluster: str, addresses: Sequence[IPAddress]) -> None:
-        """Set the local IPs, at most one per IP family, of another cluster's weave service. No IPs remove the name."""
+        """Set the IPs that the local cluster has allocated for another cluster's weave service.
+
+        `addresses` has at most one IP per address family. If it is empty, the service's DNS name is removed.
+        """
         for version in (4, 6):
             self.remove(me, key := f"{name}.{cluster}/{version}".encode())
             for address in (item for item in addresses if item.version == version):
@@ -68,7 +71,7 @@ class JoinedNames:
         return name in self._nodes or name in self._below
 
     def addresses(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
-        """Resolve a name, with or without its cluster label, to (peer, address) pairs. Skip unreachable peers."""
+        """Resolve `db.weave.local` or `db.east.weave.local` to (peer, address) pairs. Skip unreachable peers."""
         found = [(owner, entry) for (owner, _), entry in self._nodes.get(name, {}).items() if owner in self.reachable]
         services = {entry.fqdn for _, entry in found if entry.container == SERVICE}
         return [(owner, entry.address) for owner, entry in found

@@ -108,8 +108,8 @@ class Responder:
     def datagram(self, data: bytes, source: str) -> bytes | AskUpstream | None:
         """Handle one UDP query from `source`; return the reply, a query to forward upstream, or None to ignore it.
 
-        Without the C reply cache, every UDP query passes through this method. It therefore answers a repeated query
-        with a single dictionary lookup.
+        This method must be fast, because it handles every UDP query if the C reply cache is unavailable. A repeated
+        query costs a single lookup in a dictionary of replies.
         """
         self.refresh()
         prebuilt = self._prebuilt.get(data[2:])

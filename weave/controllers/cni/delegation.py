@@ -39,7 +39,10 @@ async def delegate(call: CniCall, verb: Verb, plugin: str, mount_namespace: Path
 
 async def run_plugin(plugin: str, path: Sequence[str], environment: Mapping[str, str], stdin: bytes,
                      mount_namespace: Path | None = None) -> Fields:
-    """Run a plugin and return the output of ADD, empty for other verbs; raise `CniError` with the plugin's error."""
+    """Run a CNI plugin; raise `CniError` if the plugin is missing or fails.
+
+    Return the plugin's output for ADD, and an empty result for all other verbs.
+    """
     for directory in path:
         done = await _run(Path(directory) / plugin, {**environment, "PATH": os.environ.get("PATH", "")}, stdin,
                           mount_namespace)

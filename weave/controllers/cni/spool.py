@@ -34,7 +34,7 @@ _OFFSET, _PRIME, _MASK = 0xCBF29CE484222325, 0x100000001B3, (1 << 64) - 1
 
 
 def file_name(plugin: str, container: str, interface: str) -> str:
-    """Return a DEL request's spool file name: the FNV-1a hash of the container id and the interface name."""
+    """Return a DEL request's spool file name: the plugin, and the FNV-1a hash of the container id and interface."""
     digest = _OFFSET
     for byte in f"{container}\0{interface}".encode():
         digest = (digest ^ byte) * _PRIME & _MASK

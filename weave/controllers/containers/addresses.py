@@ -164,7 +164,7 @@ class Addressing:
     async def bridge_address(self) -> IPInterface | None:
         """Return the bridge's IP address, allocating it on first use; None if IPAM is disabled.
 
-        It is the DNS server and the gateway of containers, so the first container needs it.
+        Containers use this IP as their DNS server and gateway, so it must exist when the first container is attached.
         """
         if self._ipam is None or self.bridge is not None:
             return self.bridge
@@ -179,7 +179,7 @@ class Addressing:
     def further_default_routes(self, request: AttachRequest) -> list[Route]:
         """Return a dual-stack container's second default route: IPv6 if `request.gateway` is IPv4, and vice versa.
 
-        The route is returned only if the bridge has an address in the container's subnet.
+        The route is returned only if the bridge has an address in the container's subnet of that second IP version.
         """
         subnets = {address.network for address in request.addresses}
         return [Route(EVERYWHERE[held.version], held.ip)

@@ -1,7 +1,8 @@
 """Announce the endpoints of this host to the other peers: MACs, addresses, containers and labels.
 
-Announcements are debounced. An attach request does not wait for signing and publishing, which would make the request
-a third slower. Containers that start together are announced in one batch.
+Announcements are debounced. An attach request does not wait until its announcement is signed and published, because
+waiting would make the request a third slower.
+Containers that start together are announced in one batch.
 """
 
 import logging

@@ -187,7 +187,11 @@ class Containers:
 
     def _planned(self, spec: AttachSpec, before: ContainerAttachment | None, request: AttachRequest,
                  gateway: IPInterface | None) -> ContainerAttachment:
-        """Build the desired attachment record for a request. The existing interface is not checked for conflicts."""
+        """Build the attachment record for a request.
+
+        If the interface is already attached, its record `before` supplies the existing DNS names, labels and network.
+        This method does not check whether the request conflicts with `before`.
+        """
         mac, mtu = self._datapath.plan_interface(request)
         own = () if spec.fqdns or spec.own_fqdn is None else (spec.own_fqdn,)
         names, labels, network = (own, {}, None) if before is None else (before.fqdns, before.labels, before.network)
@@ -200,7 +204,8 @@ class Containers:
     def _refuse_mac_of_another(self, spec: AttachSpec, mac: str) -> None:
         """Raise `Conflict` if another interface already has this MAC.
 
-        Interfaces on other hosts are checked only for a MAC that the caller chose. Derived MACs are unique.
+        Interfaces on other hosts are checked only if the caller chose the MAC. A MAC that weave generates is unique,
+        because it is derived from the peer name, the container and the interface name.
         """
         if mac == self._datapath.bridge_mac:
             raise Conflict(f"{mac} is the MAC of this host's bridge; choose another with --mac")
@@ -278,7 +283,10 @@ class Containers:
                 self._attached.pop((container, interface), None)
 
     async def forget_names(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
-        """Remove the matching DNS names from the attachment records, so that the names are not registered again."""
+        """Remove DNS names from the attachment records, so that the names are not registered again.
+
+        The arguments select the names to remove. An argument of None matches any value.
+        """
         for key in sorted(self._attached):
             if container not in (None, key[0]):
                 continue

@@ -44,9 +44,9 @@ class LostInterfaces:
 
 
 def _places(item: ContainerAttachment) -> list[object]:
-    """Return an interface's name and subnets.
+    """Return an interface's name and subnets, which are compared to detect that a lost interface was replaced.
 
-    A missing interface is no longer reported once its container has an interface with the same name or subnet.
+    A lost interface is no longer reported once its container has an interface with the same name or subnet.
     """
     return [item.interface, *(address.network for address in item.addresses)]
 

@@ -69,7 +69,7 @@ class Recovery:
                 container=row.container, interface=row.interface, reason=exc))
 
     async def _adopt(self, found: ContainerAttachment) -> None:
-        """Add a running container to the state file, which lacks the container after being lost or replaced."""
+        """Add a running container to the state file. The container is missing because the file was lost or replaced."""
         stolen = [address for address in found.addresses if self._is_held_by_another(found, address)]
         if stolen:
             await self._remove_addresses(found, stolen, "the address is in use by this host or a local container")

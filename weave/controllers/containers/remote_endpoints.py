@@ -25,7 +25,7 @@ class RemoteEndpoints:
 
     def __init__(self, endpoints: Callable[[], Iterable[Endpoint]],
                  nicknames: Callable[[], Mapping[PeerName, str]] = dict) -> None:
-        """The callback `endpoints` returns the endpoints of all reachable peers, which are checked for conflicts."""
+        """The callback `endpoints` returns the reachable peers' endpoints, whose MACs and IPs count as in use."""
         self._endpoints = endpoints
         self._nicknames = nicknames
 

@@ -55,7 +55,10 @@ class AdoptedEntries:
                 self._entries.pop(destination, None)
 
     def keep_only(self, links: Iterable[LinkDecision]) -> None:
-        """Drop the previous router process's forwarding entries that point to no link's peer, address or VTEP."""
+        """Drop the previous router process's forwarding entries, except those that point to one of `links`.
+
+        An entry may point to a link's peer, underlay address or VTEP.
+        """
         self.drop(self._entries.keys() - {end for link in links for end in (link.address, link.vtep, link.peer)})
 
     def deadline(self) -> float:
@@ -63,7 +66,10 @@ class AdoptedEntries:
         return min((self._until[destination] for destination in self._entries), default=float("inf"))
 
     def remotes(self, named: Iterable[Remote]) -> list[Remote]:
-        """Return the hosts in `named`, plus all other destinations of the previous router process's FDB entries."""
+        """Return the remote hosts in `named`, plus any other host to which an inherited forwarding entry points.
+
+        An inherited entry is one that the previous router process created.
+        """
         result = list(named)
         known_vteps = {remote.vtep for remote in result}
         peers = {remote.peer for remote in result}

@@ -152,7 +152,10 @@ class LinkManager:
                     messages={STANDBY_KIND: lambda peer, _: self.stand_by(peer)})
 
     def endpoints(self) -> Sequence[Endpoint]:
-        """Return the remote endpoints, one for each MAC, sorted by MAC. Reachable peers take precedence."""
+        """Return the remote endpoints, one for each MAC, sorted by MAC.
+
+        If several peers announce the same MAC, a reachable peer takes precedence over an unreachable peer.
+        """
         self.table.reachable(self._mesh.reachable())
         return self.table.endpoints()
 
@@ -194,7 +197,7 @@ class LinkManager:
             self._secure.set_psks(psks)
 
     async def remove_unknown(self) -> None:
-        """Remove all links to peers that the mesh does not know, including those of the previous router process."""
+        """Remove all links to peers that the mesh does not know, even links made by the previous router process."""
         self._sleeve_peers = {}  # `_decide` records the known peers again
         self._decide()
         self._adopted.keep_only(self.links)

@@ -122,7 +122,7 @@ class Multicast:
         self.on_changed()
 
     def receivers(self, remotes: Collection[PeerName], peers: Sequence[PeerView]) -> Receivers:
-        """Map each multicast group that is not flooded to all hosts to the peers that must receive its traffic."""
+        """Map multicast groups to the peers that must receive their traffic. Omit groups that are flooded."""
         now = trio.current_time()
         self.groups.set_reporting([peer.name for peer in peers
                                    if peer.reachable and peer.features.get(PUBLISHES_GROUPS) is True], now)

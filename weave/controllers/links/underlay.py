@@ -3,7 +3,8 @@
 If either host has a password, unencrypted VXLAN is used only if each host trusts the other's address. If the link needs
 encryption, or if VXLAN is unavailable, the link uses the sleeve, an encrypted user-space tunnel. `improve` upgrades the
 link to an encrypted kernel tunnel if both kernels support one and a probe has succeeded. If the link needs the sleeve
-and a host lacks it, the mode is `none`. Each decision includes the reason why no faster mode is used.
+and either host does not support the sleeve, the mode is `none`. Each decision includes the reason why no faster mode is
+used.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
 """Manage the listen addresses of this host's DNS server, and keep DNS available while a router restarts.
 
 The DNS server listens at the bridge's addresses, which differ on each host, and at the shared addresses, which are the
-same on all hosts (`--dns-address`). Clients of the shared addresses are not affected by the restart of a router:
+same on all hosts (`--dns-address FIRST,SECOND`). A router's restart does not affect clients of the shared addresses:
 
 * The kernel forwards queries for the second shared address to the router of another host. While the local router is
   down, the kernel also forwards queries for the first shared address. A restarted router serves the first address
@@ -107,7 +107,7 @@ class NameServers:
         self._listen()
 
     def endpoints_changed(self) -> None:
-        """Schedule an update of the list of other hosts' DNS servers, to which the kernel forwards queries."""
+        """Schedule an update of the other hosts' DNS servers that receive forwarded queries for `--dns-address`."""
         self._stale.set()
 
     def reachable(self, peers: frozenset[PeerName]) -> None:

@@ -71,7 +71,11 @@ class HostTable:
         await self._managed.run(task_status)
 
     def update(self, changes: Changes) -> None:
-        """Apply changes to frontends. nftables elements are updated synchronously; `nft` runs in the background."""
+        """Apply changes to frontends.
+
+        Changes to map elements are applied synchronously. If the whole table must be loaded, `nft` loads it in the
+        background.
+        """
         if not self._has_update:
             self._has_update, changes = True, self._content.replacing(changes)
             self._managed.trigger()

@@ -1,9 +1,11 @@
 """The nftables rules that DNAT connections from a frontend to a backend. No I/O.
 
+    table            location and traffic
     weave_services   in each container and on the host: connections that the namespace itself opens
     weave_inbound    on the host: routed clients of service IPs
     weave_outside    on the host: external IPs
 
+    set or map                contents (key : value)
     vips4, vips6              the addresses of all frontends; a connection that gets no backend is rejected
     slots4, slots6            address . protocol . port . slot : backend address
     ports4, ports6            address . protocol . port : backend port
@@ -14,9 +16,9 @@ The chain `balance` tries a slot number for each pool size and selection method 
 number is passed in the packet's priority, because nft before 1.0.3 cannot concatenate a hash or a random number. nft
 0.9.8 also cannot declare a map whose key and value are both concatenations, hence the separate maps for ports.
 
-If a backend refuses a connection and the pool has other backends, the reset is dropped. The reset has deleted the
-conntrack entry, so the retransmitted SYN is balanced again, among the backends that have not refused it. The client is
-refused when no such backend is left, or after `RETRY_TIMEOUT`.
+If a backend refuses a connection and the pool has other backends, the backend's TCP RST is dropped. Conntrack has
+already deleted its entry because of the RST, so the retransmitted SYN is balanced again, among the backends that have
+not refused the connection. The client is refused when no such backend is left, or after `RETRY_TIMEOUT`.
 
 Only port ranges and source restrictions add rules. Other changes only update elements (see `content`).
 """
@@ -147,7 +149,10 @@ def _restrictions(special: Assignments) -> Iterator[str]:
 
 
 def _balance(*, is_local: bool) -> Iterator[str]:
-    """Yield the rules that select a backend slot. Forwarded connections are hashed, so all hosts agree on the slot."""
+    """Yield the nftables rules that select a slot in a frontend's hash table of backends.
+
+    For a forwarded connection, the rules hash the packet's source, so that all hosts select the same backend.
+    """
     yield f"meta priority set {_slot_text(ONLY)} jump translate"
     yield f"ct mark set ct mark | {MAY_RETRY}"
     if is_local:

@@ -45,12 +45,15 @@ class Assignment(NamedTuple):
 
 
 def assign(pool: Pool, client: IPAddress | None = None) -> Assignment:
-    """Assign a pool's ready backends to hash slots. `client` is the client's IP, if there is only one client."""
+    """Assign a pool's ready backends to hash table slots.
+
+    Pass `client` if the nftables table serves only that IP. A sticky pool is then pinned to one backend.
+    """
     return _assign({target.packed for target in pool.backends}, pool, client)
 
 
 def assign_all(changes: PoolChanges) -> dict[Frontend, Assignment | None]:
-    """Assign the backends of each changed pool to hash table slots, for an nftables table that serves many clients."""
+    """Assign the backends of each changed pool to hash table slots, without pinning a sticky pool to one client."""
     return {frontend: None if pool is None else assign(pool) for frontend, pool in changes.items()}
 
 

@@ -49,10 +49,11 @@ def host_routes(blocks: Iterable[IPNetwork], containers: Iterable[IPAddress], se
 
 
 def next_hops(local: IPAddress, addresses: Mapping[IPAddress, str]) -> dict[int, IPAddress]:
-    """Return the next hop for each IP version, for a session whose source address is `local`.
+    """Return the next hop for each IP version, for a BGP session whose source address is `local`.
 
-    `addresses` maps this host's addresses to their interfaces, the most stable address first. The next hop of the other
-    IP version is the most stable address on the session's interface that is not link-local.
+    `local` is the next hop for its own IP version. For the other version, the next hop is the most stable address on
+    the same interface, excluding link-local addresses. `addresses` maps this host's addresses to their interfaces, the
+    most stable address first.
     """
     found: dict[int, IPAddress] = {local.version: local}
     for address, interface in addresses.items():

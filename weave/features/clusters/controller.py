@@ -143,7 +143,7 @@ class Clusters:
         return sorted(peer for peer, cluster in self.state.peers.items() if cluster.name == name)
 
     def members(self) -> dict[PeerName, Cluster]:
-        """Map each known peer of the local cluster and of the joined clusters to its cluster, if it announces one."""
+        """Map each known peer of the local and the joined clusters to its cluster. Omit peers that announce none."""
         own = self._host.mesh.core.nicknames()
         return {self._host.me: self.state.local,
                 **{peer: cluster for peer, cluster in self.state.peers.items()
@@ -230,8 +230,8 @@ class Clusters:
     def _update_targets(self) -> None:
         """Set the addresses that the inter-cluster mesh dials.
 
-        They are the `--cluster-peer` addresses, and the addresses of this router's outbound connections in the local
-        cluster's mesh whose peers announce a cluster name.
+        The mesh dials the `--cluster-peer` addresses. It also dials each peer that announces a cluster name and to
+        which this router has an outbound connection in the local cluster's mesh.
         """
         neighbours = (view.address for view in self._host.mesh.core.connections()
                       if view.outbound and CLUSTER in view.features)
@@ -276,7 +276,10 @@ class Clusters:
             yield from self._health().explain(destination, next(owners, None))
 
     def _resolve(self, fqdn: str) -> Sequence[IPAddress]:
-        """Resolve a name with weave DNS. If it has no address, return those on unreachable hosts of other clusters."""
+        """Resolve a name with weave DNS.
+
+        If the name has no address, return the addresses that unreachable hosts of other clusters registered for it.
+        """
         catalogue = self._host.imports.catalogue
         return () if catalogue is None else catalogue.addresses(fqdn) or catalogue.joined.registered(fqdn)
 

@@ -1,6 +1,7 @@
 """Describe the joined clusters for `weave check`: their faults, and why one of their addresses does not answer. No I/O.
 
-`weave check` queries only the hosts of the local cluster, so these findings show what this host knows of the others.
+`weave check` queries only the hosts of the local cluster, so these findings show this host's view of the
+other clusters.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence

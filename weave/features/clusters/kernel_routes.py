@@ -57,7 +57,11 @@ def interfaces_of(attachments: Iterable[ContainerAttachment]) -> list[Interface]
 
 def desired_routes(addresses: Iterable[IPInterface], default_subnets: Collection[IPNetwork],
                    ranges: Iterable[IPNetwork]) -> dict[IPNetwork, IPAddress]:
-    """Return the source IP of the route to each of `ranges`: the interface's address in a default subnet."""
+    """Map each IP range in `ranges` to the source IP for an interface's route to that range.
+
+    The source IP is one of the interface's `addresses`: the lowest that has the range's IP version and whose subnet
+    includes one of `default_subnets`. A range without such an address is omitted.
+    """
     sources = {address.version: address.ip for address in sorted(addresses, key=int, reverse=True)
                if any(is_within(subnet, address.network) for subnet in default_subnets)}
     return {range_: sources[range_.version] for range_ in ranges if range_.version in sources}

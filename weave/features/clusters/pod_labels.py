@@ -19,7 +19,10 @@ MAX_HOST_BYTES = MAX_BYTES_PER_OWNER // 4
 
 def with_pod_labels(entries: Mapping[bytes, bytes | None],
                     labels_of: Callable[[Labels], PodLabels]) -> dict[bytes, bytes | None]:
-    """Add pod labels to this host's endpoint entries. Labels beyond `MAX_HOST_BYTES` stay unknown to other clusters."""
+    """Add pod labels to this host's endpoint entries.
+
+    The added labels total at most `MAX_HOST_BYTES`. An entry whose pod labels do not fit is left unchanged.
+    """
     result, free_bytes = dict(entries), MAX_HOST_BYTES
     for key, value in sorted(entries.items()):
         if value is None:

@@ -35,7 +35,10 @@ class ClusterState:
         """The cluster of each known peer of the inter-cluster mesh."""
 
     def update(self, peers: Mapping[PeerName, Cluster]) -> None:
-        """Set each peer's cluster, and select the joined clusters. Call this also when a cluster joins or leaves."""
+        """Record the cluster to which each peer belongs, and recompute `joined` and `conflicts`.
+
+        Call this method also when a cluster joins or leaves.
+        """
         self.peers, self.conflicts = peers, {}
         with_hosts, joined = set(peers.values()), list[Cluster]()
         candidates = [] if self.has_left(self.local) else self.registered()
@@ -62,7 +65,7 @@ class ClusterState:
         return {peer: cluster for peer, cluster in self.peers.items() if cluster in joined}
 
     def named(self, name: str) -> Cluster | None:
-        """Return the cluster with this name, if any. Among several, prefer a cluster that is in `conflicts`."""
+        """Return the cluster with this name, if any. If several clusters have the name, prefer one in `conflicts`."""
         found = (cluster for cluster in (*self.conflicts, *self.registered(), self.local) if cluster.name == name)
         return next(found, None)
 
@@ -75,7 +78,10 @@ class ClusterState:
         return Reason.OTHER_CLUSTER, f"{self.local}, and {remote}"
 
     def check_responder(self, remote: Cluster | None) -> Refusal | None:
-        """Return the reason to refuse an outbound inter-cluster connection, or None. The peer checks the IP ranges."""
+        """Return the reason to refuse an outbound inter-cluster connection, or None.
+
+        Conflicts between IP ranges are not checked here: the peer that accepts the connection checks them.
+        """
         if remote is None:
             return Reason.NO_CLUSTER, ""
         return (Reason.CLUSTER_LEFT, remote.name) if remote != self.local and self.has_left(remote) else None
@@ -89,9 +95,10 @@ class ClusterState:
         return self._conflict(remote, () if self.registry.get(remote) else self.registered())
 
     def check_invited(self, remote: Cluster) -> Refusal | None:
-        """Check a cluster that presents an invitation token. A cluster joins only once.
+        """Return the reason to refuse a cluster that presents an invitation token, or None to accept the cluster.
 
-        A second request with the same name and range is refused: it may come from a different cluster.
+        A cluster joins only once. A second request with the same name and IP range is refused, because it may come from
+        a different cluster.
         """
         others = self.registered()
         if remote in others:
@@ -120,7 +127,10 @@ class ClusterState:
     # --- reports -------------------------------------------------------------------------------------------------
 
     def reports(self, reachable: Collection[PeerName]) -> list[ClusterReport]:
-        """Return a report for each cluster, the local cluster first. Omit the others if the local cluster has left."""
+        """Return the status of each cluster, the local cluster first.
+
+        If the local cluster has left the network of clusters, return only its own status.
+        """
         hosts = Counter(self.peers.values())
         up = Counter(cluster for peer, cluster in self.peers.items() if peer in reachable)
         others = () if self.has_left(self.local) else self.registry.current().keys() - {self.local}

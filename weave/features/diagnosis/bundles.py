@@ -1,6 +1,9 @@
 """Collect the files for a bug report from all hosts. Each host compresses its files and serves them in chunks.
 
-    bundle  "i": chunk index; 0 also collects the files      response  "z": bytes, "n": number of chunks
+The keys of the RPC operation `bundle`:
+
+    request   "i": the chunk index; a request for chunk 0 also collects the files
+    response  "z": the bytes of the chunk, "n": the number of chunks
 """
 
 import json

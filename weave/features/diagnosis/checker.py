@@ -2,9 +2,12 @@
 
 A request to another router names its operation in the key "o":
 
-    host  "v": 2 for structured findings   response  "g" or "f": findings; "i": shared settings (see `trace.messages`)
-    alive                                  response  empty; proves that the router is responsive
-    path, ports, lan, watch, count, bundle see `path_check`, `lan_check`, `prober` and `bundles`
+    operation  message   keys
+    host       request   "v": 2 to ask for structured findings
+               response  "g": structured findings, or "f": findings as text; "i": settings (see `trace.messages`)
+    alive      response  none; the response proves that the router is responsive
+
+For the operations path, ports, lan, watch, count and bundle, see `path_check`, `lan_check`, `prober` and `bundles`.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -227,7 +230,10 @@ class Checker:
         return conclude(found, hosts=report["Hosts"], silent=(), summary="") if found else None
 
     async def _resolve_external(self, report: Report, source: str, name: str) -> tuple[End, End] | CheckReport:
-        """Resolve an external name with the source's resolver. Return both endpoints, or a report of the failure."""
+        """Resolve an external DNS name with the resolver that `source` uses.
+
+        Return the source and the destination of the path to check, or a report of why the name does not resolve.
+        """
         src, _ = find_ends(report, source, str(EXTERNAL[4]))
         if src.is_host or not src.is_local:
             find_ends(report, source, name)  # raises an error that explains what is wrong with the name

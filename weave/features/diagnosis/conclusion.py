@@ -1,6 +1,7 @@
 """Reduce all results for a path to one verdict and its causes. No I/O.
 
-An answered probe outweighs any comparison of settings. A path works only if every served port works.
+An answered probe outweighs any problem that was inferred from settings. A path works only if every port that the
+destination serves works.
 """
 
 from collections.abc import Iterator, Sequence
@@ -101,7 +102,10 @@ def is_partly_open(path: PathReport) -> bool:
 
 
 def is_answered(packets: PacketsReport) -> bool:
-    """Return whether all probes of a flow were answered as expected. SCTP is probed only with ICMP."""
+    """Return whether the probes of a flow were answered, and their verdict is `ok`.
+
+    An SCTP flow never counts as answered, because it is probed only with ICMP.
+    """
     return bool(packets["Answered"]) and packets["Verdict"]["State"] == "ok" and not packets["Flow"].startswith("sctp")
 
 
@@ -183,7 +187,11 @@ def _causes(path: PathReport, *, is_proven: bool) -> Iterator[FindingReport]:
 
 
 def _most_likely(causes: Sequence[FindingReport]) -> FindingReport | None:
-    """Return the likeliest cause of loss: the first `BROKEN` finding, else a link or fixable `SUSPECTS` finding."""
+    """Return the finding that most likely explains packet loss, or None.
+
+    Prefer the first `BROKEN` finding. Otherwise return the first finding that is about a link, or that has a category
+    in `SUSPECTS` and a command that fixes the problem.
+    """
     return next((item for item in causes if item["State"] == BROKEN), None) or next(
         (item for item in causes if item["Subject"] == LINK or (item["Subject"] in SUSPECTS and item["Command"])), None)
 
