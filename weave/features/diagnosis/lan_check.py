@@ -65,7 +65,7 @@ class LanPaths:
         return await self._from_bridge([owner] if owner else [*sorted(hosts), report["Router"]["NickName"]], dst, flows)
 
     async def _from_bridge(self, hosts: Sequence[str], dst: End, flows: Sequence[Flow]) -> PathReport:
-        """Probe from the bridge of the first of `hosts` with a route to `dst`. Hosts may lack a route to a BGP VIP."""
+        """Probe `dst` from the bridge of one of `hosts`. Skip hosts with no route to `dst` (possible for a BGP VIP)."""
         for local in filter(None, (bridge_of(self._report(), host, dst) for host in hosts[:MAX_SENDERS])):
             path = await self._paths.check(local, dst, flows, flows)
             if all(item["Verdict"]["Step"] != NO_ROUTE for item in path["Packets"]):
@@ -77,7 +77,7 @@ class LanPaths:
 
     async def _explain(self, sender: End, client: End, dst: End, ingress: End, backends: Sequence[End],
                        flows: Sequence[Flow], path: PathReport) -> PathReport:
-        """Trace failed flows. Correct a flow's verdict if policy denies the real `client` or the probes' `sender`."""
+        """Trace failed flows. Change a flow's verdict if policy denies `client`, or denies only the prober `sender`."""
         is_named = not client.address.is_unspecified
         results = {item["Flow"]: item for item in path["Packets"]}
 

@@ -30,7 +30,7 @@ class LinkMeter:
         """Hosts that do not answer echo requests, although their links work."""
 
     async def measure(self, report: Report, *, is_initiator: bool) -> tuple[Report, Mapping[str, Quality]]:
-        """Return the quality of each link, together with the router's report at the time of the measurement."""
+        """Return the router's status report at the time of the measurement, and the quality of each link."""
         found = await self._measure(report, is_initiator=is_initiator)
         if any(item.is_flapping for item in found.values()):
             await trio.sleep(SETTLE_S)
@@ -89,7 +89,7 @@ async def measure_links(report: Report, *, is_initiator: bool) -> Mapping[str, Q
 
 
 def host_addresses(report: Report, *, is_initiator: bool) -> dict[IPAddress, str]:
-    """Map overlay IP to nickname for the reachable hosts in this host's subnets that it should probe. No I/O."""
+    """Map overlay IP to nickname for each host to probe. Only reachable hosts in the bridge's subnets qualify."""
     me = report["Router"]["Name"]
     near = [ip_interface(text).network for text in report["Bridge"]["Addresses"]]
     others = {peer["Name"]: peer["NickName"] or peer["Name"] for peer in report["Router"]["Peers"]

@@ -71,7 +71,7 @@ class Paths:
         self._report = report
 
     async def check(self, src: End, dst: End, flows: Sequence[Flow], served: Sequence[Flow]) -> PathReport:
-        """Probe `flows` between two endpoints, and trace the path. `served` are the flows that `dst` must answer."""
+        """Probe and trace `flows` from `src` to `dst`. `served` are the flows for which `dst` should have a server."""
         report = self._report()
 
         async def send(flow: Flow) -> tuple[list[PacketsReport], list[StepReport]]:
@@ -256,7 +256,7 @@ def _unserved(dst: End, flow: Flow) -> list[StepReport]:
 
 
 def _services(ports: Sequence[tuple[str, int]]) -> list[Flow]:
-    """Return the flows to probe. TCP is preferred, because a UDP server may ignore an empty datagram."""
+    """Return a flow to probe for each open port. Skip UDP if a TCP port is open: UDP servers may ignore probes."""
     found = [Flow(protocol, port, is_chosen=True) for protocol, port in ports]
     return ([flow for flow in found if flow.protocol == "tcp"] or found)[:MAX_SERVICES]
 

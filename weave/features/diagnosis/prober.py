@@ -59,7 +59,7 @@ class Captures:
         self._number = 0
 
     def places(self, end: End, *, is_first: bool) -> dict[str, str]:
-        """Return the interfaces of this host that a probe passes, in order, as a map from description to name."""
+        """Return the local interfaces that a probe passes, in order. Each key is a label, such as `tunnel DEVICE`."""
         port = self._reader.place_of(end)
         tunnels = {f"tunnel {device}": device for device in self._devices}
         return {**port, **tunnels} if is_first else {**tunnels, **port}
@@ -112,7 +112,7 @@ class Prober:
         self._captures = captures
 
     async def probe(self, report: Report, end: End, other: End, flow: Flow) -> tuple[PacketsReport, Quality]:
-        """Probe from a local endpoint. If an explicit ICMP probe is answered, also measure the path with a burst."""
+        """Send probes from a local endpoint. If the user chose ICMP and a reply arrives, also send a probe burst."""
         source = end.address if is_address(end.arg) and other.endpoint is not None else None
         places, watched = self._reader.place_of(end), None if other.is_local else other
         if other.endpoint is not None:
@@ -135,7 +135,7 @@ class Prober:
             return packets, (await burst.measure())[other.address]
 
     async def _bypasses_bridge(self, end: End, other: End) -> bool:
-        """Return whether packets to `other`, which is not a container or weave host, might skip `end`'s bridge port."""
+        """Return whether packets from `end` to a service or external address `other` might skip `end`'s bridge port."""
         if other.server is not None:
             return end.address in other.server.backends
         route = await self._reader.inside(end, partial(kernel.route, other.address))
@@ -143,7 +143,7 @@ class Prober:
 
     async def probe_from_lan(self, report: Report, other: End, ingress: End,
                              flow: Flow) -> tuple[PacketsReport, IPAddress] | None:
-        """Probe as an external client. Return the result and the source address; None if this host has no route.
+        """Probe as an external client. Return the result and the source address; None if no route is suitable.
 
         If `ingress` is an endpoint (a container, or the bridge of the VIP's owner), its host also counts the probes.
         """
@@ -190,7 +190,7 @@ class Prober:
         return outcomes, [*here, *far], mtu
 
     async def _start_capture(self, other: End, probe: ProbePacket) -> tuple[int | None, int]:
-        """Ask `other`'s router to count probes. Return the capture id and `other`'s bridge port MTU, or None and 0."""
+        """Ask `other`'s router to count probes. Return (capture id, `other`'s bridge port MTU); (None, 0) on error."""
         if other.endpoint is None or not (
                 other.is_local or self._mesh.core.is_reachable(PeerName(other.endpoint["Peer"]))):
             return None, 0

@@ -54,7 +54,7 @@ async def probe_findings(report: Report, servers: Sequence[VirtualServer], check
 
 
 def first_fault(found: CheckReport, what: str) -> list[FindingReport]:
-    """Return a path's first fault. Skip policy denials, and VIPs without an owner, which routers already report."""
+    """Return a path's first fault, skipping policy denials. Skip VIPs without an owner too: routers report them."""
     is_complete = all(item["Subject"] != "router" for item in found["Findings"])  # a silent router may hide a denial
     return [finding(BROKEN if is_complete else WARNING, item["Subject"], item["Host"],
                     f"{what} does not work: {item['Cause']}", item["Remedy"], item["Command"], seen=item["Seen"])
@@ -63,7 +63,7 @@ def first_fault(found: CheckReport, what: str) -> list[FindingReport]:
 
 
 async def _answers(bridge: End | None, gateway: End, check: Check) -> bool:
-    """Return whether the default gateway answers this host's ping. If not, a container's lost ping proves no fault."""
+    """Return whether the default gateway answers this host's ping. If not, pings from containers prove nothing."""
     if bridge is None or gateway.address.is_link_local or gateway.address in EXTERNAL.values():
         return False
     return any(item["Answered"] for item in (await check(bridge, gateway, QUICK_PING))["Paths"][0]["Packets"])

@@ -67,7 +67,7 @@ class DockerNames:
         self.networks.on_changed.append(self._find_networks)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Answer queries of the containers that were attached before the router started, until cancelled."""
+        """Answer the DNS queries of the containers that were attached before the router started, until cancelled."""
         async with trio.open_nursery() as nursery:
             for row in self._attached():
                 if row.netns is not None and row.netns.exists():

@@ -10,7 +10,8 @@ with no subnets, so that hosts detect when they disagree on whether it has a ded
 A network with the option `scope=host` is published as `NAME@PEER`, so that it merges with no other network.
 
 key    the Docker id of the network; `podman/NAME` for a Podman network; `fixed` for the host's static IPs
-value  map {"n": name, "s": subnets, "f": static IPs, "c": [Compose service, digest] pairs}; unknown keys are ignored
+value  map {"n": name, "s": subnets, "f": static IPs, "c": [Compose service, digest of its configuration] pairs};
+       unknown keys are ignored
 """
 
 import logging

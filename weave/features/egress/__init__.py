@@ -1,1 +1,1 @@
-"""Egress IPs: SNAT the outbound traffic of selected containers to a VIP, on whichever host they run."""
+"""Egress IPs: SNAT the outbound traffic of selected containers to a VIP. The containers may run on any host."""

@@ -216,7 +216,10 @@ class Egress:
             self._tables.trigger()
 
     async def shut_down(self) -> None:
-        """Before shutdown, wait until other hosts own the egress IPs of local containers, and route via those hosts."""
+        """Switch the outbound traffic of local containers to the new owners of their egress IPs, before shutdown.
+
+        Wait up to `HANDOVER_TIMEOUT_S` for other hosts to take over those IPs.
+        """
         used = {client.egress_ip for client in self._clients() if client.endpoint.peer == self._me and client.egress_ip}
         if not used:
             return

@@ -1,7 +1,8 @@
 """The wire format of egress rules in the gossip channel `egress`. Unknown map keys are skipped.
 
 key    the egress IP, 4 or 16 bytes
-value  map {"v": version, "f": selectors, "hp", "hx": preferred, excluded owners}, or {"v": version} for a tombstone
+value  map {"v": version, "f": selectors, "hp": hosts preferred as owner, "hx": hosts excluded as owner},
+       or {"v": version} for a tombstone
 """
 
 from weave.addresses import IPAddress

@@ -52,7 +52,8 @@ class ClusterSetIps:
     async def reconcile(self, needed: Collection[str], *, may_release: bool) -> None:
         """Allocate a ClusterSet IP for each service in `needed`, and release the IPs of other services.
 
-        Without `may_release`, keep unused IPs up to `MAX_SERVICES`: unreachable hosts may still export their services.
+        Without `may_release`, unused IPs are kept, because unreachable hosts may still export their services. They are
+        released anyway if more than `MAX_SERVICES` services would have an IP.
         """
         now = trio.current_time()
         self._unused_since = {key: self._unused_since.get(key, now) for key in self._addresses if key not in needed}
@@ -72,7 +73,7 @@ class ClusterSetIps:
                 await self.replica.put(key, tuple(addresses))
 
     async def withdraw(self) -> None:
-        """Withdraw and release the IPs that this host has allocated, because its router has no cluster name."""
+        """Withdraw and release the ClusterSet IPs that this host allocated. Used if the router has no cluster name."""
         for key in self.values.published_by(self._me):
             self.replica.publish(key, None)
         await self._release_unused()
@@ -89,7 +90,10 @@ class ClusterSetIps:
                         await self._addressing.release(ident, address.ip)
 
     def _changed(self, keys: Sequence[str]) -> None:
-        """Reserve changed ClusterSet IPs in local IPAM, so that it cannot reuse them if it acquires their range."""
+        """Update the IPAM reservations after the ClusterSet IPs of the services in `keys` have changed.
+
+        The reservations keep this host from allocating a ClusterSet IP again if it acquires the IP's range.
+        """
         changed: list[IPAddress] = []
         for key in keys:
             old, new = self._addresses.pop(key, ()), self.values.get(key) or ()

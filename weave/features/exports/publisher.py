@@ -37,7 +37,10 @@ class Publisher:
 
     def __init__(self, table: GossipTable[str, Export], store: Store, cluster: str, subnets: Sequence[IPNetwork],
                  services: LocalServices, attached: Callable[[], Collection[IPAddress]]) -> None:
-        """Only backends in `subnets`, the default subnets, are exported. `attached` returns the local container IPs."""
+        """Create the publisher of this host's exports.
+
+        Only backends in `subnets` (weave's default subnets) are exported. `attached` returns the local container IPs.
+        """
         self.reconciler = Reconciler("service-exports", self._publish, debounce_s=DEBOUNCE_S,
                                      impact="cannot export services to other clusters")
         self.refused: dict[str, str] = {}
@@ -62,7 +65,8 @@ class Publisher:
     async def update(self, data: bytes) -> Mapping[str, object]:
         """Apply a message from `weave-kube agent` that lists changed and removed exports (see `weave.kube.delta`).
 
-        Return whether a full sync has arrived since the router started (`complete`), and the `refused` exports.
+        Return the response for the agent. Its key `complete` is true if a full sync has arrived since the router
+        started. Its key `refused` maps each refused export to the reason.
         """
         message = decode(data)
         documents = {item.text("service"): item.values for item in message.objects("changed", api.MAX_SERVICES)}
@@ -125,7 +129,10 @@ class Publisher:
 
 
 def _read(key: str, document: Mapping[str, object], count: int) -> Export:
-    """Validate an export from `weave-kube agent`. Refuse it if the `count` of other exports is at the limit."""
+    """Validate an export from `weave-kube agent`; raise `WireError` if it is invalid or exceeds a limit.
+
+    `count` is the number of other exports.
+    """
     if not is_kubernetes(check_key(key)):
         raise WireError("the name should be NAMESPACE/NAME")
     if count >= api.MAX_SERVICES:

@@ -29,7 +29,10 @@ def check_support(netfilter: Netlink) -> None:
 
 
 def relax(netfilter: Netlink, flows: Sequence[Flow]) -> None:
-    """Disable conntrack's window check for these TCP flows; clear its highest-ACK and unacknowledged-data flags."""
+    """Disable conntrack's TCP window check for these flows.
+
+    Also clear the "highest ACK" and "unacknowledged data" flags of their conntrack entries.
+    """
     _update(netfilter, [conntrack.relax_tcp(flow.five_tuple) for flow in flows if flow.protocol == TCP])
 
 

@@ -39,9 +39,9 @@ class FlowHistory:
         self.flows = {pair_key(flow.client, flow.server, flow.protocol, flow.port): flow for flow in flows}
 
     def update(self, counted: Iterable[CountedFlow], beyond: float, offset: float) -> None:
-        """Add a flow to the history if it was last active later than `beyond`, a monotonic time.
+        """Add the flows in `counted` to the history, if they were active after the monotonic time `beyond`.
 
-        Adding `offset` to a monotonic time gives the Unix time.
+        `offset` is the Unix time minus the monotonic time.
         """
         for flow in counted:
             if flow.last > beyond:

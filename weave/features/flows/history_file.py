@@ -62,7 +62,10 @@ class HistoryFile:
         self._merged_at = now
 
     def reports(self, since_s: float, counted: Sequence[FlowReport]) -> list[FlowReport]:
-        """Return the history's flows of the last `since_s` seconds, except the flows that `counted` already lists."""
+        """Return the history's flows of the last `since_s` seconds.
+
+        Omit the flows in `counted`, which are already reported from the kernel's counters.
+        """
         return list(self._history.reports(time.time(), since_s, self._nickname, counted))
 
     def save(self) -> None:

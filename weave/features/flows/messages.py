@@ -7,7 +7,7 @@
               "r": HTTP requests [[policies, how many were allowed, how many refused], ...]
               "n": how many flows were left out; "w": why flows are missing, or empty
 
-Clients and servers are numbers of rows in "e". Unknown keys are skipped.
+In a flow, the client and the server are indexes into the list "e". Unknown keys are skipped.
 """
 
 from collections.abc import Mapping, Sequence

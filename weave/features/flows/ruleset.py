@@ -117,7 +117,10 @@ def write_key(client: bytes, server: bytes, protocol: int, port: int) -> bytes:
 
 
 def idle_elements(totals: Totals, before: Totals) -> dict[str, list[bytes]]:
-    """Return the elements to evict from each nearly full nftables set: those whose counter has not changed."""
+    """Return the elements to evict from each nearly full nftables set.
+
+    An element is evicted if its counter is the same as in the previous poll, `before`.
+    """
     return {name: [key for key, total in counted.items() if before.get(name, {}).get(key) == total]
             for name, counted in totals.items() if len(counted) > HIGH_WATER}
 

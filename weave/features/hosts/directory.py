@@ -88,7 +88,11 @@ class HostDirectory:
         return rows
 
     def with_targets(self, targets: Iterable[str]) -> Mapping[str, Host]:
-        """Return the hosts by peer name. Until a second host is known, also list each IP in `targets` as a host."""
+        """Return the known hosts by peer name.
+
+        `targets` are the addresses that this router tries to connect to. Until a second host is known, each IP in
+        `targets` is also listed as a host.
+        """
         found: dict[str, Host] = {str(name): host for name, host in self.hosts.items()}
         if len(found) > 1:
             return found

@@ -31,7 +31,7 @@ def container_findings(host: str, containers: Iterable[ContainerFacts], owners: 
 
 
 def owners_of(report: Report) -> dict[str, str]:
-    """Map each assigned address to its container. The keys are strings, because parsing thousands is slow."""
+    """Map each assigned IP to its container. The IPs stay strings, because parsing thousands of IPs is slow."""
     records = [] if report["DNS"] is None else report["DNS"]["Entries"]
     names = {row["ContainerID"]: row["Hostname"].partition(".")[0] for row in reversed(records)}
     return {text.partition("/")[0]: f"{display_name(row['ContainerID'], names)} on {row['NickName']}"
@@ -92,7 +92,7 @@ def _interface(host: str, item: ContainerFacts, mtu: int, *, is_guarded: bool) -
 
 
 def _unassigned(host: str, item: ContainerFacts, address: IPInterface, owner: str) -> FindingReport:
-    """Return the finding about an address that is not assigned to the container, but perhaps to `owner`."""
+    """Return the finding for a container that uses an address not assigned to it. `owner` is the assignee, if any."""
     subnet = next((assigned.network for assigned in item.addresses if address.ip in assigned.network), None)
     if item.inside.is_temporary and address.version == 6 and subnet is not None:
         return finding(BROKEN, "container", host, f"{item.title} sends from the temporary (privacy) IPv6 address "

@@ -179,7 +179,10 @@ def underlay_addresses(report: Report) -> dict[IPAddress, str]:
 
 def route_to_host(remote: IPAddress, route: RouteLookup, name: str, on_link: str,
                   bridge: str) -> Iterator[FindingReport]:
-    """Yield a finding if the route to another host is missing, or bypasses the interface `on_link`."""
+    """Yield a finding if the route to another host is missing, or uses the weave bridge or the wrong interface.
+
+    `on_link` is the interface on which the other host is on-link, if any.
+    """
     host = f"{name} at {remote}" if name else f"{remote}"
     is_local = route.device == "lo" and route.table == LOCAL_TABLE
     if not route.device:

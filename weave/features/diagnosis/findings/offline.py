@@ -59,7 +59,7 @@ def router_finding(host: str, found: ProcessFacts | None, socket: str, use: Proc
 
 
 def kernel_finding(host: str, facts: HostFacts) -> FindingReport:
-    """Return the finding that reports how many containers the kernel still forwards for while the router is down."""
+    """Return a warning that the router is down, with the number of containers whose traffic is still forwarded."""
     containers = sum(name.startswith("vethwe") for name in facts.network.ports)
     if not facts.network.ports:
         return finding(WARNING, "bridge", host,

@@ -75,7 +75,10 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
 
 
 def lan_fault(packets: PacketsReport, address: IPAddress, owner: str, *, is_overlay: bool) -> StepReport | None:
-    """Diagnose LAN probes that missed `address`; None if no cause is found. `owner` is its host if it is a VIP."""
+    """Return a trace step that explains why LAN probes did not reach `address`; None if no cause is found.
+
+    If `address` is a VIP, `owner` is the host that owns the VIP.
+    """
     (near, *far), flow = packets["Hops"], packets["Flow"]
     if any(hop["There"] for hop in far) or packets["Verdict"]["State"] == WARNING:
         return None

@@ -32,7 +32,7 @@ class Defect:
 
 
 def defects(found: Quality, ends: str) -> Iterator[Defect]:
-    """Yield the problems of the path between `ends`, such as "h1 and h2". Yield nothing if no probe was answered."""
+    """Yield a path's problems, or nothing if no probe was answered. `ends` is its name, such as "h1 and h2"."""
     if not found.is_alive:
         return
     lost = found.small - found.small_replies

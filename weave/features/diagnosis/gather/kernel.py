@@ -81,7 +81,7 @@ def device_mtus() -> Mapping[str, int]:
 
 def host_network(bridge: str, source: IPAddress | None = None, underlay: IPAddress | None = None,
                  external: IPAddress | None = None, *, reads_rules: bool = True) -> HostNetwork:
-    """Read the host's firewall, sysctls and bridge ports, and its routes to a peer (`underlay`) and to `external`."""
+    """Read the host's firewall, sysctls and bridge ports, and its routes to a peer's IP and to an external IP."""
     with Netlink() as netlink:
         links = list_links(netlink)
         index = next((link.index for link in links if link.name == bridge), 0)

@@ -89,7 +89,7 @@ def find_ends(report: Report, source: str, destination: str) -> tuple[End, End]:
 
 def find_pairs(report: Report, source: str, destination: str,
                servers: Sequence[VirtualServer]) -> list[tuple[End, End]]:
-    """Return the address pairs that a client would use. For an external client, the source's `endpoint` is None."""
+    """Return the (source, destination) endpoint pairs to check. An external source has no `endpoint` (None)."""
     given = [at_address(report, parse_address(source))] if is_address(source) else []
     is_outside = is_external(report, given[0]) if given else source == LAN and not is_known(report, LAN)
     senders = given or [End(LAN, ip_address(text), None) for text in ("0.0.0.0", "::")]  # noqa: S104 - not bound
@@ -116,7 +116,7 @@ def _senders(report: Report, source: str) -> list[End]:
 
 
 def _pairs(senders: Sequence[End], receivers: Sequence[End]) -> list[tuple[End, End]]:
-    """Return one pair for each receiver and address family. If any pair is in one subnet, return only such pairs."""
+    """Choose a sender for each receiver and address family. If some pairs share a subnet, return only those pairs."""
     pairs = [(src, dst) for src in senders for dst in receivers
              if src.address.version == dst.address.version and src.address != dst.address]
     if not pairs:
@@ -166,7 +166,7 @@ def names_container(arg: str, container: ContainerRef) -> bool:
 
 
 def bridge_of(report: Report, host: str, near: End) -> End | None:
-    """Return a host's bridge address in the address family of `near`, if possible in the same subnet."""
+    """Return a host's bridge address with the IP version of the endpoint `near`, preferably in `near`'s subnet."""
     found = [(near.address not in address.network, End(host, address.ip, row)) for row in report["Endpoints"]
              if row["ContainerID"] == EXPOSE_IDENT and row["NickName"] == host
              for address in map(ip_interface, row["Addresses"]) if address.version == near.address.version]

@@ -176,7 +176,7 @@ class Sandboxes:
 def policy_labels(labels: Mapping[str, str]) -> dict[str, str]:
     """Return the container labels that network policies can select on. Omit the labels that Docker's tools add.
 
-    The value of the service label is reduced to the service name.
+    Of the label `weave.service`, only the first word (the service name) is kept.
     """
     name = labels.get(SERVICE_LABEL, "").partition(" ")[0]
     labels = {**labels, SERVICE_LABEL: name} if name else labels
