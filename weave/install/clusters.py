@@ -39,9 +39,10 @@ class JoinRequest:
 
 
 def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, report: Report | None) -> JoinRequest:
-    """Build the request to join a network from the command's arguments and the running router's report.
+    """Build the request to join a network from the command's arguments and the local router's status report.
 
-    Raise `LocalError` if the arguments are invalid, incomplete, or contradict the report.
+    `report` is None if the router is not running. Raise `LocalError` if the arguments are invalid, incomplete, or
+    contradict the report.
     """
     given = None if ranges is None else parse_settings([f"--ipalloc-range={ranges}"], {}).ipalloc_range
     local = next(iter(report.get("Clusters", ())), None) if report is not None else None

@@ -55,7 +55,7 @@ def installed_package() -> Package:
 
 def install(package: Package, root: Path, peers: Sequence[str], network: "JoinSettings | None" = None, *,
             keep_peers: bool = True) -> Iterator[str]:
-    """Install the service's files under the directory `root`; yield a status line for each file.
+    """Install the files of weave's systemd service under the directory `root`; yield a status line for each file.
 
     `network` has the settings of the network that the host joins. If `peers` are given without `network`, no password
     is generated, because it would not match the peers' password. If `keep_peers` is false, `peers` replace the

@@ -42,8 +42,8 @@ def fetch_settings(host: str, token: str, features: Mapping[str, Plain] | None =
                    check: Check | None = None) -> JoinSettings:
     """Fetch the mesh's settings from the inviting router at `host`; raise `LocalError` if the request fails.
 
-    If the local host was in the mesh before, its address is removed from the returned peers. `features` are sent in the
-    handshake's hello message. The callback `check` can reject the inviting router before the token is used.
+    If the local host was in the mesh before, the returned peers omit the local host's address. `features` are sent in
+    the handshake's hello message. The callback `check` can reject the inviting router before the token is used.
     """
     return trio.run(_fetch, host, token, features, check)
 

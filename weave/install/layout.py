@@ -1,6 +1,6 @@
 """Define the paths and contents of the files that `weave install` creates. No I/O; the module `files` does the I/O.
 
-    /etc/weave/weave.env, password      owned by the operator: changed only to add peers or to join
+    /etc/weave/weave.env, password      owned by the operator: changed only to add peers or to join a network
     /etc/systemd/system/weave*.service  owned by weave: rewritten after each upgrade
     /usr/local/bin/weave                a symlink into the package, like the man pages and shell completions
     /usr/local/lib/netavark/weave       owned by weave: runs the package's plugin for Podman

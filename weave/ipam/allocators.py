@@ -48,7 +48,10 @@ class Allocators:
     # --- requests ------------------------------------------------------------------------------------------------
 
     async def allocate(self, ident: str, subnet: IPNetwork | None = None) -> IPInterface:
-        """Allocate an address for `ident` in `subnet` (None: the first allocator's default); may block forever."""
+        """Allocate an address for `ident` in `subnet`. The call may block forever.
+
+        Without `subnet`, the address comes from the default subnet of the first allocator.
+        """
         return await self.reserve(ident, subnet).settled()
 
     def reserve(self, ident: str, subnet: IPNetwork | None = None) -> Reservation:

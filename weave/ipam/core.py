@@ -213,7 +213,10 @@ class IpamCore(IpamStatus):
         return self._attempt(request, lambda: self._take_over(request, peer), now)
 
     def hand_over(self, request: int, now: float) -> list[Effect]:
-        """Hand all local address space over to another peer before leaving; the result is the number of addresses."""
+        """Hand this peer's address ranges over to a successor before this peer leaves the network.
+
+        The answer to `request` is the number of addresses that were handed over.
+        """
         if self._member is None:
             self._outbox.answer(request, 0)
         else:

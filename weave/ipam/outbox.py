@@ -38,7 +38,10 @@ class PendingEffects:
         self._effects.append(Publish(key, value))
 
     def receive(self, key: bytes, value: bytes | None) -> None:
-        """Record an existing gossip entry of this peer, possibly published by a previous router process."""
+        """Note that this peer has already published a gossip entry, possibly from a previous router process.
+
+        A `value` of None means that the entry has been withdrawn.
+        """
         if value is None:
             self.published.pop(key, None)
         else:

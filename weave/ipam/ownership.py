@@ -72,7 +72,7 @@ class Ownership:
         self._outbox.persist([self._rows.unused(address) for address in found])
 
     def receive(self, publisher: PeerName, block: Block, range_: Range | None) -> None:
-        """Record that a peer gossips the ring record of an address block. Only `merge` changes the ring itself."""
+        """Note that `publisher` gossips who owns an address block. Only `merge` changes the IPAM ring itself."""
         if range_ is not None and range_.owner == publisher:
             self._copies[block] = range_
         self._publish(block)
@@ -112,7 +112,7 @@ class Ownership:
             self.space.own(local)
 
     def _publish(self, block: Block) -> None:
-        """Gossip a block's ring record if this peer owns the block or is still transferring it; else withdraw it."""
+        """Gossip who owns an address block while this peer owns or transfers the block; else withdraw the entry."""
         held = self.ring.get(block)
         is_due = held is not None and held.version > 0 and (
             held.owner == self._me or (held.writer == self._me and not self.is_published_by_owner(held)))

@@ -1,7 +1,7 @@
 """The CNI plugin `weave-net`: it creates the weave interface, then the pod's secondary interfaces.
 
-The runtime sees only the first interface. The secondary interfaces are deleted with it, using the records stored at
-ADD.
+The runtime sees only the first interface. CNI ADD stores a record of each secondary interface, so that CNI DEL can
+delete them along with the first interface.
 """
 
 import json

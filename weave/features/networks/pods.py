@@ -5,7 +5,8 @@ agent has not reported does not start, because an annotation may give it an egre
 The selections are stored, so a reported pod can restart while the agent or the API server is down. A static pod starts
 even if it is unreported, because the API server itself may be a static pod.
 
-A router with a `--cluster-name` also stores the labels of the pods and of their namespaces, for joined clusters.
+A router with a `--cluster-name` also stores the labels of the pods and of their namespaces, to share them with joined
+clusters.
 """
 
 import json
@@ -81,7 +82,10 @@ class PodInterfaces:
         self._on_labels_changed = on_changed
 
     def labels_of(self, endpoint_labels: Labels) -> PodLabels:
-        """Return the labels of an endpoint's pod. The UID must match, because a pod's name can be reused."""
+        """Return the labels of an endpoint's pod.
+
+        A pod's name can be reused, so the result is `UNKNOWN_LABELS` unless the stored pod has the endpoint's pod UID.
+        """
         uid, labels = self._labels.get("/".join(pod_of(endpoint_labels) or ()), ("", UNKNOWN_LABELS))
         return labels if uid == endpoint_labels.get(POD_UID) else UNKNOWN_LABELS
 
@@ -100,8 +104,8 @@ class PodInterfaces:
     async def update(self, data: bytes) -> bool:
         """Apply an update from the Kubernetes agent. Return whether a full sync has completed since the router started.
 
-        Its keys are `changed` (pods), `gone` (names of deleted pods) and `used` (true if the agent reports every pod).
-        A full sync is one or more updates; the first has `begins` and the last has `ends`.
+        The update's keys are `changed` (pods), `gone` (names of deleted pods) and `used` (true if the agent reports
+        every pod). A full sync is one or more updates; the first has `begins` and the last has `ends`.
         """
         top = decode(data)
         if top.flag("begins"):

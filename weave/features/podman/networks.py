@@ -1,6 +1,6 @@
-"""Publish the Podman networks that this host's containers use, for `weave networks` and for network isolation.
+"""Gossip the Podman networks that this host's containers use, for `weave networks` and for network isolation.
 
-netavark does not notify a plugin when a network is removed, so a network is published only while it has a container.
+netavark does not notify a plugin when a network is removed, so a network is gossiped only while it has a container.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

@@ -78,7 +78,10 @@ class Revocations:
 
     @property
     def part(self) -> Part:
-        """Return the tasks that the router runs for this feature. They must start after the links and the sleeve."""
+        """Return the router's background tasks for revocation.
+
+        The router must start them after the tasks of the control connections and of the sleeve tunnel.
+        """
         return Part(name="revocation", tasks=(self._reconciler.run, self._merger.run),
                     refused=lambda: self._gate.refused,
                     peers_changed=self._publish_hidden_peer if len(self._meshes) > 1 else None)
@@ -141,7 +144,10 @@ class Revocations:
         return {**report, "Unconfirmed": [host for host in report["Remaining"] if host["Name"] not in confirmed]}
 
     def _remaining(self, peers: Collection[PeerName], keep: Collection[PeerName] | None) -> frozenset[PeerName]:
-        """Return the peers that receive the new password; raise `Conflict` if the revocation is impossible."""
+        """Return the peers that stay in the network if `peers` are revoked, and so receive the new password.
+
+        Raise `Conflict` if the revocation is impossible.
+        """
         if self._me in peers:
             raise Conflict("a host cannot revoke itself; run `weave revoke` on a host that stays in the network")
         views = self._views()
@@ -160,7 +166,7 @@ class Revocations:
         return remaining
 
     def _publish_hidden_peer(self, _reachable: frozenset[PeerName]) -> None:
-        """Publish the name of one reachable host of this cluster that does not run the inter-cluster mesh, if any.
+        """If a reachable host in this cluster does not run the inter-cluster mesh, publish the name of one such host.
 
         Other clusters cannot see that host, so a revocation in another cluster would lock the host out by mistake.
         """
@@ -197,7 +203,7 @@ class Revocations:
     def _adopted(self) -> None:
         """Pass the new keys to the tunnels after a revocation, and schedule the removal of tunnels to revoked hosts.
 
-        Even a router that started with the new password may have such tunnels.
+        Even a router that started with the new password may have tunnels to revoked hosts.
         """
         self._tunnels.set_psks(self._gate.keyring.psks)
         self._has_stale_tunnels = True

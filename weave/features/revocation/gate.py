@@ -67,7 +67,10 @@ class RevocationGate(Gate):
         return self._psks if record is None else (*self.keyring.psks, *record.retired)
 
     def hello_features(self) -> Mapping[str, Plain]:
-        """Return the hello field with the latest revocation's password ID, by which a dialling peer selects its key."""
+        """Return the password ID as a field of the handshake's hello message; empty before the first revocation.
+
+        A dialling peer uses the ID to select its pre-shared key.
+        """
         return {} if self.keyring.record is None else {PASSWORD_ID: self.keyring.password_id}
 
     def select_psk(self, responder: Hello, /) -> bytes:
@@ -77,7 +80,11 @@ class RevocationGate(Gate):
         return self.keyring.select_psk(responder.identity.encode(), responder.features.get(PASSWORD_ID))
 
     def refusal(self, remote: Hello, psk: bytes, /) -> Reason | None:
-        """Return the reason to refuse a peer, if any: it is revoked, or it is a non-member that uses a retired key."""
+        """Return the reason to refuse a peer's connection, or None.
+
+        A peer is refused if it is revoked, or if it uses a retired key and the revocation record does not list it as a
+        member.
+        """
         return self.keyring.refusal(remote.identity.name, remote.identity.encode(), psk)
 
     def opened(self, link: Link, established: Established, /) -> None:
@@ -132,9 +139,10 @@ class RevocationGate(Gate):
         return any(neighbour.concurrent is not None for neighbour in self._neighbours.values())
 
     def merge_concurrent(self, secret: Secret) -> None:
-        """Merge one concurrent revocation record into the local record, with `secret` as the new password.
+        """Merge one concurrent revocation record from a neighbour into the local record.
 
-        Skip the received record if the local record has come to include it in the meantime.
+        `secret` becomes the new password. The neighbour's record is discarded if it is no longer concurrent with the
+        local record.
         """
         waiting = [neighbour for neighbour in self._neighbours.values() if neighbour.concurrent is not None]
         if not waiting:
@@ -168,7 +176,10 @@ class RevocationGate(Gate):
             neighbour.psk = record.secret.psk
 
     def _send_record(self, links: Sequence[Link]) -> None:
-        """Send the active revocation record on these connections, except to peers that must not learn its password."""
+        """Send the active revocation record to the neighbours on `links`.
+
+        The record contains the network's new password, so neighbours that the keyring refuses are skipped.
+        """
         record = self.keyring.active
         if record is None:
             return

@@ -35,7 +35,10 @@ class Secret:
 
     @property
     def id(self) -> bytes:
-        """Return a hash that identifies the password. Publish the hash only for a generated, unguessable password."""
+        """Return a hash that identifies this password.
+
+        Callers may publish the hash only if the password was generated, and so cannot be guessed.
+        """
         return hashlib.sha256(b"weave password id\0" + self.psk).digest()[:ID_BYTES]
 
 
@@ -88,7 +91,10 @@ class Order(Enum):
 
 
 def compare(received: Record, local: Record) -> Order:
-    """Order two revocation records. Between two merges of the same revocations, the lower password ID wins."""
+    """Return whether the `received` revocation record is newer than `local`, not newer, or concurrent.
+
+    If both records contain the same revocations, the record with the lower password ID counts as newer.
+    """
     if received.ids.isdisjoint(local.ids) and (local.retired[0] not in received.retired
                                                or received.secret.psk in local.retired):
         return Order.NOT_NEWER  # an outdated record, or the record of another network that is being joined
@@ -112,7 +118,10 @@ def merge(local: Record, received: Record, secret: Secret) -> Record:
 
 
 def retire(keys: Iterable[bytes], secret: Secret) -> tuple[bytes, ...]:
-    """Return the pre-shared keys to retire: the first `MAX_RETIRED` distinct `keys`, except the key of `secret`."""
+    """Return the pre-shared keys that a revocation retires: the first `MAX_RETIRED` distinct `keys`.
+
+    The key of the new password, `secret`, is never retired.
+    """
     return tuple(key for key in dict.fromkeys(keys) if key != secret.psk)[:MAX_RETIRED]
 
 

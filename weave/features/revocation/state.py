@@ -4,8 +4,8 @@ The revocation record lists retired passwords and one new password, which replac
 restart with the old password file. A configured password that is not retired is used unchanged. If the record's
 password is not in use, the record is *inactive*: it is not sent, and it refuses no peer.
 
-Invariant: the key of a retired password admits only the record's members, which the handshake authenticates by their
-identity keys.
+Invariant: the key of a retired password admits only the peers that the revocation record lists as members. The
+handshake authenticates these peers by their identity keys.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -76,7 +76,11 @@ class Keyring:
         return self.psks[0]
 
     def order(self, received: Record) -> Order:
-        """Compare a received revocation record with the local one, which loses if its password is not in use."""
+        """Return whether a received revocation record is newer than the local record, not newer, or concurrent.
+
+        A record with this router's current password is never newer. Any other record is newer if this router does not
+        use the local record's password.
+        """
         if received.secret.id == self.password_id:
             return Order.NOT_NEWER
         record = self.active

@@ -216,7 +216,7 @@ class Services:
                 for name, service in self._state.subset(self._published).items()}
 
     def set_imported(self, name: str, pools: Pools) -> None:
-        """Set the backend pools of a service that is imported from joined clusters. No pools remove the service."""
+        """Set the backend pools of a service imported from joined clusters. If `pools` is empty, remove the service."""
         if pools != self._state.imported.pop(name, {}):
             self._changed.add(name)
             self._sync.trigger()

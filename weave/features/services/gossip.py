@@ -2,9 +2,12 @@
 
 `services`   key    the name of the service
              value  map {"v": version, "a": service IPs with prefix length, "p": ports such as `80:8080/tcp`,
-                    "m": backend selector, "c": health check, "s": sticky, "n": near,
-                    "o": allocated external IPs, "w": requested external IPs, "hp", "hx": preferred, excluded owners,
-                    "r": all ports, if one is a range, "k": [health check, Host header, interval, timeout]}
+                    "m": backend selector, "c": health check, "s": session affinity,
+                    "n": whether clients prefer the backends on their own host,
+                    "o": allocated external IPs, "w": requested external IPs,
+                    "hp": preferred VIP owners, "hx": excluded VIP owners,
+                    "r": the full port list, present only if it contains a port range,
+                    "k": [health check, Host header, interval, timeout]}
                     or {"v": version} for a tombstone
 `backends`   key    the name of the service
              value  map {"b": [[address, state, reason], ...] for the backends on the publishing host,

@@ -1,7 +1,7 @@
 """Select this host's backends of each service, and run their health checks.
 
 A backend is gossiped only after its first health check. So after a router restart, the other hosts keep using the
-previous report, and no healthy backend drops out in the meantime.
+backends that this host gossiped before, and no healthy backend drops out in the meantime.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence

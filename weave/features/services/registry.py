@@ -84,7 +84,10 @@ class Registry:
             await self._release_unused()
 
     async def collect_garbage(self) -> None:
-        """Compact the service definitions, resolve conflicts between identical labels, and release unused IPs."""
+        """Compact the service definitions, and release the service IPs that are no longer used.
+
+        Also resolve conflicts between definitions that were created from identical container labels.
+        """
         async with self._lock:
             await self._replica.compact()
             for name in self._state.harmless_conflicts(self._me):

@@ -37,9 +37,10 @@ class StaleConnections:
         return self._with_last_owner(owners) == self._owners
 
     async def update(self, owners: Owners) -> None:
-        """Remember this host's conntrack entries for each VIP that has moved to another host.
+        """Delete stale conntrack entries after VIPs have changed their owners.
 
-        The entries become outdated, so they are deleted from conntrack when the VIP changes its owner again.
+        When a VIP moves to another host, this host notes its own conntrack entries for the VIP. It deletes those
+        entries when the VIP moves again, because they are stale by then.
         """
         before, self._owners = self._owners, self._with_last_owner(owners)
         moved = {address for address, owner in self._owners.items() if owner != before.get(address)}

@@ -79,7 +79,7 @@ class DnatController:
                            self._conntrack.run), channels={ENDPOINTS: self._endpoints_changed})
 
     def expect(self, source: str) -> None:
-        """Delay updates of the DNAT tables after a router restart until the feature `source` calls `set_ready`."""
+        """Keep the previous router process's DNAT tables unchanged until the feature `source` calls `set_ready`."""
         self._pending_sources.add(source)
 
     def set_ready(self, source: str) -> None:

@@ -1,7 +1,8 @@
 """`weave drain`: take this host out of service for maintenance, until `weave drain --undo`.
 
 A drained host owns no VIP, advertises no BGP route, and its backends get no new connections. Its containers keep
-running. The setting is stored, so the host stays drained across a reboot, and gossiped, so every host can show it.
+running. The setting is stored, so the host stays drained across a reboot. It is also gossiped, so every host can show
+it.
 """
 
 import logging

@@ -18,7 +18,10 @@ from weave.net import Endpoint
 
 
 class Vips:
-    """Owns the controllers of this feature. Services and egress request their VIPs from `controller`."""
+    """Owns the controllers for the VIP election, DNAT, host drain and Kubernetes LoadBalancer services.
+
+    The features for services and egress IPs request their VIPs from the attribute `controller`.
+    """
 
     def __init__(self, settings: Settings, mesh: MeshService, me: PeerName, store: Store,
                  exposure: HostExposure, synced: Synced, endpoints: Callable[[], Iterable[Endpoint]]) -> None:

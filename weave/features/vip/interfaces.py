@@ -1,7 +1,8 @@
 """Answer ARP and NDP for the VIPs that this host owns, announce them, and probe for address conflicts.
 
-`lan` describes the kernel state of a VIP. The kernel answers ordinary ARP requests. The router answers the rest: DAD
-queries, which proxy ARP ignores; neighbour solicitations; and ARP requests for a VIP on kube-proxy's `kube-ipvs0`.
+The module `lan` describes the kernel state of a VIP. The kernel answers ordinary ARP requests. The router answers the
+rest: DAD queries, which proxy ARP ignores; neighbour solicitations; and ARP requests for a VIP on kube-proxy's
+`kube-ipvs0`.
 """
 
 import logging

@@ -69,7 +69,10 @@ def renew_lease(netlink: Netlink) -> None:
 
 
 def extend_lease(netlink: Netlink, nics: Mapping[IPAddress, Nic]) -> None:
-    """Make the kernel answer ARP and NDP for VIPs for `RESTART_LEASE_S`. IPv6 also needs `delete_local_route`."""
+    """Extend the VIP lease, so that the kernel keeps answering ARP and NDP for `RESTART_LEASE_S`.
+
+    For each IPv6 VIP, the caller must also call `delete_local_route`.
+    """
     netlink.run([vips.set_lease(LEASE_ADDRESS, RESTART_LEASE_S),
                  *(vips.set_expiring_address(nic.index, vip, RESTART_LEASE_S) for vip, nic in nics.items()
                    if vip.version == 6)], "extend the VIP lease for a restart")

@@ -131,7 +131,7 @@ def _all_slots() -> list[tuple[int, int]]:
 
 
 def _write_routes(uplinks: Sequence[Uplink], before: Iterable[tuple[int, int]], bridge: str) -> None:
-    """Add the ip rules and routes of the secondary uplinks, and delete those that are no longer needed."""
+    """Add the ip rules and routes that send replies out through `uplinks`, and delete the obsolete ones."""
     obsolete = sorted({*before}.difference(map(_slot, uplinks)))
     with Netlink() as netlink:
         netlink.attempt([message for version, table in obsolete for message in (  # most of them do not exist

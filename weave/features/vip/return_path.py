@@ -28,9 +28,8 @@ class UnreachableHosts:
         """Return the former ingress hosts that are presumed dead and no longer forward traffic.
 
         `owners` are the current VIP owners, and `superseded` the hosts that still claim a VIP after its failover. Being
-        unreachable does not make an owner dead, because its kernel keeps forwarding after a router crash. Without
-        owners, the VIPs are advertised by BGP, and an unreachable host counts as dead after the BGP graceful restart
-        time.
+        unreachable does not make an owner dead, because its kernel keeps forwarding after a router crash. If `owners`
+        is empty, BGP advertises the VIPs, and an unreachable host counts as dead after the BGP graceful restart time.
         """
         if not owners:
             return frozenset(peer for peer, start in self._unreachable_since.items()

@@ -54,7 +54,11 @@ class Uplink:
 
 def find_uplinks(vips: Collection[IPAddress], bgp_peers: Collection[IPAddress], devices: Mapping[int, str],
                  addresses: Iterable[Address], routes: Sequence[KernelRoute], main_table: int) -> list[Uplink]:
-    """Return the secondary uplinks among `devices`. An uplink's gateway is None if it is not yet known."""
+    """Return the secondary uplinks: the NICs that receive requests for external IPs, besides the default NIC.
+
+    The default NIC is the only NIC with a default route. If several NICs have one, each can be an uplink. An uplink's
+    gateway is None if it is not yet known.
+    """
     primary = {(route.device, route.destination.version) for route in routes
                if route.table == main_table and not route.destination.prefixlen}
     defaults = [version for _, version in primary]

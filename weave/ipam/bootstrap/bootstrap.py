@@ -95,7 +95,7 @@ class Bootstrap:
     # --- without a ring ------------------------------------------------------------------------------------------
 
     def step(self, is_needed: bool, is_synced: bool, now: float) -> InitialAllocation | None:
-        """Find an existing ring or take part in the election; store and return the initial allocation once known.
+        """Find an existing IPAM ring, or vote on a new one; store and return its initial allocation once known.
 
         `is_needed` means that local requests are waiting for a ring. `is_synced` means that the startup sync is over,
         so an existing ring would have been discovered.

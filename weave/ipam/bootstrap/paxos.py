@@ -1,15 +1,15 @@
 """Single-decree Paxos over gossip: a new network decides which peers initially share the IPAM range.
 
-Every elector is an acceptor and may also propose. Instead of answering messages, each elector publishes its state in
-one gossip entry, which all others see:
+Every elector (voting peer) is an acceptor and may also propose. Instead of answering messages, each elector publishes
+its state in one gossip entry, which all others see:
 
     promised  the highest ballot it has seen; it accepts none below (phase 1)
     accepted  the last ballot it accepted, with its value (phase 2)
 
 A proposer promises a new ballot, and the other electors follow. When a quorum has promised the ballot, the proposer
 accepts it with a value: that of the highest ballot accepted in the quorum, or else the proposer's own. The other
-electors follow again. A ballot that a quorum accepted is the decision. Lost gossip only delays the decision,
-because states only grow, and the latest state of an acceptor includes its earlier ones.
+electors follow again. A ballot that a quorum accepted is the decision. Lost gossip only delays the decision, because an
+acceptor's ballots only increase, and the latest state of an acceptor includes its earlier ones.
 
 Safety requires the caller to make a state durable before publishing it. After a state file was restored from a backup,
 gossip may return a previous state of this peer. That state is merged into the local state, so that no promise is lost.

@@ -71,7 +71,10 @@ class StartupSync:
         return self.is_done
 
     def deadline(self, *, may_request: bool) -> float:
-        """Return when the ring sync times out; with `may_request`, when its next request is due, if that is sooner."""
+        """Return the time at which the ring sync times out.
+
+        If `may_request` is true and the next sync request is due before the timeout, return the time of that request.
+        """
         if self.is_done:
             return inf
         return min(self._timeout_at, self._request_at) if may_request else self._timeout_at

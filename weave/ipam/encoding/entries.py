@@ -29,7 +29,7 @@ RANGE_PREFIX = b"t"
 
 @dataclass(frozen=True, slots=True)
 class RangeEntry:
-    """A gossip entry with one IPAM ring record. `range` is None if the peer has withdrawn the entry."""
+    """A gossip entry that says who owns one address block. `range` is None if the peer has withdrawn the entry."""
 
     block: Block
     ring_id: bytes = b""

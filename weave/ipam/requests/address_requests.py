@@ -170,7 +170,10 @@ class AddressRequests:
                 self.end(request, outcome)
 
     def serve_last_resort(self, bounds: tuple[int, int]) -> None:
-        """Serve the pending requests for `bounds` from `Space.last_resort`, because no peer has free addresses."""
+        """Serve pending requests with fallback addresses (`Space.last_resort`), because no peer has free addresses.
+
+        Only requests for an arbitrary address in the interval `bounds` are served.
+        """
         for request, spec in list(self.pending.items()):
             if spec.bounds == bounds and spec.claimed is None:
                 address = self._space.last_resort(

@@ -46,7 +46,7 @@ class SpaceGrants:
         return grant
 
     def _transfer(self, peer: PeerName, request: RequestSpace) -> list[Range]:
-        """Return the ring record that grants a block to `peer`, as a list. An empty list denies the request."""
+        """Return a list with the ownership transfer of one address block to `peer`; empty if the request is denied."""
         ownership = self._ownership
         if request.high - request.low == 1:  # a claim of one address ignores the reuse delay
             grant = next(self._unused(request.low, request.high, peer), None)
@@ -62,9 +62,10 @@ class SpaceGrants:
         return [ownership.ring.transfer(segment, block, peer, self._me)]
 
     def _grant_reclaim(self, peer: PeerName, request: RequestSpace) -> list[Range]:
-        """Return the ring records that give `peer` its containers' IPs back after its ranges were taken over.
+        """Return the ownership transfers that let `peer` reclaim the IPs of its containers.
 
-        IPs that are now in use on another host are not given back.
+        `peer` lost these IPs when its ranges were taken over. IPs that are now in use on another host are not
+        transferred.
         """
         if self._ownership.ring.written >= MAX_WRITTEN or request.high - request.low > MAX_RECLAIM:
             return []
@@ -72,10 +73,10 @@ class SpaceGrants:
         return [self._ownership.ring.transfer(segment, block, peer, self._me) for segment, block in found]
 
     def _unused(self, low: int, high: int, peer: PeerName) -> Iterator[tuple[Segment, Block]]:
-        """Yield the locally owned blocks between `low` and `high` that can be returned to `peer` after a takeover.
+        """Yield the CIDR blocks between `low` and `high` that this peer owns and can transfer to `peer`.
 
-        These blocks contain no IP that this host or another reachable host uses. Each block is paired with the ring
-        segment that contains it.
+        The blocks contain no IP that is in use on this host, or on a reachable host other than `peer`. Each block is
+        paired with the segment of the IPAM ring that contains the block.
         """
         space, others = self._ownership.space, self._reachable() - {peer}
         for segment in self._ownership.segments:
