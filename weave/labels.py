@@ -51,9 +51,10 @@ UNKNOWN_LABELS = PodLabels()
 
 
 def read_pod_labels(value: object) -> PodLabels:
-    """Parse `PodLabels.value`. A set of labels that is invalid or exceeds a limit is unknown.
+    """Parse the labels of a pod and of its namespace from the dict that `PodLabels.value` returns.
 
-    A set is never truncated, because a selector with `NotIn` or `DoesNotExist` would match the remaining labels.
+    A set of labels that is invalid or exceeds a limit becomes None (unknown). A set is never truncated, because a
+    selector with `NotIn` or `DoesNotExist` would match the remaining labels.
     """
     if not isinstance(value, dict):
         return UNKNOWN_LABELS

@@ -107,7 +107,10 @@ class RateLimit:
     _windows: dict[str, tuple[float, int]] = field(default_factory=dict)
 
     def admit(self, kind: str, now: float) -> int | None:
-        """Count a log event. Return None to suppress it, or else the number of events suppressed before it."""
+        """Count a log event against the rate limit of its kind; return None if the event must be suppressed.
+
+        Otherwise return how many events of this kind were suppressed since the last one that was logged.
+        """
         if kind not in self._windows and len(self._windows) >= self.max_kinds:
             self._windows = {known: window for known, window in self._windows.items()
                              if now - window[0] < self.interval_s}

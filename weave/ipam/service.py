@@ -123,16 +123,25 @@ class IpamService:
     # --- requests ------------------------------------------------------------------------------------------------
 
     async def allocate(self, ident: str, subnet: IPNetwork | None = None) -> IPInterface:
-        """Allocate and store an address for `ident` in a subnet (None: the default); may block forever."""
+        """Allocate and store an address for `ident`, usually a container ID. This call may block forever.
+
+        If `subnet` is None, the address comes from the default subnet.
+        """
         return await self.reserve(ident, subnet).settled()
 
     def reserve(self, ident: str, subnet: IPNetwork | None = None) -> Reservation:
-        """Start an allocation; the caller may configure the address locally before the allocation is on disk."""
+        """Start allocating an address for `ident`, usually a container ID.
+
+        The caller may configure the chosen address on a local interface before the allocation is on disk.
+        """
         self._require_writable_store(is_known=bool(self.lookup(ident, subnet)))
         return self._reserve(lambda core, request, now: core.allocate(request, ident, subnet, now))
 
     async def claim(self, ident: str, interface: IPInterface) -> None:
-        """Allocate one specific address to `ident`; raise `AddressTaken` if it is in use; may block forever."""
+        """Allocate one specific address to `ident`, usually a container ID. This call may block forever.
+
+        Raise `AddressTaken` if the address is in use.
+        """
         await self.reserve_one(ident, interface).settled()
 
     def reserve_one(self, ident: str, interface: IPInterface) -> Reservation:
@@ -141,7 +150,10 @@ class IpamService:
         return self._reserve(lambda core, request, now: core.claim(request, ident, interface, now), interface)
 
     async def release(self, ident: str, address: IPAddress | None = None) -> None:
-        """Release one or all addresses of `ident`; raise `AddressNotHeld` if the address is not allocated to it."""
+        """Release one or all addresses of `ident`, usually a container ID.
+
+        Raise `AddressNotHeld` if `address` is not allocated to `ident`.
+        """
         self._require_writable_store(is_known=not self.lookup(ident))
         await self._request(lambda core, request, now: core.release(request, ident, address, now))
 
@@ -206,7 +218,10 @@ class IpamService:
         self._dispatch(lambda core, now: core.resync(now))
 
     def outdated(self, in_use: Sequence[int]) -> None:
-        """Mark the state file as stale. `in_use` lists the IPs that other peers report as in use on this host."""
+        """Mark the state file as stale: restored from a backup, or copied to another machine.
+
+        `in_use` lists the IPs that other peers report as in use on this host.
+        """
         self._dispatch(lambda core, now: core.outdated(in_use, now))
 
     def clone_seen(self, has_clone: bool) -> None:
@@ -249,7 +264,7 @@ class IpamService:
         """Pass a request to the allocator and wait for the result. Cancelling the wait cancels the request.
 
         If an allocation is cancelled after the allocator has chosen the address, the address stays allocated. A new
-        request of the same `ident` returns that address, and `release` frees it.
+        request for the same container returns that address, and `release` frees it.
         """
         return await self._answer_to(*self._submit(submit))
 
@@ -310,7 +325,10 @@ class IpamService:
                 self._perform(effect)
 
     async def _commit(self, rows: Sequence[Change]) -> None:
-        """Store rows, and retry while the disk rejects writes. Requests whose results wait for the disk then fail."""
+        """Write rows to the state file, and retry for as long as the disk rejects writes.
+
+        If the disk rejects a write, the requests that are waiting for the write fail.
+        """
         try:
             while not await self._has_stored(rows):  # noqa: ASYNC110 - no event signals free disk space
                 await trio.sleep(FULL_RETRY_S)

@@ -13,8 +13,8 @@ in another partition, or a clone with a copy of the state file. Shared space is 
 space.
 
 The previous owner of taken-over space may keep allocating from it, even after the new owner has granted the space to a
-third peer. So each takeover flips the direction in which all later owners allocate. *Reversed* space is allocated from
-the opposite end, and after the rest of the local space.
+third peer. So each takeover flips the order (lowest or highest address first) in which all later owners allocate.
+*Reversed* space is allocated from the opposite end, and after the rest of the local space.
 
 A container keeps its address even if this peer no longer owns it, or it is outside the allocation range.
 """
@@ -166,8 +166,8 @@ class Space:
 
         The result is the largest CIDR block that leaves this peer at least half of its free addresses in the interval.
         If only one address is free, that address is granted. Ties go to the highest block, because allocation starts at
-        the lowest address. A range is granted last if another host may still allocate from it: its previous owner, or a
-        host with a copy of this peer's state file.
+        the lowest address. Addresses that another host may still allocate are granted only if no others are free. That
+        host is their previous owner, or has a copy of this peer's state file.
         """
         most = max(1, self.free.count(low, high) // 2)
         free = [(segment, start, end) for segment in segments

@@ -1,6 +1,6 @@
 """The state of an allocator, and its status as `weave status ipam` shows it.
 
-If Weave Net had the same state, the status text is the same as in Weave Net, because scripts may match the text.
+States that also exist in Weave Net keep Weave Net's status text, because scripts may match the text.
 """
 
 from collections import Counter

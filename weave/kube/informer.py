@@ -46,7 +46,10 @@ class Informer(Generic[T]):
         self._subscribers: list[Callable[[Sequence[Update[T]]], None]] = []
 
     def subscribe(self, subscriber: Callable[[Sequence[Update[T]]], None]) -> None:
-        """Call `subscriber` after each batch that changes a parsed value, and when the initial list is complete."""
+        """Call `subscriber` after each batch of watch events that changes the cache.
+
+        `subscriber` is also called when the initial list of objects is complete.
+        """
         self._subscribers.append(subscriber)
 
     def snapshot(self) -> Mapping[str, T]:

@@ -53,9 +53,9 @@ def has_second_password(options: NodeOptions) -> bool:
 def _block_new_pods(options: NodeOptions) -> None:
     """Remove weave's CNI configuration after boot, so that no pod starts before the policy controller is ready.
 
-    The agent reinstalls the configuration later. If the controller's table is already in the kernel, that table blocks
-    new pods and the configuration stays. A configuration that an operator edited also stays; the router then rejects
-    new pods (`--expect-npc`).
+    The agent reinstalls the configuration later. If the policy controller's nftables table is already in the kernel,
+    that table blocks new pods and the configuration stays. A configuration that an operator edited also stays; the
+    router then rejects new pods (`--expect-npc`).
     """
     from weave.kube.node.cni_install import CniPaths, has_policy_table, withdraw
 

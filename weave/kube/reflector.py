@@ -277,7 +277,10 @@ class Reflector:
         return []
 
     def compared(self, page: object, now: float) -> list[Change]:
-        """Resume the watch after a `Compare` request; relist if the server's resource version has decreased."""
+        """Handle the response to a `Compare` request, which reads the API server's current resource version.
+
+        List again if that version is older than the last version seen. Otherwise resume the watch.
+        """
         current = version_of(page)
         if not current:
             return self.failed(ApiFailure(f"listing {self._kind}", None, "the list has no resource version"), now)

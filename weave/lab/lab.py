@@ -402,9 +402,10 @@ class Lab:
 
 @contextmanager
 def temporary(name: str) -> Iterator[Lab]:
-    """Create a lab for the duration of the `with` block. First remove any leftover lab with the same name.
+    """Create a lab for the duration of the `with` block.
 
-    If another temporary lab is using `name`, use name-2, name-3 and so on.
+    If another temporary lab is still using `name`, use name-2, name-3 and so on. Anything that an earlier lab left
+    behind under the chosen name is removed first.
     """
     with reserved(name) as word:
         lab = Lab(word)

@@ -16,7 +16,10 @@ _ERASE = "\r\033[K"
 
 @contextmanager
 def progress() -> Iterator[Callable[[str], None]]:
-    """Provide a function that displays a progress message. On a terminal, the message is erased after the block."""
+    """Provide a function that displays a progress message.
+
+    On a terminal, the message is erased when the `with` block ends.
+    """
     stream = sys.stderr
     is_terminal = stream.isatty() and os.environ.get("TERM") != "dumb"
     shown_at = time.monotonic()

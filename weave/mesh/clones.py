@@ -61,8 +61,8 @@ class Clones:
     def add_own(self, now: float, *, has_handshake: bool = False, has_witness: bool = False) -> None:
         """Record evidence that a clone of this peer is running.
 
-        The evidence is a handshake (`has_handshake`) or another peer's report (`has_witness`). With neither flag, it
-        is gossip entries that another process signed with this peer's key.
+        The evidence is a handshake (`has_handshake`) or another peer's report (`has_witness`). If neither flag is set,
+        the evidence is a gossip entry that another process signed with this peer's key.
         """
         self._has_handshake |= has_handshake
         self._seen_at = now

@@ -90,7 +90,7 @@ class MeshCore(MeshStatus):
     # --- start and time --------------------------------------------------------------------------------------
 
     def start(self, now: float) -> list[Effect]:
-        """Publish this peer's description, and pass the stored gossip entries to listeners. Call once, at start-up."""
+        """Announce this peer to the mesh, and pass the stored gossip entries to listeners. Call once, at start-up."""
         self._now = now
         self._gossip.cover(self._network.reachable)
         restored = ((name, tuple(channel.changes())) for name, channel in self._gossip.channels())
@@ -318,7 +318,10 @@ class MeshCore(MeshStatus):
         return self._finish()
 
     def retire(self, now: float) -> list[Effect]:
-        """Withdraw this peer's gossip entries, except in persisted channels, because it leaves the mesh permanently."""
+        """Withdraw this peer's gossip entries before this peer leaves the mesh permanently.
+
+        Entries in persisted channels are kept.
+        """
         self._now = now
         self._gossip.withdraw(self._relays.next_hops, now)
         return self._finish()

@@ -41,7 +41,10 @@ class Search:
     backoff: float = limits.SPACE_BACKOFF_S
 
     def forget_denials(self, peers: Iterable[PeerName]) -> None:
-        """Let these peers be queried again, and await their answers, because they may have free addresses now."""
+        """Forget that these peers denied a request for free addresses, because they may have free addresses now.
+
+        The search may then query these peers again.
+        """
         for peer in tuple(peers):
             self.denied.discard(peer)
             if self.is_silent.get(peer) is False:
@@ -88,7 +91,10 @@ class SpaceRequests:
             search.wake(now)
 
     def step(self, weigh: Callable[[Bounds], Weights], now: float) -> list[SpaceStep]:
-        """Advance each search for free addresses that is due; return a `SpaceStep` for each search that must act."""
+        """Advance the searches for free addresses that are due, and return their next steps.
+
+        A search that is still waiting has no step.
+        """
         steps = []
         for bounds, search in self._searches.items():
             step = self._step(bounds, search, weigh, now)
@@ -99,7 +105,8 @@ class SpaceRequests:
     def answered(self, peer: PeerName, nonce: int, *, granted: bool, is_postponed: bool = False) -> Bounds | None:
         """Process a peer's reply to a space request; return the requested interval, or None if no request matches.
 
-        A peer that postpones the request has not reported whether it has free addresses, so the peer stays awaited.
+        A peer that postpones the request has not reported whether it has free addresses, so the peer counts as not
+        having answered.
         """
         bounds = self._sent.pop((peer, nonce), None)
         search = None if bounds is None else self._searches.get(bounds)

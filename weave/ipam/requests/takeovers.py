@@ -112,7 +112,7 @@ class Takeovers:
         return sum(segment.size for segment in segments)
 
     def quarantine_taken(self, now: float) -> None:
-        """Quarantine the ranges taken over from dead peers again, because a router restart loses the timers."""
+        """Restart the quarantine of ranges taken over from dead peers, because a router restart loses the timers."""
         for segment in self._ownership.segments:
             if segment.range.writer == self._me and segment.range.version:
                 self._ownership.space.quarantine(segment.start, segment.end, now + limits.TAKEOVER_HOLD_S)
@@ -120,7 +120,10 @@ class Takeovers:
     # --- time ----------------------------------------------------------------------------------------------------
 
     def step(self, reachable: frozenset[PeerName], ring_peers: Iterable[PeerName] | None, now: float) -> None:
-        """Send each takeover's `ViewRequest`, and end the takeover once all peers have answered or the wait times out.
+        """Advance each takeover of a dead peer's ranges.
+
+        A takeover asks the other peers for their view of those ranges (`ViewRequest`). The takeover ends once all peers
+        have answered or the wait times out.
 
         `ring_peers` are the reachable members of the ring, or None while the local copy of the ring may be stale. A
         takeover fails if the supposedly dead peer is reachable again.

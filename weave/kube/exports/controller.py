@@ -1,9 +1,10 @@
 """The agent's controller for the multi-cluster services API.
 
     ServiceExports, services, local endpoints ──> the local router                      every agent
-    the router's imports ──> ServiceImports, and the status of ServiceExports           the leaders
+    the imported services ──> ServiceImports, and the status of ServiceExports          the leaders
 
-The routers serve the imported services without these objects. The leaders are the first few ready nodes by name.
+The routers serve the imported services even if no ServiceImport exists. The leaders are the first few ready nodes by
+name.
 """
 
 import random
@@ -32,7 +33,7 @@ from weave.system.reconciler import Reconciler
 
 
 class ServiceExports:
-    """Syncs the exported services to the local router, and writes the router's imports to the API server."""
+    """Syncs the exported services to the local router, and writes a ServiceImport for each imported service."""
 
     def __init__(self, cluster: str, node: str, client: KubeClient, rng: random.Random, router: RouterClient,
                  nodes: Informer[NodeView]) -> None:
@@ -121,7 +122,10 @@ class ServiceExports:
             raise EnvironmentFailure(errors[0])
 
     def _writes(self, imported: Mapping[str, ImportReport]) -> Iterator[Callable[[], Awaitable[None]]]:
-        """Yield one update for each object, so that an object that the API server rejects does not block the others."""
+        """Yield one write for each ServiceExport and ServiceImport.
+
+        The writes are separate, so that an object that the API server rejects does not block the others.
+        """
         present, services = self._imports.snapshot(), self._services.snapshot()
         for key, export in self._exports.snapshot().items():
             yield partial(self._set_status, SERVICE_EXPORTS, key, export, objects.export_status(

@@ -38,9 +38,9 @@ def validity(service: Object | None) -> Condition:
 
 def document_of(key: str, export: Object, service: Object, slices: Iterable[Slice], node: str, *,
                 is_leader: bool) -> Document | None:
-    """Return what a node exports of a service: the settings, and the ready endpoints on that node.
+    """Return a node's document for an exported service: the service's settings, and its ready endpoints on the node.
 
-    Return None if the node has no ready endpoint, unless it is a leader (a node that writes the ServiceImports).
+    Return None if the node has no ready endpoint and is not a leader (a node that writes the ServiceImports).
     """
     spec, export_spec = mapping(service.get("spec")), mapping(export.get("spec"))
     ports = [mapping(port) for port in sequence(spec.get("ports"))]
@@ -103,7 +103,11 @@ def export_status(export: Object, service: Object | None, imported: ImportReport
 
 
 def import_object(imported: ImportReport, present: Object | None) -> Object:
-    """Return the ServiceImport for an imported service. The status and unrelated metadata of `present` are kept."""
+    """Return the ServiceImport for an imported service.
+
+    `present` is the existing ServiceImport, if any. Its status is kept, and so is its metadata other than labels and
+    annotations.
+    """
     namespace, _, name = imported["Name"].partition("/")
     properties = imported["Properties"]
     timeout_s = properties.get(api.SESSION_AFFINITY_CONFIG, "")
@@ -146,7 +150,10 @@ def is_managed(value: Object) -> bool:
 
 
 def _conditions(value: Object, desired: Sequence[Condition], now: str) -> list[Object]:
-    """Return an object's conditions with the desired ones set. The transition time changes only with the status."""
+    """Return an object's status conditions, updated with the `desired` conditions.
+
+    A condition's `lastTransitionTime` changes only when the condition's `status` changes.
+    """
     found: dict[str, Object] = {text(each.get("type")): each
                                 for each in map(mapping, sequence(mapping(value.get("status")).get("conditions")))}
     for condition in desired:

@@ -5,8 +5,8 @@
                                            3. add the new IPs to the status of services, and create events
 
 The informer's cache may be stale, so a service is read again before its IP is released. If a write conflicts with
-another writer, the allocation is recomputed. Several agents may allocate concurrently; `allocator_delay` only reduces
-API requests.
+another writer, the allocation is recomputed. Several agents can safely allocate at the same time. Backup agents wait
+before they allocate (`allocator_delay`), but only to save API requests.
 """
 
 from collections.abc import Mapping

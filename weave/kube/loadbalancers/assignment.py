@@ -1,8 +1,8 @@
 """Allocate the external IPs of all services. No I/O.
 
-A service keeps its IPs whenever possible. Existing allocations (stored in a ConfigMap or in the service status) come
-first, then requests for specific IPs, then the remaining services, oldest first. If a request cannot be satisfied, the
-service keeps its current IPs. A conflict over an allocated IP is reported, and never moves the IP.
+A service keeps its IPs whenever possible. Existing allocations (stored in a ConfigMap or in the service status) have
+the highest priority, then requests for specific IPs, then the remaining services, oldest first. If a request cannot be
+satisfied, the service keeps its current IPs. A conflict over an allocated IP is reported, and never moves the IP.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,6 +1,7 @@
 """The agent's controller for services of type LoadBalancer.
 
-    services ──> `Allocator` ──> status and events of the services        one agent does this for the cluster
+    data flow                                                             runs on
+    services ──> `Allocator` ──> status and events of the services        one agent, for the whole cluster
     services, ready endpoints ──> the local router                        every agent
     IPs that the local router announces ──> events of the services        every agent
 """

@@ -4,11 +4,11 @@
         {"port": 80, "protocol": "tcp", "backends": [{"node": "n1", "port": 8080, "addresses": ["10.32.0.5"]}]}]}
 
 `nodes` lists the nodes with ready pods. If `local` is true (`externalTrafficPolicy: Local`), one of those nodes should
-announce the IPs. `excluded` names the local node if that node must not announce the IPs.
+announce the IPs. The optional key `excluded` names the local node if that node must not announce the IPs.
 
-`sources` has the `loadBalancerSourceRanges` of a service. Backends outside the pod network have `"host": true`.
-A service with `sources` or host backends lists its ports in `extended_ports`. An older router ignores that key and
-leaves the service to kube-proxy, so the source ranges still apply.
+The optional key `sources` has the `loadBalancerSourceRanges` of a service. Backends outside the pod network have
+`"host": true`. A service with `sources` or host backends lists its ports in `extended_ports`. An older router ignores
+that key and leaves the service to kube-proxy, so the source ranges still apply.
 """
 
 import json

@@ -54,7 +54,10 @@ def read_offer(text: str, pods: Iterable[IPNetwork], *, takes_all: bool, variabl
 
 
 def offer_from_environment(environ: Mapping[str, str], pods: Sequence[IPNetwork], *, takes_all: bool) -> Offer:
-    """Parse EXTERNAL_RANGE or its alias, and EXTERNAL_POOLS; raise `LocalError` if they are invalid or conflict."""
+    """Parse the variables EXTERNAL_RANGE (also under its older name) and EXTERNAL_POOLS.
+
+    Raise `LocalError` if a value is invalid, or if the values conflict.
+    """
     offers = {read_offer(environ[name], pods, takes_all=takes_all, variable=name)
               for name in (VARIABLE, ALIAS) if environ.get(name, "").strip()}
     if len(offers) > 1:

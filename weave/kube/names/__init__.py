@@ -1,1 +1,1 @@
-"""DNS on Kubernetes: the stub zone in CoreDNS, the shared names of pods, and the cluster's services."""
+"""DNS on Kubernetes: the stub zone in CoreDNS, the names that several pods share, and the cluster's services."""

@@ -33,7 +33,10 @@ class CleanupAccount:
     """The ServiceAccount that removes the stub zone on uninstall. Its token is renewed before it expires."""
 
     def __init__(self, client: KubeClient, namespace: str) -> None:
-        """Prepare the cleanup account, without creating it yet. `namespace` is the namespace in which weave runs."""
+        """Prepare the ServiceAccount that removes the stub zone on uninstall, without creating the account yet.
+
+        `namespace` is the namespace in which weave runs.
+        """
         self._client = client
         self._is_possible = namespace == NAMESPACE
         self._token = ""
@@ -45,7 +48,10 @@ class CleanupAccount:
         return self._client.with_token(self._token) if self._token else None
 
     async def ensure(self) -> None:
-        """Create the cleanup ServiceAccount and its role if missing, and renew the account's token when due."""
+        """Create the ServiceAccount that removes the stub zone on uninstall, and its role, if they are missing.
+
+        Renew the account's token when due.
+        """
         if not self._is_possible or trio.current_time() < self._renew_at:
             return
         role = await self._ensure(ROLES, {"rules": RULES})

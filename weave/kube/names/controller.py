@@ -57,7 +57,10 @@ class StubZoneController:
                                    impact="cannot prepare the service account that removes the stub zone")
 
     async def run(self) -> None:
-        """Reconcile the stub zone until cancelled. On uninstall, remove the zone unless a Helm hook will remove it."""
+        """Reconcile weave's stub zone in the CoreDNS configuration until cancelled.
+
+        On uninstall, remove the stub zone, unless a Helm hook will remove it.
+        """
         if self._has_uninstall_hook:
             await self._zone.run()
         if not self._is_enabled:

@@ -32,7 +32,10 @@ class PodName:
 
 
 def names_of(pod: object) -> tuple[str, ...]:
-    """Return a pod's DNS names that other pods can also have, with the namespace but without weave's domain."""
+    """Return a pod's shared DNS names, which other pods can also have.
+
+    Each name has the form `NAME.NAMESPACE`, without weave's domain.
+    """
     meta, spec = metadata(pod), mapping(mapping(pod).get("spec"))
     namespace, hostname, subdomain = text(meta.get("namespace")), text(spec.get("hostname")), text(
         spec.get("subdomain"))
@@ -46,13 +49,16 @@ def names_of(pod: object) -> tuple[str, ...]:
 
 
 def is_ready(pod: object) -> bool:
-    """Return whether a pod is Ready. As with services, only ready pods appear under their shared names."""
+    """Return whether a pod is Ready. A DNS name that several pods share resolves only to the ready pods."""
     conditions = sequence(mapping(mapping(pod).get("status")).get("conditions"))
     return any(mapping(each).get("type") == "Ready" and mapping(each).get("status") == "True" for each in conditions)
 
 
 def desired_names(pods: Mapping[str, object], attachments: Iterable[object], domain: str) -> set[PodName]:
-    """Return the DNS records of the ready pods on the weave bridge, for the names that several pods can share."""
+    """Return the DNS records for the shared names of the ready pods on the weave bridge.
+
+    A shared name is a DNS name that several pods can have.
+    """
     found = set()
     for attachment in map(mapping, attachments):
         labels = mapping(attachment.get("labels"))

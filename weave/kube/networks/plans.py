@@ -97,13 +97,19 @@ def document_of(pod: object, definitions: Definitions, *, has_networks: bool = T
 
 
 def with_labels(document: Document, pod: object, namespace: object) -> Document:
-    """Add the labels of a pod and of its namespace to the pod's document, for the policies of joined clusters."""
+    """Add the labels of a pod and of its namespace to the pod's document for the router.
+
+    The labels are for the network policies of clusters that are connected with `weave cluster join`.
+    """
     labels = {key: metadata(value).get("labels") or {} for key, value in (("pod", pod), ("namespace", namespace))}
     return {**document, "labels": read_pod_labels(labels).value}
 
 
 def _main_interface(annotation: str, namespace: str, definitions: Definitions) -> list[ExtraInterface]:
-    """Return the interface for a pod's default-network annotation, if any; it replaces the weave interface."""
+    """Return the interface that a pod's default-network annotation selects in place of the weave interface.
+
+    The list is empty if the annotation selects no network.
+    """
     found = read_selections(annotation, SYSTEM_NAMESPACE)
     if len(found) > 1:
         raise LocalError(f"the default-network annotation lists {len(found)} networks, but a pod can have only "

@@ -1,7 +1,7 @@
 """`weave-kube agent`: the controllers that connect one node's router to the cluster.
 
     nodes ──> connection targets of the router            deleted nodes ──> reclaim their addresses
-    router readiness ──> expose the host, install the CNI plugin, write the ready file, set the node condition
+    router readiness ──> `weave expose`, install the CNI plugin, write the ready file, set the node condition
 
 Each controller is a `Reconciler`, which retries a failed pass and logs each distinct error once. While the API server
 is unreachable nothing changes: the router, the plugin and the kernel keep their state.

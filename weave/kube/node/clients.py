@@ -1,6 +1,7 @@
 """Async clients for the router and the policy controller of this node. Each request runs in a thread.
 
-A request raises `Refused` if the router rejects it, or `Unreachable`; both are a `LocalError`.
+A request raises `Refused` if the router rejects it, and `Unreachable` if the router does not respond. Both exceptions
+are subclasses of `LocalError`.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -93,7 +94,10 @@ class RouterClient(_Socket):
                             {address: str(why) for address, why in mapping(response.get("vacant")).items()})
 
     async def send_exports(self, message: Mapping[str, object]) -> tuple[bool, dict[str, str]]:
-        """Sync exported services; return whether the router has the complete list, and why it refuses exports."""
+        """Send exported services to the router.
+
+        Return whether the router now has all exported services, and the reason for each export that it refused.
+        """
         response = mapping(await self._value("POST", "exports", message))
         return response.get("complete") is True, {key: str(why) for key, why in mapping(response["refused"]).items()}
 

@@ -31,7 +31,7 @@ class WriteClaim:
 
 @dataclass(frozen=True, slots=True)
 class TakeOver:
-    """Make the local router take over this peer's addresses, then remove the peer from the cluster record."""
+    """Make the local router take over the addresses of `peer`, then remove `peer` from the cluster record."""
 
     peer: str
 
@@ -43,7 +43,7 @@ class Removed:
 
 @dataclass(frozen=True, slots=True)
 class Rejoin:
-    """Add the local peer to the cluster record again, because the record was restored without this peer."""
+    """Add the local peer to the cluster record again, because a lost record was recreated without the local peer."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -110,7 +110,7 @@ async def _clean_cluster(options: NodeOptions, client: KubeClient) -> None:
 
 
 async def _clear_external_ips(namespace: str, client: KubeClient) -> None:
-    """Remove the external IPs that weave allocated from the status of services. Keep other load balancers' IPs."""
+    """Remove weave's external IPs from the status of each service. Keep the IPs of other load balancers."""
     stored = await ConfigMapKey(client, namespace, record.NAME, record.KEY).read()
     for key, assignment in record.decode(stored.content).items():
         service_namespace, _, name = key.partition("/")

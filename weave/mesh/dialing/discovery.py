@@ -127,7 +127,10 @@ class Discovery:
         self.candidates = candidates
 
     def _own_neighbours(self) -> list[PeerName]:
-        """Return the peers that this peer should connect to, in priority order, not counting replacements."""
+        """Return the peers that this peer should connect to, in priority order.
+
+        The list omits the peers that are dialled only to replace unreachable neighbours.
+        """
         bound = self._bound * REJOIN_SHARE if self._is_sparse else self._bound
         self._is_sparse = len(self._known) + 1 > bound
         if not self._is_sparse:

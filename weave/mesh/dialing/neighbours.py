@@ -54,8 +54,8 @@ def full_mesh_bound(conn_limit: int) -> int:
 def ring_sides(me: PeerName, names: Collection[PeerName]) -> list[Side]:
     """Return the nearest peers on both sides of `me` in each skip graph ring, in priority order.
 
-    The level 0 ring comes first, because it keeps the mesh connected. The other rings follow from smallest to largest,
-    because the links of a small ring span the greatest distance. `names` may contain `me`.
+    The level 0 ring comes first, because it keeps the mesh connected. The other rings follow, highest level first: a
+    higher ring has fewer peers, so its links skip more peers and shorten paths the most. `names` may contain `me`.
     """
     position, bits = place(me)
     placed = ((name, *place(name)) for name in names if name != me)

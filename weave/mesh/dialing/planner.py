@@ -319,7 +319,7 @@ class Planner:
     def _must_keep(self, now: float) -> bool:
         """Return whether surplus connections must stay open, because closing them could partition the mesh.
 
-        They may be closed once all reachable neighbours are connected.
+        They may be closed once this peer is connected to all its reachable neighbours, or is at its connection limit.
         """
         return not self._is_at_limit() and self._discovery.is_missing_neighbours(now, self._links.peers())
 

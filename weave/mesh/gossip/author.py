@@ -1,8 +1,8 @@
 """Write this peer's entries and tombstones in one gossip channel.
 
-Every write gets the next version from a counter. The counter starts at the incarnation number, which increases with
-each router start. So no version is used twice, and this process's entries always replace those of previous processes. A
-minimum valid version (the floor) deletes the remaining entries of previous processes.
+Every write gets the next version from a counter. The counter's upper bits hold the incarnation number, which increases
+with each router start. So no version is used twice, and this process's entries always replace those of previous
+processes. A minimum valid version (the floor) deletes the remaining entries of previous processes.
 
 A peer may receive entries that are signed with its own key, but have versions above its counter (`own_versions`). In a
 durable channel, the peer adopts such entries. In other channels, it republishes its own entries with higher versions.
@@ -85,7 +85,11 @@ class Author:
         return self._put_floor([], self._first_version)
 
     def raise_floor(self) -> Written:
-        """Garbage-collect tombstones: republish all live entries, then raise the minimum valid version."""
+        """Garbage-collect this peer's tombstones in the channel.
+
+        Republish this peer's live entries with new versions. Then publish a floor entry, which deletes all of this
+        peer's older entries.
+        """
         held = self._channel.held(self._me)
         values = [(key, held.entries[key].value) for key in sorted(live_keys(held))] if held else []
         floor_version = self._counter + 1

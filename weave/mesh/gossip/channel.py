@@ -92,7 +92,10 @@ class Channel:
         return self.durable or owner in self._covered
 
     def cover(self, owners: frozenset[PeerName]) -> None:
-        """Limit gossip and anti-entropy to the entries of these reachable peers. A durable channel has no limit."""
+        """Limit gossip and anti-entropy to the entries that `owners`, the reachable peers, wrote.
+
+        A durable channel always includes the entries of all peers.
+        """
         changed = self._covered ^ owners
         self._covered = owners
         if self.durable:
@@ -176,7 +179,7 @@ class Channel:
         return fresh
 
     def changes(self) -> Iterable[ChannelChange]:
-        """Yield every entry that is not a tombstone as a change, to give a new listener the initial state."""
+        """Yield one change for each live gossip entry, to give a new listener the initial state. Skip tombstones."""
         for owner in sorted(self.owners):
             held = self.owners[owner]
             for key in sorted(live_keys(held)):
