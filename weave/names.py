@@ -1,6 +1,7 @@
 """Peer names: 48 bits, written like a MAC address.
 
-A name is for display and for sorting; identity is the key it is derived from (`weave.mesh.identity`).
+A name is used for display and sorting. A peer's identity is its public key, from which the name is derived
+(`weave.mesh.identity`).
 """
 
 import re

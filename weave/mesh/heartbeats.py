@@ -40,7 +40,7 @@ class Heartbeats:
         self.due = min(self.due, now + delay)
 
     def beat(self, now: float) -> None:
-        """Send heartbeats on the connections with the oldest last heartbeat. Skip congested connections."""
+        """Send one round of heartbeats, on the few uncongested connections that have waited longest for one."""
         self.due = round(now + limits.HEARTBEAT_INTERVAL_S)  # aligned to a full second: see weave.clock
         count = max(limits.HEARTBEATS_PER_ROUND, ceil(len(self._connections) / limits.HEARTBEAT_ROUNDS))
         ready = [each for each in self._connections if not each.is_congested]  # a full buffer needs no more messages

@@ -1,7 +1,7 @@
 """The inter-cluster mesh: the second mesh of a router that has a `--cluster-name`. It spans all joined clusters.
 
-It has its own connections, topology and gossip channels, and shares the port, the identity and the passwords of the
-cluster's own mesh. A flag in the initiator's hello selects the mesh of a connection.
+The inter-cluster mesh has its own connections, topology and gossip channels. It shares the TCP port, the identity and
+the passwords of the cluster's own mesh. A flag in the initiator's hello selects the mesh of a connection.
 
 Invariant: the two meshes exchange no entries. So the IPAM ring, services and VIP elections stay in their cluster, and
 routers of earlier releases receive nothing from other clusters.

@@ -102,7 +102,10 @@ class Invitations:
         self._ends.clear()
 
     def refused(self, now: float) -> bool:
-        """Count a handshake with a wrong key. At `MAX_FAILED_ATTEMPTS`, revoke all invitations and return True."""
+        """Count a handshake that failed because of a wrong pre-shared key, if any invitation is open.
+
+        After `MAX_FAILED_ATTEMPTS` failures, revoke all invitations and return True.
+        """
         if not self.keys(now):
             return False
         self._failed_attempts += 1

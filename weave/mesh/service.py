@@ -247,7 +247,10 @@ class MeshService:
             self._apply(self.core.tick(trio.current_time()))
 
     def check_suspension(self) -> None:
-        """Check whether this machine or process was suspended; call this before acting on gossiped state."""
+        """Notify the mesh state machine if this host or process has been suspended and has now resumed.
+
+        Call this before acting on gossiped state, which may be stale after a suspension.
+        """
         now, slept_s = trio.current_time(), suspended_s()
         if slept_s - self._slept_s > limits.SUSPENDED_S:
             self._apply(self.core.resumed(now))
@@ -418,7 +421,10 @@ class MeshService:
 
     def _authorize(self, check_cluster: Callable[[Hello], Refusal | None], hello: Hello,
                    psk: bytes) -> Reason | Refusal | None:
-        """Return the reason to refuse an authenticated peer: revocation, a name pinned to another key, its cluster."""
+        """Return the reason to refuse an authenticated peer, or None to accept the peer.
+
+        A peer is refused if it is revoked, if its name is pinned to another key, or if `check_cluster` refuses it.
+        """
         if (reason := self.gate.refusal(hello, psk)) is not None:
             return reason
         if self.core.identity_of(hello.identity.name) not in (None, hello.identity.encode()):

@@ -271,7 +271,7 @@ class Datapath:
     async def set_mtu(self, mtu: int) -> None:
         """Set the MTU of the overlay network, and of the container interfaces that use the default MTU.
 
-        The bridge never has a lower MTU than its containers: it is raised before them, and lowered after them.
+        The bridge's MTU is raised first and lowered last, so it is never lower than the MTU of the containers.
         """
         async with self._mtu_lock:
             if mtu > self.mtu:
@@ -354,7 +354,7 @@ class Datapath:
         await self._veth_pairs.shape(container, interface, netns, (to_container, from_container))
 
     def are_admitted(self, addresses: Sequence[IPAddress]) -> bool:
-        """Return whether the network policy controller has loaded its rules for these IPs; True if it has no table."""
+        """Return whether the policy controller has loaded rules for these IPs; True if its nftables table is absent."""
         with self._nftables.connected() as netfilter:
             return admission.are_admitted(netfilter, addresses)
 

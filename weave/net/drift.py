@@ -184,7 +184,10 @@ async def _cancel_after(wait: Callable[[], Awaitable[None]], scope: trio.CancelS
 
 
 def _classified(classify: Callable[[KernelReply], bool], notification: KernelReply) -> bool:
-    """Return `classify(notification)`. Return True, to cause a resync, if decoding fails (as on a newer kernel)."""
+    """Return whether a kernel notification requires a resync, as decided by `classify`.
+
+    A notification that cannot be decoded, for example from a newer kernel, always requires a resync.
+    """
     try:
         return classify(notification)
     except EnvironmentFailure as exc:

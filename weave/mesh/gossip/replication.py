@@ -2,7 +2,7 @@
 
 Entries are written locally or received in a batch (a delta). Received entries are verified one by one, then merged.
 New entries are queued for the next hops, reported to the listeners and, in durable channels, stored. An invalid entry
-is counted and skipped; the other entries of the delta are not affected. The core chooses the next hops (`NextHops`).
+is counted and skipped; the other entries of the delta are not affected. The caller selects next hops (`NextHops`).
 """
 
 from collections import Counter
@@ -239,9 +239,10 @@ class Gossip:
             replica.channel.cover(owners)
 
     def forgettable(self) -> set[PeerName]:
-        """Return the peers whose state can expire: entries in channels that are not persisted, or a pinned public key.
+        """Return the peers about which this peer keeps state that can expire.
 
-        A pinned key does not expire while its peer has entries in a persisted channel.
+        Entries in channels that are not persisted can expire. A peer's pinned public key can expire too, unless the
+        peer has entries in a persisted channel.
         """
         owners: dict[bool, set[PeerName]] = {True: set(), False: set()}
         for replica in self.replicas.values():

@@ -1,8 +1,8 @@
 """Derives the pre-shared key of the handshakes from a password.
 
 An attacker who took part in a handshake can try passwords offline. Only a password-authenticated key exchange would
-prevent that. So the derivation uses Argon2id, which makes each try cost memory and time. It takes about a tenth of a
-second, so call it in a thread, once for each password.
+prevent that. So the derivation uses Argon2id, which makes each try cost memory and time. One derivation takes about
+0.1 s, so run the derivation in a thread, once for each password.
 """
 
 import unicodedata

@@ -165,7 +165,10 @@ class Network:
         return [UnicastRoute(name, hop if hop is not None else name) for name, hop in hops]
 
     def broadcast_routes(self) -> list[BroadcastRoute]:
-        """Return, for every reachable peer, the neighbours to which its gossip is forwarded, sorted by name."""
+        """Return, for each reachable peer, the neighbours to which this peer forwards that peer's gossip.
+
+        Peers and neighbours are sorted by name.
+        """
         children = ((name, self.graph.children(name, self._me)) for name in sorted(self.reachable))
         return [BroadcastRoute(name, tuple(sorted(below))) for name, below in children]
 

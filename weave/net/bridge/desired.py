@@ -69,7 +69,10 @@ class DesiredForwarding:
         self._latest = endpoints
 
     def set_local(self, local: Local, macs: Collection[Mac], addresses: Collection[Packed]) -> None:
-        """Replace the local MACs and IPs. The caller lists the container MACs and IPs that may have changed."""
+        """Replace the local MACs and IPs.
+
+        `macs` and `addresses` are the container MACs and IPs that may have changed since the last call.
+        """
         self._addresses |= local.own ^ self._local.own
         self._local = local
         self._addresses.update(addresses)

@@ -70,7 +70,10 @@ class DeviceResult:
 
 
 def desired(config: DatapathConfig, mtu: int, versions: Collection[int], *, ipv6: bool) -> list[DesiredDevice]:
-    """Return the desired devices: the bridge, and a tunnel device for each of the underlay `versions`."""
+    """Return the desired devices: the bridge, and a tunnel device for each item of `versions`.
+
+    An item is an IP version of the underlay (for a VXLAN device) or `SLEEVE_VERSION` (for the sleeve's TAP device).
+    """
     bridge = DesiredDevice(config.bridge, "bridge", naming.bridge_mac(config.peer), mtu, options=BRIDGE_OPTIONS)
     tunnels = [_sleeve(config, mtu, no_link_local=ipv6) if version == SLEEVE_VERSION
                else _tunnel(config, version, mtu, no_link_local=ipv6) for version in sorted(versions)]

@@ -73,7 +73,7 @@ class DnsAddresses:
         self._socket_match = SocketMatch()
 
     async def reconcile(self, servers: Sequence[IPAddress]) -> None:
-        """Add the DNS server IPs to the bridge, and DNAT queries for the second IP to the given remote routers."""
+        """Add the DNS server IPs to the bridge. DNAT queries for the second DNS IP to the routers `servers`."""
         self._add_to_bridge()
         self._servers = servers
         await self._socket_match.apply(self.table)

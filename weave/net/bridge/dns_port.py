@@ -69,7 +69,10 @@ class SocketMatch:
         self.is_supported = True
 
     async def apply(self, table: ManagedTable) -> None:
-        """Load an nftables table. On failure, clear `is_supported` and retry, so that the rules omit nft_socket."""
+        """Load an nftables table whose rules may need the kernel module nft_socket.
+
+        If loading fails, clear `self.is_supported`, so that the table omits those rules, and try once more.
+        """
         try:
             await table.apply()
         except EnvironmentFailure:

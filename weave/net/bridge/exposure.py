@@ -57,7 +57,7 @@ class BridgeAddresses:
         return frozenset(item.network for item in self._exposed)
 
     def adopt(self) -> None:
-        """Treat the IPs that are on the bridge at start-up as weave's, until `restore` sets weave's actual IPs."""
+        """Treat all IPs that are on the bridge at start-up as weave's. `restore` later replaces this set of IPs."""
         self._addresses = set(inspection.interface_addresses(self._netlink, self._overlay.bridge))
 
     def reconcile(self) -> None:
@@ -70,7 +70,7 @@ class BridgeAddresses:
 
     async def restore(self, interfaces: Collection[IPInterface], masqueraded: Collection[IPInterface],
                       exposed: Collection[IPInterface]) -> None:
-        """Set weave's addresses on the bridge, and restore the routing and SNAT of `weave expose`.
+        """Restore weave's IPs (`interfaces`) on the bridge, and the routing and SNAT of `weave expose`.
 
         The host routes the subnets of `masqueraded` with SNAT, and the subnets of `exposed` without SNAT.
         """
@@ -113,7 +113,7 @@ class BridgeAddresses:
         await self._masquerade(interface, enabled=masquerade)
 
     async def unexpose(self, interface: IPInterface) -> None:
-        """Undo `expose` for one bridge IP. Its subnet stays routed while `expose` applies to another IP in it."""
+        """Undo `expose` for one bridge IP. The subnet stays routed while it contains another exposed bridge IP."""
         self._exposed.discard(interface)
         await self._masquerade(interface, enabled=False)
 

@@ -9,7 +9,7 @@ A remote endpoint has three entries. The kernel answers ARP for it only if all t
 An endpoint behind the sleeve has only the last two, because the TAP device needs no underlay addresses.
 
 Broadcasts and frames for unknown MACs are flooded: a MAC of zeros has an entry for each peer (head-end replication).
-The MAC of a multicast group has an entry for each peer with members. Without any entry, its frames are flooded.
+The MAC of a multicast group has an entry for each peer with members. A group without entries is flooded.
 """
 
 import errno
@@ -62,7 +62,7 @@ class ForwardingTable:
         return self._neighbours.get(address)
 
     def has_forward(self, mac: Mac, vtep: Packed | None) -> bool:
-        """Return whether an FDB entry for this MAC and VTEP is desired. A VTEP of None selects the bridge's FDB."""
+        """Return whether the cache has an FDB entry for this MAC and VTEP. A VTEP of None selects the bridge's FDB."""
         if mac == FLOOD:
             return vtep in self._floods
         if mac[0] & _GROUP_BIT:

@@ -9,7 +9,10 @@ from weave.net.model import Mac, Packed
 
 @dataclass(frozen=True, slots=True)
 class BridgePorts:
-    """The container ports, the VXLAN devices and the forwarding entries. Valid until the caller's next `await`."""
+    """A view of the bridge's container ports, VXLAN devices and forwarding entries.
+
+    Other tasks may change the data, so the caller must not use the view after an `await`.
+    """
 
     containers: Mapping[int, VethRecord]
     """The veth pairs, by the ifindex of the host end."""

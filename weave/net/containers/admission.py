@@ -33,7 +33,10 @@ def is_guarded() -> bool:
 
 
 def are_admitted(netfilter: Netlink, addresses: Sequence[IPAddress]) -> bool:
-    """Return whether the policy controller has admitted all these IPs; True if its nftables table is absent."""
+    """Return whether the network policy controller has loaded its rules for all these IPs.
+
+    The result is also True if the controller's nftables table does not exist.
+    """
     if not _exists(netfilter, get_table(NFPROTO_BRIDGE, ADMISSION.name), _NO_TABLE):
         return True
     elements = [Element(NFPROTO_BRIDGE, ADMISSION.name, SETS[address.version], address.packed) for address in addresses]

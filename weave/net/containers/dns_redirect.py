@@ -1,7 +1,7 @@
 """DNAT the DNS queries that a container sends to the host's name servers, so that weave DNS answers them.
 
-The router answers queries inside the container and does not use this module. `redirect_dns` stays because it is public
-API.
+The router does not use this module: it answers DNS queries in the container's own network namespace. `redirect_dns`
+remains because it is public API.
 """
 
 from collections.abc import Iterable

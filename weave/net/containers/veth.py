@@ -1,7 +1,8 @@
 """Connect a container to the bridge. Blocking; the thread must be in the container's network namespace.
 
-One message creates the veth pair: one end in the container's namespace, the other as a port of the bridge. If a later
-step fails, the pair is removed. `host` is a connection to the host's namespace, `inside` one to the container's.
+One netlink message creates the veth pair, with one end in the container's namespace and the other end on the bridge. If
+a later step fails, the pair is removed. The arguments `host` and `inside` are netlink sockets in the host's namespace
+and in the container's namespace.
 
     host                                   container
     weave (bridge)                         ethwe

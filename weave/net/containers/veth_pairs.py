@@ -181,7 +181,10 @@ class VethPairs:
         return existed
 
     async def rename(self, container: str, interface: str, other: str) -> None:
-        """Assign a veth pair to another container id. The device is briefly down, as a rename requires."""
+        """Reassign a veth pair to the container id `other`, and rename the host-side veth to match.
+
+        The veth is briefly down, because the kernel requires that for a rename.
+        """
         name = naming.host_interface(other, interface)
         known = self.registry.pairs.get((container, interface))
         if known is None:

@@ -29,7 +29,7 @@ class KernelTunnel(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class KernelAbility:
-    """The kernel's tunnel support. Each field gives the reason why a tunnel is unsupported, or is empty."""
+    """The kernel's support for each tunnel type. A field is empty if supported, and otherwise gives the reason."""
 
     wireguard: str
     esp4: str

@@ -33,7 +33,10 @@ class RemoveAssociation:
 
 @dataclass(frozen=True, slots=True)
 class ReconcileKernel:
-    """Apply the desired nftables table, IPsec policies and WireGuard peers before any later I/O request (effect)."""
+    """A request to apply the desired nftables table, IPsec policies and WireGuard peers to the kernel.
+
+    The I/O layer must apply these changes before it handles the next request.
+    """
 
 
 @dataclass(frozen=True, slots=True)

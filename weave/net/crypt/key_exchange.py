@@ -258,7 +258,10 @@ class KeyExchange:
         self._confirm_at = now + limits.CONFIRM_RETRY_S
 
     def _is_satisfied(self) -> bool:
-        """Return whether no key exchange is due before the rekey: keys exist, and IPsec is up, refused or unwanted."""
+        """Return whether the current keys suffice until the next scheduled rekey.
+
+        They suffice if IPsec is set up, was refused, or is not wanted. Without current keys, the result is False.
+        """
         if self.current is None:
             return False
         return self._pair is None or self.current.outbound is not None or bool(self.current.why)

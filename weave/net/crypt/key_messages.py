@@ -43,7 +43,7 @@ class AddressPair:
     other: IPAddress
 
     def fits(self, seen: "AddressPair | None") -> bool:
-        """Return whether the remote peer's view (`seen`) mirrors this address pair, so no NAT is between the peers."""
+        """Return whether the remote peer reports the same two IPs (`seen`), swapped. If so, the path has no NAT."""
         return seen is not None and (seen.own, seen.other) == (self.other, self.own)
 
 

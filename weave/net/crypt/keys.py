@@ -31,8 +31,8 @@ INNER_NETWORK = IPv6Network("fd77:6561:7665::/48")
 def wireguard_keys(static_private: bytes) -> KeyPair:
     """Derive a peer's WireGuard key pair from its static key.
 
-    The key is clamped (RFC 7748, section 5), so that it equals the clamped copy in the kernel. Clamping does not change
-    the public key.
+    The WireGuard private key is clamped (RFC 7748, section 5), so that it equals the clamped copy in the kernel.
+    Clamping does not change the public key.
     """
     key = bytearray(_derive(static_private, b"wireguard"))
     key[0] &= 0xF8

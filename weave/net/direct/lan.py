@@ -51,7 +51,10 @@ def has_device(netlink: Netlink, route: LanRoute) -> bool:
 
 
 def why_distrusted(peer: DirectPeer, source: IPAddress) -> str:
-    """Return an error message unless both hosts' `--direct-subnets` cover both underlay addresses; otherwise empty."""
+    """Return why this host and `peer` do not trust the LAN between them; empty if both hosts trust it.
+
+    A host trusts the LAN if one of its `--direct-subnets` contains the underlay addresses of both hosts.
+    """
     for subnets, which in ((peer.own_subnets, "this"), (peer.subnets, "that")):
         if not _has_both(subnets, source, peer.address):
             return f"{source} and {peer.address} are not in one of the --direct-subnets of {which} host"

@@ -30,7 +30,7 @@ class DirectProof:
     """Owns the state of the direct path to each peer."""
 
     def __init__(self, me: PeerName, network: IPNetwork, entropy: Callable[[int], bytes]) -> None:
-        """Start without peers. A probe's source is the first IP of the container range, its destination the last IP."""
+        """Start without peers. Probes are sent from the first to the last IP of `network`, the container IP range."""
         self.mtu = 0
         """MTU of the container network; large probes have this size."""
         self._me, self._network, self._entropy = me, network, entropy

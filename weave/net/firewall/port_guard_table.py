@@ -65,7 +65,7 @@ class PortGuard:
             raise
 
     def revoke(self, name: str, addresses: Iterable[IPInterface] | None = None) -> None:
-        """Revoke these source addresses for a port. Without `addresses`, block all traffic from the port."""
+        """Stop accepting these source addresses from a bridge port. If `addresses` is None, drop all its packets."""
         known = self._ports.get(name)
         if known is not None:
             self._set(name, None if addresses is None else replace(

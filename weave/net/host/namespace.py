@@ -1,9 +1,11 @@
 """Run code in another network namespace, without changing the namespace of the other threads.
 
-`setns` moves one OS thread, and only this module calls it. There are two methods. A new thread runs one job and ends,
-because a pooled thread would carry the namespace into its next job. Or the calling thread enters the namespace for one
-job and returns before anything else runs on it. A job must not start threads, because they would inherit the namespace.
-Sockets that the job opens stay in the namespace.
+`setns` moves one OS thread, and only this module calls it. A job runs on one of two threads:
+
+* A new thread, which ends after the job. A pooled thread would carry the namespace into its next job.
+* The calling thread, which switches back to its original namespace before it runs any other code.
+
+A job must not start threads, because they would inherit the namespace. Sockets that a job opens stay in the namespace.
 """
 
 import _thread

@@ -36,8 +36,8 @@ def segment_mtu(links: Sequence[NetworkDevice], addresses: Sequence[Address], ro
     """Return the overlay MTU: the underlay MTU minus the encapsulation overhead.
 
     VXLAN over IPv6 has larger headers, and its packets are never fragmented. The MTU is chosen before any peer
-    connects, so the IPv6 overhead applies whenever peers could use IPv6. It does not apply if `advertised` contains
-    only IPv4 addresses. `sealing` is the encryption overhead in bytes.
+    connects, so the IPv6 overhead applies whenever peers could use IPv6. Peers cannot use IPv6 if `advertised`
+    contains only IPv4 addresses. `sealing` is the encryption overhead in bytes.
     """
     overhead = max(limits.VXLAN_OVERHEAD_V4 + sealing,
                    limits.VXLAN_OVERHEAD_V6 if _by_ipv6(links, addresses, routes, own, advertised) else 0)
@@ -92,9 +92,9 @@ def _primary_uplinks(links: Sequence[NetworkDevice], addresses: Iterable[Address
 
 def _uplinks(links: Sequence[NetworkDevice], routes: Iterable[KernelRoute],
              own: Collection[str]) -> list[NetworkDevice]:
-    """Return the uplinks, those with a default route first.
+    """Return the host's uplink devices. The uplinks with a default route come first.
 
-    A bridge with a NIC is an uplink, because it has the host's own address (Proxmox, libvirt, LXD).
+    A bridge that has a NIC as a port is an uplink, because such a bridge has the host's IP (Proxmox, libvirt, LXD).
     """
     defaults = {route.device for route in routes if _is_default(route)}
     uplinks = [link for link in links if link.is_up and not link.is_loopback and not link.master

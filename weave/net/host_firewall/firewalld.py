@@ -38,7 +38,10 @@ _POLICY = '<policy target="CONTINUE" priority="100">'
 
 def desired_files(bridge: str, exposed: Iterable[IPNetwork], ports: Iterable[OpenPort], *,
                  has_zone: bool) -> dict[str, str]:
-    """Return the desired firewalld zone and policy files. With `has_zone`, the bridge stays in a non-weave zone."""
+    """Return the desired firewalld zone and policy files.
+
+    `has_zone` means that the bridge already belongs to another zone. weave's zone then omits the bridge.
+    """
     ports, subnets = tuple(ports), sorted(exposed, key=lambda subnet: (subnet.version, subnet))
     inside = [port for port in ports if port.is_for_containers]
     outside = [port for port in ports if not port.is_for_containers]
@@ -73,9 +76,10 @@ def plan_files(desired: Mapping[str, str], actual: Mapping[str, str]) -> dict[st
 
 
 def read_listed(kind: str, text: str) -> dict[str, frozenset[str]]:
-    """Parse the output of `--list-all-zones` (kind `zone`) or `--list-all-policies` (`policy`).
+    """Return the settings of each firewalld zone or policy, parsed from the output of `firewall-cmd`.
 
-    Interfaces are left out: a reload keeps those that were added at run time.
+    `kind` is `zone` for `--list-all-zones`, and `policy` for `--list-all-policies`. The result serves to find the
+    settings that a reload would discard. It omits interfaces, because a reload keeps the interfaces added at run time.
     """
     found: dict[str, set[str]] = {}
     settings: set[str] = set()
@@ -104,7 +108,7 @@ def unsaved(running: Settings, permanent: Settings, podman_subnets: Iterable[str
 
 
 def subnets_of_podman(networks: str) -> list[str]:
-    """Return the subnets in the output of `podman network inspect`, which differs between versions."""
+    """Return the subnets in the output of `podman network inspect`. The output format varies by Podman version."""
     return _SUBNET.findall(networks)
 
 
