@@ -16,7 +16,10 @@ class SegmentMtu:
     """Selects this host's overlay MTU from the MTUs that the peers support."""
 
     def __init__(self, own: int, *, present: int, floor: int) -> None:
-        """Set the overlay MTU to the bridge's MTU (`present`), capped at `own`. Peers cannot lower it below `floor`."""
+        """Start with the bridge's MTU (`present`) as the overlay MTU, capped at the MTU this host supports (`own`).
+
+        Peers cannot lower the overlay MTU below `floor`.
+        """
         self.own = own
         self.value = min(own, present)
         self.weakest: PeerName | None = None
@@ -68,7 +71,7 @@ def read_claim(value: object) -> int | None:
 
 
 def adjusted(has: int, before: int, after: int) -> int | None:
-    """Return the new MTU of a container's interface after the overlay MTU has changed; None if unchanged.
+    """Return a container interface's new MTU after an overlay MTU change; None if the interface keeps its MTU.
 
     `has` is the interface's current MTU. The interface gets the new overlay MTU (`after`) if `has` exceeds that MTU, or
     if `has` equals the old overlay MTU (`before`).

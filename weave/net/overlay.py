@@ -161,7 +161,10 @@ class Overlay:
         return "; ".join(map(str, self._failed.values())) or None
 
     def adopted(self) -> dict[IPAddress, list[Endpoint]]:
-        """Return the remote endpoints found in the kernel's FDB, grouped by VTEP. A VTEP may have no endpoints."""
+        """Return the remote endpoints found in the kernel's FDB, grouped by VTEP.
+
+        A VTEP that has only a flood entry gets an empty list.
+        """
         found: dict[Packed, list[Endpoint]] = {vtep: [] for vtep in self.table.actual.floods}
         for vtep, endpoint in self._adopted_endpoints():
             if any(vtep):
@@ -381,5 +384,5 @@ class Overlay:
 
 
 def _version(remote: Remote) -> int:
-    """Return the key of a peer's tunnel device: the IP version of its VTEP, or `SLEEVE_VERSION` without a VTEP."""
+    """Return which tunnel device reaches a peer: the IP version of its VTEP, or `SLEEVE_VERSION` without a VTEP."""
     return SLEEVE_VERSION if remote.vtep is None else remote.vtep.version

@@ -21,7 +21,7 @@ class Repair:
 
 
 class Repairs:
-    """Holds the latest repairs of kernel state that other programs changed. Repairs during startup are ignored."""
+    """Records the router's latest drift repairs of kernel state. Repairs during startup are ignored."""
 
     def __init__(self) -> None:
         self.is_started = False

@@ -164,7 +164,10 @@ def _for_entry(message: int, connection: FiveTuple, changes: bytes = b"") -> Mes
 
 
 def destroy_socket(connection: Translated) -> Message:
-    """Destroy the client's socket, which also resets the connection. Send this on a `NETLINK_SOCK_DIAG` socket."""
+    """Destroy the socket that opened a NATed connection, which also resets the connection.
+
+    Send this message on a `NETLINK_SOCK_DIAG` socket.
+    """
     family = socket.AF_INET if connection.client.version == 4 else socket.AF_INET6
     return Message(SOCK_DESTROY, 0, INET_DIAG_REQUEST.pack(
         family, connection.protocol, 0, ANY_STATE, connection.client_port, connection.port,

@@ -212,9 +212,9 @@ def get_route(destination: IPAddress, source: IPAddress | None = None, arrives: 
               port: tuple[int, int] | None = None) -> Message:
     """Request a route lookup for an address. `arrives` is the ingress ifindex, or 0 for locally generated traffic.
 
-    `port` is the IP protocol number and the destination port, which ip rules can match. The reply names the routing
-    table. IPv4 needs RTM_F_LOOKUP_TABLE for that. IPv6 does not, and a kernel with strict checking rejects the flag for
-    IPv6.
+    `port` is the pair (IP protocol number, destination port), which ip rules can match. The reply names the routing
+    table that matched; for IPv4, it does so only with the flag RTM_F_LOOKUP_TABLE. IPv6 does not need the flag, and a
+    kernel with strict checking rejects it for IPv6.
     """
     bits = destination.max_prefixlen
     flags = nl.RTM_F_LOOKUP_TABLE if destination.version == 4 else 0

@@ -269,7 +269,7 @@ def read_groups(body: bytes) -> Groups:
 
 
 def _member(entry: bytes) -> tuple[int, IPAddress | None]:
-    """Read the port and group of a `br_mdb_entry`; the group is None unless it is an IPv4 or IPv6 address.
+    """Read a `br_mdb_entry`: the bridge port's ifindex, and the multicast group (None for a non-IP group).
 
     The layout is: port u32, state u8, flags u8, VLAN u16, address (16 bytes), EtherType u16 (big-endian).
     """

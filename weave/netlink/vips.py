@@ -1,7 +1,7 @@
 """Build the rtnetlink requests for VIPs: proxy neighbour entries, host routes and the lease address. No I/O.
 
-The lease is an expiring loopback address; the IPv4 host routes disappear when it expires. The entries and routes carry
-weave's protocol number, so that a restarted router finds them.
+The lease address is an address with a lifetime on the loopback interface. When it expires, the kernel deletes the host
+routes of the IPv4 VIPs. The entries and routes carry weave's protocol number, so that a restarted router finds them.
 """
 
 from ipaddress import IPv4Address
@@ -39,7 +39,7 @@ def set_expiring_address(device: int, address: IPAddress, lifetime_s: int) -> Me
 
 
 def delete_local_route(device: int, address: IPAddress) -> Message:
-    """Delete the route that delivers the packets for an IPv6 address of a device to the host's own sockets."""
+    """Delete an IPv6 address's route from the `local` table, so that the host's sockets do not get its packets."""
     return Message(nl.RTM_DELROUTE, 0, ROUTE.pack(nl.AF_INET6, 128, 0, 0, nl.RT_TABLE_LOCAL, 0, 0, nl.RTN_LOCAL, 0)
                    + codec.attribute(nl.RTA_DST, address.packed) + codec.u32(nl.RTA_OIF, device))
 

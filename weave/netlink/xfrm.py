@@ -2,7 +2,8 @@
 
 Numbers and layouts are from linux/xfrm.h. weave uses only ESP in transport mode with rfc4106(gcm(aes)), 256 bits, and
 extended sequence numbers. A key has 36 bytes: 32 for the cipher and 4 of salt. weave's associations and policy
-templates have the request id `REQID`. All others belong to other programs and are ignored.
+templates have the request id `REQID`. Associations and policies without that id belong to other programs and are
+ignored.
 """
 
 from dataclasses import dataclass, field

@@ -100,7 +100,7 @@ class Outline:
     """The comment in the chain `revision`."""
 
     def matches(self, table: Table) -> bool:
-        """Return whether the kernel's table matches `table` in set names, rules per chain and `Table.digest`."""
+        """Return whether the kernel's table has the set names, the rule count per chain and the digest of `table`."""
         counts = {chain.name: len(chain.rules) for chain in table.chains if chain.rules} | {REVISION: 1}
         return self == Outline(frozenset(item.name for item in table.sets), counts, table.digest)
 
@@ -181,7 +181,10 @@ def listed_elements(listing: str) -> list[str]:
 
 
 def has_elements(listing: str, table: Table) -> bool:
-    """Return whether the output of `nft list table` shows exactly the elements of `table`, in the same notation."""
+    """Return whether the output of `nft list table` shows exactly the set elements of `table`.
+
+    Elements are compared as text, so two notations of one value count as different.
+    """
     sections = {section.partition(" ")[0]: section for section in re.split(r"\n\t(?:set|map|chain) ", listing)}
     return all(item.elements == set(listed_elements(sections.get(item.name, ""))) for item in table.sets)
 

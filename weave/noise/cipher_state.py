@@ -1,7 +1,8 @@
-"""CipherState (section 5.1): encrypts or decrypts the messages of one direction with one key and a counter.
+"""CipherState (Noise specification, section 5.1): encrypts or decrypts the messages of one direction.
 
-Invariant: no nonce encrypts two messages under one key. The counter only grows and ends at `NONCE_LIMIT`, far below the
-limits of AES-GCM and of 64 bits. It is never stored: each connection has new keys.
+Invariant: no nonce encrypts two messages under one key. The nonce is a counter that only grows and ends at
+`NONCE_LIMIT`, far below the limits of AES-GCM and of 64 bits. The counter is never stored: each connection has new
+keys.
 """
 
 from cryptography.exceptions import InvalidTag

@@ -1,4 +1,4 @@
-"""HandshakeState (section 5.3): runs one handshake pattern, message by message, for either role.
+"""HandshakeState (Noise specification, section 5.3): runs one handshake pattern, as initiator or responder.
 
 The receiver of the message with the `psk` token may have several pre-shared keys. It tries all of them, and continues
 with the one that decrypts the payload. After a `NoiseError` the state must not be used again.
@@ -142,7 +142,10 @@ class HandshakeState:
         return rest
 
     def _bind_ephemeral(self, public: bytes) -> None:
-        """Mix an ephemeral public key into the hash and, in PSK patterns, into the chaining key (section 9.2)."""
+        """Mix an ephemeral public key into the hash.
+
+        PSK patterns also mix it into the chaining key (Noise specification, section 9.2).
+        """
         self._symmetric.mix_hash(public)
         self._symmetric.mix_key(public)
 

@@ -1,4 +1,4 @@
-"""The Noise protocols in use, as tables of patterns, ciphers and hashes (sections 7, 9 and 12).
+"""The Noise protocols in use: their patterns, ciphers and hashes (Noise specification, sections 7, 9 and 12).
 
     XXpsk3                          IKpsk2
       -> e                            <- s   (known beforehand)

@@ -1,4 +1,4 @@
-"""SymmetricState (section 5.2): the transcript hash and the chaining key of a handshake.
+"""SymmetricState (Noise specification, section 5.2): the transcript hash and the chaining key of a handshake.
 
 Everything that either end sends is mixed into `hash`, and every shared secret into the chaining key. So a message
 decrypts only if both ends saw the same bytes and have the same secrets.

@@ -5,8 +5,8 @@
     router ──► Endpoints ┘                  (pure)
 
 One reconcile task compiles and enforces, and processes all pending changes together. Nothing is enforced until the
-source is synced and the router has reported its endpoints. Until then the rules of the previous controller process stay
-in force; if there are none, new containers are blocked.
+policy source (API server or files) is synced and the router has reported its endpoints. Until then the rules of the
+previous controller process stay in force; if there are none, new containers are blocked.
 """
 
 import logging

@@ -75,7 +75,10 @@ class Denials:
             self._forget_oldest()
 
     def _bounded(self, request: str) -> str:
-        """Return a denied HTTP request's text, truncated; "other requests" if `MAX_REQUESTS` others are listed."""
+        """Return the truncated text under which a denied HTTP request is recorded.
+
+        Once `MAX_REQUESTS` distinct requests are recorded, return "other requests" for any new request.
+        """
         shown = request[:MAX_REQUEST_CHARACTERS]
         is_full = len(self._requests) - ("" in self._requests) >= MAX_REQUESTS
         return "other requests" if is_full and shown not in self._requests else shown

@@ -101,7 +101,10 @@ def read_identity(value: object) -> ClusterIdentity:
 
 
 def read_joined(value: object) -> tuple[int | None, tuple[JoinedEndpoint, ...] | None]:
-    """Parse other clusters' endpoints into (generation number, endpoints); a part that the response omits is None."""
+    """Parse the router's list of other clusters' endpoints; return its generation number and the endpoints.
+
+    Each of the two values is None if the router's response omits it.
+    """
     try:
         assert isinstance(value, Mapping)
         generation, listed = value.get("joined_generation"), value.get("joined_endpoints")

@@ -109,7 +109,10 @@ def _may_drop(chain: Mapping[str, Any]) -> bool:
 
 
 def _target(expression: Sequence[Json]) -> tuple[str, bool] | None:
-    """Return a rule's jump target (or `DROP`), and whether it matches all packets; None unless it jumps or drops."""
+    """Return a rule's jump target (or `DROP`), and whether the rule matches all packets.
+
+    Return None if the rule neither jumps nor drops. `goto` counts as a jump, and `reject` as a drop.
+    """
     parts = [part for part in expression
              if "counter" not in part and part != {"xt": {"type": "match", "name": "comment"}}]
     for part in parts:
@@ -122,7 +125,10 @@ def _target(expression: Sequence[Json]) -> tuple[str, bool] | None:
 
 
 def _objects(listing: Json, kind: str) -> list[Mapping[str, Any]]:
-    """Return the objects of one kind; raise `EnvironmentFailure` if an object lacks a required field."""
+    """Return the objects of one kind, such as `chain`, from the output of `nft -j`.
+
+    Raise `EnvironmentFailure` if an object lacks a required field.
+    """
     try:
         found: list[Mapping[str, Any]] = [item[kind] for item in cast(Any, listing.get("nftables", [])) if kind in item]
         if all(_FIELDS[kind] <= item.keys() for item in found):

@@ -179,7 +179,9 @@ def of_versions(rules: Iterable[HostRule], versions: Collection[int]) -> tuple[H
 
 
 def entries(table: FilterTable, hook: Hook) -> dict[str, int]:
-    """Return the chains of a hook that drop by default, each with its drop-all rule (0 if the chain's policy drops).
+    """Map each chain of a hook that drops by default to the number or handle of its drop-all rule.
+
+    The value is 0 if the chain's policy drops.
 
     If several rules jump to a drop-all chain, some of them may match only specific packets. Such a chain is omitted,
     and the unconditional jump to it counts as the drop-all rule of the calling chain.
@@ -215,7 +217,9 @@ def _default_drops(table: FilterTable, chain: str, callers: Mapping[str, int]) -
 
 
 def plan(table: FilterTable, hook: Hook, desired: tuple[HostRule, ...], written: Written | None) -> list[Edit]:
-    """Return the edits that give a table the desired rules for a hook. Without rules, weave's chain is removed.
+    """Return the edits that give a table the desired rules for a hook.
+
+    weave's chain is removed if `desired` is empty, or if no chain of the hook drops by default.
 
     `written` is what the router last wrote to the chain, or None after a router start. A chain that differs from
     `written` is rewritten, because another program may have made it accept too much.

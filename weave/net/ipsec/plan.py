@@ -1,11 +1,11 @@
 """Compute the changes to XFRM from its desired and its actual state. No I/O.
 
-Each peer has four policies: for VXLAN and for probes, outbound and inbound. An outbound policy selects the association
-to send with; an inbound policy accepts any of weave's associations. Packets that match a policy travel in ESP or are
-dropped.
+Each peer has four policies: for VXLAN and for probes, outbound and inbound. An outbound policy selects the security
+association (SA) to send with; an inbound policy accepts any of weave's SAs. Packets that match a policy travel in ESP
+or are dropped.
 
-Associations are not planned here, because each is installed only once, when its keys are created. This module only
-finds unused associations in the kernel, and those that are missing there.
+SAs are not planned here, because each is installed only once, when its keys are created. This module only finds the
+kernel's unused SAs, and the SAs that the kernel lacks.
 """
 
 from collections.abc import Collection, Iterable, Mapping

@@ -1,6 +1,6 @@
 """The entry point of the sleeve process, `python -m weave.net.sleeve.main`.
 
-It gets its keys through the unix socket.
+The router sends the encryption keys through the sleeve's control socket, a unix socket.
 """
 
 import argparse

@@ -54,7 +54,7 @@ class SendDatagram:
 
 @dataclass(frozen=True, slots=True)
 class Resend:
-    """An effect that asks the I/O layer to retransmit the requested fragments, if they are still buffered."""
+    """Asks the I/O layer to retransmit the fragments that a peer requested, if they are still buffered."""
 
     peer: "Peer"
     receiver: int

@@ -224,13 +224,13 @@ class PathComparison:
                 and (self._is_near(limits.TRIALS_FEW) or self._lost(PathKind.RELAYED) > limits.RETURN_LOST))
 
     def _is_slow(self, count: int) -> bool:
-        """Return whether the direct path was much slower than the relayed path in the last `count` probe pairs."""
+        """Return whether the direct path was much slower than the relayed path in their last `count` probes."""
         direct_s, through_s = (self._least(path, count) for path in PathKind)
         return (direct_s is not None and through_s is not None
                 and direct_s > limits.LEAVE_RTT_TIMES * through_s + limits.LEAVE_RTT_S)
 
     def _is_near(self, count: int) -> bool:
-        """Return whether the direct path was about as fast as the relayed path in the last `count` probe pairs."""
+        """Return whether the direct path was about as fast as the relayed path in their last `count` probes."""
         direct_s, through_s = (self._least(path, count) for path in PathKind)
         return direct_s is not None and (
             through_s is None or direct_s <= limits.RETURN_RTT_TIMES * through_s + limits.RETURN_RTT_S)
@@ -242,7 +242,7 @@ class PathComparison:
         return sum(map(_is_lost_alone(path), self._pairs))
 
     def _least(self, path: PathKind, count: int) -> float | None:
-        """Return a path's lowest RTT in the last `count` probe pairs; None if the path answered none of them."""
+        """Return a path's lowest RTT in its last `count` probes; None if all those probes were lost."""
         return min((rtt for pair in list(self._pairs)[-count:] if (rtt := pair[path]) is not None), default=None)
 
     def _close(self, number: int) -> None:

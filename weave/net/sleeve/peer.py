@@ -171,7 +171,10 @@ class Peer:
         return [inbox for inbox in (self.current, self.previous, *self.pending) if inbox is not None]
 
     def candidates(self) -> tuple[Address, ...]:
-        """Return the peer's addresses in the order to try: current, learned for NAT hole punching, configured."""
+        """Return the addresses at which to try to reach the peer.
+
+        The current address comes first, then the addresses for NAT hole punching, then the configured addresses.
+        """
         known: Iterable[Address | None] = (self.address, *self.hints, *self.config.addresses)
         return tuple(dict.fromkeys(location for location in known if location is not None))[:limits.MAX_CANDIDATES]
 
@@ -213,7 +216,10 @@ class Peer:
         return dropped
 
     def promote(self, inbox: Inbox) -> Inbox | None:
-        """Make a session current, and the old current session receive-only; return the session that this evicts."""
+        """Make a session the current session; the session that it replaces becomes receive-only.
+
+        Return the former receive-only session, if any, because the peer keeps only one.
+        """
         dropped, self.previous, self.current = self.previous, self.current, inbox
         self.attempts = 0
         self.unanswered_since = None

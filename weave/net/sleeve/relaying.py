@@ -43,7 +43,10 @@ class Relaying:
             self._at = {other.address: other for other in self._peers.values() if other.address is not None}
 
     def sending(self, peer: Peer, datagram: bytes, address: Address) -> SendDatagram | None:
-        """Return a request to send a datagram directly or through a relay; None if the relay is unreachable."""
+        """Return the `SendDatagram` for a datagram to `peer`, with a relay header if the path is relayed.
+
+        Return None if the relay is unreachable.
+        """
         name = relay_of(address)
         if name is None:
             return SendDatagram(datagram, address)
@@ -59,7 +62,11 @@ class Relaying:
         return RELAY_HEAD.pack(Kind.RELAYED, 1, peer.short, self._short), relay.address
 
     def take(self, data: bytes, address: Address) -> tuple[bytes, Address] | SendDatagram | None:
-        """Decapsulate a relayed datagram for this host, or return a request to forward it; None to drop it."""
+        """Process a received datagram that has a relay header.
+
+        If the datagram is for this host, return the inner datagram and the address that stands for the relayed path. If
+        it is for another peer, return the `SendDatagram` that forwards it. Return None to drop the datagram.
+        """
         where = self.route(data, address)
         if where is None:
             return None
@@ -71,7 +78,7 @@ class Relaying:
     def route(self, data: bytes, address: Address, count: int = 1) -> Address | None:
         """Return the next hop of a relayed datagram; None to drop the datagram.
 
-        For a datagram that is addressed to this host, return the pseudo-address of the path through its relay. `data`
+        For a datagram that is addressed to this host, return a pseudo-address that names the relay (see `via`). `data`
         holds the relay header that all `count` datagrams share, and at least one more byte. The source address must
         belong to an authenticated peer. A datagram is forwarded only if its relay header names that peer as the origin.
         """

@@ -101,7 +101,10 @@ class VxlanProof:
         return self.tick(now)
 
     def frame(self, frame: bytes, now: float) -> list[Emit]:
-        """Reply to a received probe, or record a probe reply. Count other frames, and probes from unknown peers."""
+        """Process a received frame: answer a probe request, or record a probe reply.
+
+        A frame that is not a probe, or that comes from an unknown peer, only increments `refused`.
+        """
         try:
             name, probe = decode(frame)
         except RemoteError:

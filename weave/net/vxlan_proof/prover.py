@@ -63,7 +63,10 @@ class VxlanProver:
         self._proof.mark_broken(peers)
 
     def set_paths(self, paths: Mapping[PeerName, VxlanPath], mtu: int) -> None:
-        """Set the paths to probe, and the probe size `mtu`. The firewall must already accept the probes."""
+        """Set the VXLAN path to probe for each peer, and the probe size `mtu`.
+
+        The firewall must already accept VXLAN packets on these paths.
+        """
         self._proof.mtu = mtu
         self._apply(self._proof.set_paths(paths, trio.current_time()))
 

@@ -96,7 +96,10 @@ def _is_open(matrix: Matrix, place: _Place) -> bool:
 # Output
 
 def requests_text(found: Iterable[AllowedRequests], selected: tuple[Protocol | None, int] | None = None) -> str:
-    """Format the allowed requests of all ports, or of one port. Sources with the same access share a line."""
+    """Format the allowed HTTP requests as text: for all ports, or only for the port `selected`.
+
+    Sources that may send the same requests to the same destination port share a line.
+    """
     lines: dict[tuple[str, int, tuple[str, ...]], list[str]] = {}
     for one in found:
         if selected in (None, (Protocol.TCP, one.port)):

@@ -1,4 +1,4 @@
-"""Find the traffic that a policy change newly allows, and check that it blocks what `--deny` names. No I/O."""
+"""Find the traffic that a policy change newly allows, and check the change against `--deny`. No I/O."""
 
 from collections.abc import Collection, Iterator, Sequence
 

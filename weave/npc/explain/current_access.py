@@ -1,7 +1,7 @@
 """Decide whether an allow rule for two workloads would open traffic that the current policies deny. No I/O.
 
-A rule that allows a recorded flow is not always safe: HTTP rules may have filtered the flow, the policies may have
-changed since, and other pods of the workload may be denied.
+A rule that allows traffic observed in the past can still widen access: HTTP rules may have filtered that traffic, the
+policies may have changed since, and other pods of the workload may be denied.
 """
 
 from collections.abc import Collection, Iterator, Mapping

@@ -32,7 +32,10 @@ class Workload:
 
     @property
     def title(self) -> str:
-        """Return a display name: the value of the selector's best label (ranked by `PREFERRED`), or a pod's name."""
+        """Return the workload's display name: the value of a label in its selector, or else its first pod's name.
+
+        `PREFERRED` determines which label is used.
+        """
         named = {requirement.key: requirement for requirement in self.selector.requirements
                  if requirement.operator is Operator.IN}
         return min(named[min(named, key=_preference)].values) if named else self.pods[0].name

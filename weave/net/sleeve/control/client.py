@@ -163,7 +163,7 @@ class SleeveClient:
         raise failure
 
     async def _connect(self) -> tuple[trio.SocketStream, Reader]:
-        """Return a connection to a sleeve process of the same version, starting the process if necessary."""
+        """Return a connection to a sleeve process of the router's version, starting the process if necessary."""
         stream = await self._await_external() if self._config.is_apart else None
         with trio.fail_after(2 * limits.HELLO_DEADLINE_S):
             while True:

@@ -4,8 +4,8 @@
             payload  [ c0 ][ c1 ][ c2 ]...      one array, the encrypted frame batch
             iovec    h0 c0 h1 c1 h2 c2 ...      prepared once for each datagram size
 
-One `sendmsg` with UDP_SEGMENT sends all fragments of a frame batch. It is called through ctypes because Python's
-`sendmsg` would need a list of buffers for each datagram.
+`h0` is the header of fragment 0, and `c0` is its ciphertext. One `sendmsg` with UDP_SEGMENT sends all fragments of a
+frame batch. It is called through ctypes because Python's `sendmsg` would need a list of buffers for each datagram.
 """
 
 import ctypes
@@ -180,7 +180,8 @@ class RelaySend:
 
         iovec    r h0 c0 r h1 c1 ...     r is shared and stored here; headers and payload are in the batch's `Slot`
 
-    All send buffers (slots) share this one iovec, which saves memory. Filling it takes 2 microseconds per batch.
+    `r` is the relay header; `h0` and `c0` are the header and the ciphertext of fragment 0. All send buffers (slots)
+    share this one iovec, which saves memory. Filling it takes 2 microseconds per batch.
     """
 
     def __init__(self) -> None:

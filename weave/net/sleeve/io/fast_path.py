@@ -105,7 +105,10 @@ class FastPath:
             library.add_socket(path, descriptor)
 
     def forward(self, until: float) -> bool:
-        """Forward frames until the deadline or a slow-path event; return whether another file descriptor is ready."""
+        """Forward frames in C until the time `until`, or until an event needs Python.
+
+        Return True if forwarding stopped for a ready file descriptor that the C code does not handle.
+        """
         self._check_lanes()
         left = self._library.forward(self._path, until)
         self._finish(left, time.monotonic())
@@ -181,7 +184,7 @@ class FastPath:
             self.paused_until = now + _RELAYED_BYPASS_S
 
     def _find_sent(self, receiver: int, counter: int) -> list[bytes]:
-        """Return the datagrams of a sent frame batch, if the library's retransmission buffer still has them."""
+        """Return the datagrams of a frame batch that the C fast path sent; empty if they are no longer buffered."""
         length, size = ctypes.c_uint32(), ctypes.c_uint32()
         found = self._library.find_unit(self._path, receiver, counter, ctypes.byref(length), ctypes.byref(size))
         data = ctypes.string_at(found, length.value) if found else b""

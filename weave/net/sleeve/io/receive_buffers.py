@@ -200,6 +200,9 @@ class ReceiveBuffers(Area):
         return _header(self.headers, at * HEADER_BYTES)
 
     def sender(self, at: int) -> bytes:
-        """Return the source address of a datagram as a raw sockaddr. The address of a GRO batch is in slot 0."""
+        """Return the source address of the datagram in buffer slot `at`, as a raw sockaddr.
+
+        For a GRO batch, only slot 0 has the source address.
+        """
         name: bytes = self._sender(self._names, at * NAME_BYTES)[0]
         return name

@@ -65,7 +65,10 @@ class RelayForwarder:
         """The payload of a full fragment in each buffer slot, for the prepared datagram size."""
 
     def run(self, at: int, end: int) -> int:
-        """Return the number of consecutive relayed datagrams that can be processed as one batch, which may be 0."""
+        """Return how many relayed datagrams, from buffer slot `at` on, can be forwarded or decrypted together.
+
+        The result is 0 if the caller must handle the datagram in slot `at` itself.
+        """
         buffers, size = self._buffers, self._buffers.size
         length = buffers.length(at)
         if length > size or buffers.joined_size(at) != length:

@@ -63,7 +63,10 @@ class UdpSockets:
         self._addresses: dict[bytes, Address] = {}
 
     def destination(self, address: Address) -> Destination | None:
-        """Return the destination for an address; None for a relayed path or an address family without a socket."""
+        """Return the cached `Destination` (UDP socket and remote address) for sending to `address`.
+
+        Return None if `address` stands for a relayed path, or if no socket has its address family.
+        """
         found = self.destinations.get(address)
         if found is not None or relay_of(address) is not None:
             return found

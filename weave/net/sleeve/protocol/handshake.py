@@ -100,7 +100,7 @@ def response_receiver(datagram: bytes) -> int:
 def complete(initiation: Initiation, datagram: bytes, now: float) -> SleeveSession:
     """Return the session of a completed handshake; raise `RemoteError` if the response does not authenticate.
 
-    A failure corrupts the handshake state. Only a sender with the password can cause that, because the response's
+    A failure corrupts the handshake state. Only a sender with the password can cause a failure, because the response's
     authentication tag has already been checked.
     """
     _, remote, _ = RESPONSE_HEAD.unpack_from(datagram)

@@ -235,7 +235,7 @@ def host(address: Address) -> IPAddress:
 
 
 def records(unit: memoryview) -> Iterator[memoryview]:
-    """Yield the frames of a frame batch, each with its virtio header; raise `SleeveError` if a record is incomplete."""
+    """Yield the frames of a frame batch, each with its virtio header; raise `SleeveError` if a frame is truncated."""
     at, end = 0, len(unit)
     while at < end:
         offset, at = at + RECORD_HEAD, record_end(unit, at)
