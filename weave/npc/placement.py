@@ -57,7 +57,7 @@ class Placed:
 
 @dataclass(slots=True)
 class Placement:
-    """Adds the interfaces and IPs that the router lists to a `Cluster`. Unchanged pods keep their object identity."""
+    """Combines a `Cluster` with the interfaces and IPs from the router. Unchanged pods keep their object identity."""
 
     mode: Mode
     _made: dict[Key, Pod] = field(default_factory=dict)
@@ -70,7 +70,7 @@ class Placement:
     """The cached result of `_merge_hosts` for `_node_inputs`."""
 
     def place(self, cluster: Cluster, endpoints: Sequence[RouterEndpoint], hosts: Sequence[MeshHost] = ()) -> Placed:
-        """Return the cluster with the pod and node IPs that the router reports, and the pods of this host."""
+        """Add the router's pod and node IPs to the cluster; return that cluster and the pods of this host."""
         placed = (self._kubernetes if self.mode is Mode.KUBERNETES else self._containers)(cluster, endpoints)
         if (cluster.nodes, endpoints, hosts) != self._node_inputs:
             self._node_inputs = (cluster.nodes, endpoints, hosts)

@@ -62,7 +62,10 @@ async def serve_unix(controller: Controller, path: Path,
 
 async def serve_tcp(controller: Controller, host: str, port: int,
                     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
-    """Serve metrics and readiness over TCP until cancelled. Report the bound port, which is ephemeral for port 0."""
+    """Serve metrics and readiness over TCP until cancelled.
+
+    Pass the bound TCP port to `task_status`. If `port` is 0, the kernel chooses the port.
+    """
     with listen_tcp(host, port) as listener:
         bound: int = listener.getsockname()[1]
         listener.setblocking(False)

@@ -1,5 +1,6 @@
 """The data feeds of the web UI, each with its own refresh interval. All viewers share the same data.
 
+    feed    content
     report  hosts, containers, addresses and names, as this router knows them
     hosts   sent instead of `report` if only the hosts' measurements have changed
     flows   recent connections on all hosts

@@ -37,8 +37,8 @@ class Overview:
     def render(self, report: Report, networks: Sequence[NetworkReport] = ()) -> tuple[str, str]:
         """Return two JSON strings for the web UI: the whole overview, and the list of hosts alone.
 
-        If only the hosts' measurements and counters have changed since the last call, the first string stays the same
-        and only the second is updated.
+        If only the hosts' measurements and counters have changed, the previous overview is returned again, with its old
+        measurements. The list of hosts is always current.
         """
         endpoints, names = report["Endpoints"], None if report["DNS"] is None else report["DNS"]["Entries"]
         if endpoints is not self._endpoints or names is not self._names or networks != self._networks:

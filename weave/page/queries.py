@@ -1,6 +1,6 @@
-"""Answer the requests of the web UI's details panel: check a path, and list the policies of a container.
+"""Answer the requests of the web UI's details panel: check connectivity, and list a container's policies.
 
-A check sends probes, and every user of the host can reach the loopback port. So requests are restricted:
+A check sends probes, and every user of the host can reach the web UI on loopback. So requests are restricted:
 
 * A request needs the same access as the event stream.
 * It needs a custom header. A cross-site request cannot set one, because the router grants no CORS preflight.

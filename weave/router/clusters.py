@@ -88,7 +88,7 @@ def _cluster_routes(router: Controllers) -> "ClusterRoutes":
 
 
 def _dead_links(router: Controllers) -> set[PeerName]:
-    """Return the peers without a link, and the peers that do not answer the sleeve after it has had time to start."""
+    """Return the peers that have no link, or whose sleeve tunnel is not established after its start-up period."""
     answering = {name for name, status in router.sleeve.statuses.items() if status.established}
     links, starting = router.link_manager.links, router.link_manager.starting()
     return {link.peer for link in links if link.mode == MODE_NONE

@@ -126,8 +126,8 @@ class RouterComponents(Controllers):
     def prepare_restart(self) -> None:
         """Prepare to keep this host's VIPs while the router restarts.
 
-        Do nothing if a link uses the sleeve, unless the sleeve runs as a standalone process. The sleeve would stop
-        with the router's pod, and backends behind that link would be unreachable.
+        Do nothing if the link to any peer uses the sleeve (the userspace tunnel), unless the sleeve is a standalone
+        process. The sleeve would stop with the router's pod, and the backends on that peer would be unreachable.
         """
         if self.settings.sleeve_apart or all(link.mode != MODE_SLEEVE for link in self.link_manager.links):
             self.vips.prepare_restart()

@@ -236,7 +236,10 @@ class Controllers:
         ]
 
     def _direct_part(self) -> Part:
-        """Return the component for unencapsulated forwarding. If that is disabled, it only removes stale rules."""
+        """Return the component for direct (unencapsulated) links.
+
+        If direct links are disabled, the returned component only removes their stale rules.
+        """
         direct = self.link_manager.direct
         return direct.part if direct is not None else Part(
             name="direct links",

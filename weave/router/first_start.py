@@ -4,7 +4,8 @@ The range cannot be changed later. So the router refuses a range that contains t
 peer. It also refuses the default range if a route of this host overlaps it. A host that has already joined a network
 skips these checks, and starts even if a VPN route now overlaps the range.
 
-The initial host count is derived from the configured peers. This host counts once, even if it is listed as a peer.
+The host count for the initial IPAM consensus is derived from the configured peers. This host counts once, even if it is
+listed as a peer.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -35,7 +36,7 @@ async def prepare(settings: Settings, store: Store, own: Mapping[IPAddress, str]
     """Validate the IPAM range at a host's first start; return the settings with the initial IPAM host count.
 
     Raise `LocalError` if the range contains an IP of this host or of a configured peer, or if the range is the default
-    and a host route overlaps it. `own` maps this host's IPs to their devices. If this host has already joined a
+    and this host has a route into it. `own` maps this host's IPs to their devices. If this host has already joined a
     network, return the settings unchanged.
     """
     for range_ in settings.ipalloc_range:
@@ -50,7 +51,7 @@ async def prepare(settings: Settings, store: Store, own: Mapping[IPAddress, str]
 
 
 def refuse_routed(ranges: Sequence[IPNetwork], routes_into: Callable[[IPNetwork], Sequence[ForeignRoute]]) -> None:
-    """Raise `LocalError` if a route of this host overlaps the IPAM range.
+    """Raise `LocalError` if this host has a route to the IPAM range or to a subnet of the range.
 
     A less specific route is harmless, because the bridge route for the range takes precedence.
     """

@@ -112,7 +112,7 @@ def _peers(mesh: MeshService) -> list[PeerReport]:
 def link_reports(links: Iterable[LinkDecision], statuses: Mapping[str, PeerStatus],
                  tunnels: Mapping[PeerName, TunnelQuality], mtu: int, sizes: SegmentMtu,
                  starting: Collection[PeerName] = ()) -> list[LinkReport]:
-    """Return the status report's row for the link to each peer. `statuses` has the state of the sleeve links."""
+    """Return the link rows of the status report, one per peer. `statuses` has the state of each sleeve tunnel."""
     known = list(links)
     nicknames = {str(link.peer): link.nickname for link in known}
     rows = [_link(link, statuses.get(link.peer) if link.mode == MODE_SLEEVE else None, tunnels.get(link.peer),

@@ -58,7 +58,10 @@ CONTENTS = "the identity of this peer and its allocated addresses"
 
 async def wipe(settings: Settings, config: DatapathConfig, datapath: Datapath,
                containers: Sequence[ContainerAttachment]) -> None:
-    """Remove weave's kernel objects and files, except the state file, which is still open. Every step is idempotent."""
+    """Remove weave's kernel objects and files. Every step is idempotent.
+
+    The state file is not removed, because the router still has it open.
+    """
     await end_sleeve(settings.sleeve_socket)
     await clear_containers(containers)
     error_file = settings.socket.with_name(RESET_ERROR_NAME)

@@ -171,8 +171,8 @@ def check_permission() -> None:
 
 
 def attach(program: int, device: int, hook: Hook) -> int:
-    """Attach a program after the other programs of a hook, and return the link's descriptor.
+    """Attach an eBPF program as the last program of a tcx hook, and return the descriptor of the BPF link.
 
-    Attaching, and closing the link, block for an RCU grace period while they hold the kernel's rtnl lock.
+    This call holds the kernel's rtnl lock and blocks for an RCU grace period. So does closing the descriptor.
     """
     return _call(_LINK_CREATE, pack("=III", program, device, hook))

@@ -9,7 +9,10 @@ def checksum(data: bytes) -> int:
 
 
 def with_checksum(data: bytes, *, at: int, pseudo: bytes = b"") -> bytes:
-    """Fill in the checksum field of the data, which must be zero. The checksum also covers the pseudo-header."""
+    """Return `data` with the checksum of the pseudo-header and `data` written at the offset `at`.
+
+    The checksum field in `data` must be zero.
+    """
     return data[:at] + checksum(pseudo + data).to_bytes(2) + data[at + 2:]
 
 

@@ -1,4 +1,4 @@
-"""Cache a value that is slow to build, such as the router's report, which one check needs dozens of times."""
+"""Cache a value that is slow to build, such as the status report, which `weave check` needs dozens of times."""
 
 from collections.abc import Callable
 from typing import Generic, TypeVar

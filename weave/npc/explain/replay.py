@@ -145,7 +145,10 @@ def _replayed(flow: FlowReport, direction: str = "", policies: tuple[str, ...] =
 
 
 def _deciding(before: Cluster, after: Cluster, stage: Stage, policies: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the names of the policies that deny a connection; if some are changed NetworkPolicies, only those."""
+    """Return the policy names to report for a connection that `policies` deny.
+
+    If any of `policies` are NetworkPolicies that differ between `before` and `after`, return only the changed ones.
+    """
     if stage in CLUSTER_STAGES:
         return tuple(map(cluster_policy_name, policies))
     keys = {name: Key(*name.split("/", 1)) for name in policies}

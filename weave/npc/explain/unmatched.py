@@ -137,7 +137,7 @@ class _Pods:
         return any(selects(nodes, labels) for labels in self._nodes)
 
     def have(self, pods: Selector, namespaces: Selector | None, own_namespace: str) -> bool:
-        """Return whether any pod matches; without a namespace selector, only pods in `own_namespace` count."""
+        """Return whether any pod matches both selectors. If `namespaces` is None, search only `own_namespace`."""
         key = (pods, own_namespace if namespaces is None else namespaces)
         if key not in self._known:
             places = [own_namespace] if namespaces is None else [

@@ -69,9 +69,10 @@ def host_ips(endpoints: Sequence[RouterEndpoint]) -> dict[str, str]:
 
 def server_ports(plan: RequestPlan, endpoints: Sequence[RouterEndpoint],
                  links: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """Map each local `IP . TCP port` with ingress HTTP rules to its container's bridge port, if found in `links`.
+    """Map each local `IP . TCP port` with ingress HTTP rules to the name of its container's bridge port.
 
-    A bridge port is found by its interface alias, which the router sets to `CONTAINER INTERFACE`.
+    The bridge port is looked up in `links` by its interface alias, which the router sets to `CONTAINER INTERFACE`. An
+    IP whose bridge port is not in `links` is omitted.
     """
     by_alias = {link.get("ifalias"): link["ifname"] for link in links}
     names = {address: name for one in endpoints if one.is_local

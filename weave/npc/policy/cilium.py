@@ -204,7 +204,10 @@ def _isolated(policy: _Policy, read: Fields) -> Mapping[str, bool]:
 
 def _combined(policy: _Policy, opened: Mapping[str, Sequence[PolicyRule]], denied: Mapping[str, Sequence[TierRule]],
               isolated: Mapping[str, bool]) -> NetworkPolicy | ClusterPolicy | CombinedPolicy:
-    """Translate a Cilium policy to a NetworkPolicy, cluster policies or both. The first new policy lists all errors."""
+    """Translate a Cilium policy to a NetworkPolicy, cluster policies or both.
+
+    All errors of the Cilium policy are listed in the `problems` of the first resulting policy.
+    """
     parts: list[NetworkPolicy | ClusterPolicy] = []
     if policy.namespace is None:
         reason = f"in a {CLUSTERWIDE_KIND}; write them as {CILIUM_KIND}"

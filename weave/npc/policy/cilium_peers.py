@@ -157,7 +157,9 @@ def _endpoints(value: object, where: str) -> tuple[Peer, ...]:
 
 def parse_endpoints(value: object, where: str, *, is_subject: bool = False,
                     allows_clusters: bool = False) -> tuple[Selector, Selector | None]:
-    """Parse an endpoint selector into a pod selector and a namespace selector (None if absent).
+    """Parse a Cilium endpoint selector into a pod selector and a namespace selector.
+
+    The namespace selector is None if there is no condition on the namespace.
 
     With `is_subject`, conditions that exclude Cilium's internal endpoints, such as its health endpoints, are dropped,
     because these endpoints are not pods. With `allows_clusters`, the pod selector keeps conditions on `CLUSTER_LABEL`.

@@ -176,7 +176,10 @@ def _deny(peers: tuple[Peer, ...], ports: tuple[Port, ...] | None) -> TierRule:
 
 
 def _rule(value: object, where: str, direction: str, problems: list[str]) -> list[PolicyRule]:
-    """Parse a Cilium rule. L4-only ports share one rule, and each `toPorts` entry with L7 rules gets its own rule."""
+    """Parse one Cilium allow rule into a list of `PolicyRule` values.
+
+    All ports without L7 rules share one `PolicyRule`. Each `toPorts` entry with L7 rules gets its own.
+    """
     prefix = DIRECTIONS[direction]
     try:
         read = fields(value, where, (*PEER_FIELDS[direction], f"{prefix}Requires", *_PORT_FIELDS))

@@ -32,8 +32,9 @@ Substitute = Callable[[Peer, bool], Sequence[Peer]]
 def _without_hosts(peer: Peer, allows: bool) -> Sequence[Peer]:
     """Return the fail-closed replacement for a rule's peer while the IPs of hosts are unknown.
 
-    Any IP outside the pod network may then belong to a host. So an allow rule loses each CIDR or domain peer that must
-    not match hosts. In a deny rule, a host or node peer is widened to all IPs outside the pod network.
+    Any IP outside the pod network may then belong to a host. So an allow rule loses each CIDR or domain peer that
+    excludes host IPs, as Cilium's `toCIDR` does. In a deny rule, a host or node peer is widened to all IPs outside the
+    pod network.
     """
     if allows:
         return () if isinstance(peer, OutsidePeer) and not peer.matches_mesh_addresses else (peer,)

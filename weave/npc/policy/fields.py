@@ -1,6 +1,6 @@
 """Validate the type and size of fields in decoded JSON and YAML, and raise `ManifestError` for invalid ones.
 
-Absent and null fields are equivalent, as in Kubernetes; this does not apply to label keys. If the caller lists the
+As in Kubernetes, a null field counts as absent, but a label with a null value does not. If the caller lists the
 known fields, an unknown field is an error, because ignoring it could make a policy match more than intended. Error
 messages name the field by its path, and quote and truncate text from the input.
 """
@@ -129,7 +129,7 @@ def safe_name(name: str) -> str:
 
 
 def labels(value: object, where: str, longest: int = MAX_VALUE_CHARACTERS) -> dict[str, str]:
-    """Return the labels of an object, sorted by key; a null value counts as empty, as in Kubernetes."""
+    """Return the labels of an object, sorted by key. As in Kubernetes, a null label value becomes an empty string."""
     read = {**fields(value, where), **dict.fromkeys(nulls(value), "")}
     for key, inner in read.items():
         label_key(key, where)

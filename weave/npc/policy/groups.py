@@ -258,7 +258,7 @@ class _Blocks:
         return tuple(index for index, (mask, network) in enumerate(self._numbers) if number & mask == network)
 
     def pieces(self) -> Iterator[EndGroup]:
-        """Yield an endpoint group for each CIDR block that has addresses outside the more specific blocks within it."""
+        """Yield an endpoint group for each CIDR block in `blocks`, unless more specific blocks cover it completely."""
         for index, block in enumerate(self.blocks):
             free = int(block.network_address)
             for inner in self.blocks[index + 1:]:

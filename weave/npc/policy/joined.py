@@ -1,4 +1,6 @@
-"""Resolve selectors with the label `io.cilium.k8s.policy.cluster` to local pods and to IPs of other clusters. No I/O.
+"""Resolve multi-cluster selectors to local pods and to IPs of other clusters. No I/O.
+
+A multi-cluster selector is a selector that has a condition on the label `io.cilium.k8s.policy.cluster`.
 
 Routers announce the labels of containers, of Kubernetes pods and of the pods' namespaces, but no service accounts.
 For another cluster's endpoints, a condition on an unknown label fails closed: it is false in an allow rule, and true in
@@ -25,7 +27,7 @@ from weave.npc.policy.selectors import fulfils, selects
 
 
 def local_peers(peer: ClusterPeer, identity: ClusterIdentity) -> tuple[Peer, ...]:
-    """Return the peers for the local pods that a `ClusterPeer` selects.
+    """Convert a `ClusterPeer` to ordinary policy peers that match the pods it selects in the local cluster.
 
     Without `--cluster-name`, a condition on the cluster name fails closed: it matches nothing in an allow rule, and
     everything in a deny rule.
@@ -43,9 +45,9 @@ def may_select_others(peer: ClusterPeer, identity: ClusterIdentity) -> bool:
 
 
 def listed_addresses(peer: ClusterPeer, cluster: Cluster) -> frozenset[IPAddress]:
-    """Return the IPs of other clusters that a rule's peer matches.
+    """Return the IPs of other clusters that a rule's peer matches or, for a deny rule, is known not to match.
 
-    For the peer of a deny rule, return instead the IPs that the peer is known not to match.
+    A deny rule matches every IP of other clusters except the returned IPs, so it also denies unknown endpoints.
     """
     matched: set[IPAddress] = set()
     others: set[IPAddress] = set()
@@ -99,7 +101,10 @@ def _evaluate(peer: ClusterPeer, endpoint: JoinedEndpoint) -> bool | None:
 
 
 def _conditions(peer: ClusterPeer, endpoint: JoinedEndpoint) -> Iterator[tuple[Requirement, Labels | None]]:
-    """Yield each condition of a peer with the endpoint's labels that it tests; None if these labels are unknown."""
+    """Yield (requirement, labels to test) for each requirement of the peer's namespace and pod selectors.
+
+    The labels are those of `endpoint` or of its namespace, or None if they are unknown.
+    """
     assert peer.pods.namespaces is not None, "the parser sets the policy's namespace"
     known = PodLabels(endpoint.labels) if pod_of(endpoint.labels) is None else endpoint.kubernetes_labels
     name = {NAMESPACE_NAME: namespaced(endpoint.labels, "")[0]}

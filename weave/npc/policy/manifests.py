@@ -89,7 +89,7 @@ def _cilium_policy(manifest: object) -> NetworkPolicy | ClusterPolicy | Combined
 
 
 def _policy_fields(manifest: object) -> tuple[Fields, str, Sequence[str]]:
-    """Return the metadata and name of a policy, and any error in the name.
+    """Return a policy's metadata, its name, and a message if an invalid name was replaced by a valid one.
 
     Raise `ManifestError` if the name is missing, or if there is an unknown top-level field, which indicates wrong
     indentation.

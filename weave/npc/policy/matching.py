@@ -120,7 +120,10 @@ class Policies:
         return self._backends[peer]
 
     def listed(self, peer: ClusterPeer) -> frozenset[IPAddress]:
-        """Return, cached, the other clusters' IPs that a peer matches (allow rule) or does not match (deny rule)."""
+        """Return the cached result of `listed_addresses` for a rule's peer.
+
+        The result is the IPs of other clusters that an allow rule matches, or that are exempt from a deny rule.
+        """
         if peer not in self._listed:
             self._listed[peer] = listed_addresses(peer, self.cluster)
         return self._listed[peer]
@@ -266,7 +269,7 @@ def resolve(port: NamedPort, pod: Pod) -> Iterator[tuple[Protocol, int]]:
 # HTTP rules
 
 def has_requests(policy: NetworkPolicy, *directions: Direction) -> bool:
-    """Return whether a policy has an HTTP rule in one of these directions (default: either direction)."""
+    """Return whether a policy has an HTTP rule in any of `directions` (default: ingress and egress)."""
     return any(rule.requests is not None for direction in directions or Direction
                for rule in rules_of(policy, direction) or ())
 

@@ -54,7 +54,7 @@ class Matrix:
 
     @cached_property
     def reachable(self) -> Sequence[Sequence[Bits]]:
-        """Return the bit set of reachable destinations, indexed by port group and then by source group."""
+        """Return a table in which `[port group][source group]` is the bit set of the reachable destination groups."""
         return [self._reachable(ports) for ports in self.ports]
 
     def requests_over(self, index: int, port: int,
@@ -201,9 +201,10 @@ class Matrix:
 
     def _over(self, selected: Sequence[Port | Invalid] | None, index: int, ports: PortGroup,
               direction: Direction) -> Bits:
-        """Match a rule's port list, `selected`, against the port group `ports`; return a bit set of peer groups.
+        """Return the bit set of the peer groups for which a rule's ports, `selected`, match the port group `ports`.
 
-        The result is all groups or none, except for a named port in an egress rule, which each peer resolves itself.
+        The result is normally all peer groups or none. A named port in an egress rule is the exception, because the
+        name may resolve to a different number in each destination pod.
         """
         if selected is None:
             return self._all
@@ -254,5 +255,5 @@ def reported_destinations(groups: Sequence[EndGroup], index: int) -> Bits:
 
 
 def same_ends(one: Cluster, policies: Cluster) -> Cluster:
-    """Return a copy of `one` whose policies are taken from a second `Cluster`, the argument `policies`."""
+    """Return a cluster with the policies of the cluster `policies`, and all other objects of the cluster `one`."""
     return replace(one, policies=policies.policies, cluster_policies=policies.cluster_policies)

@@ -278,9 +278,10 @@ Peer = PodPeer | ClusterPeer | BlockPeer | NodePeer | HostPeer | ServicePeer | D
 
 @dataclass(frozen=True, slots=True)
 class RequestPattern:
-    """A pattern for HTTP requests. Each regular expression must match the whole field; an empty one matches anything.
+    """A pattern for HTTP requests: regular expressions for the method, path and host, and required headers.
 
-    The expressions use only the regex syntax that `weave.npc.policy.requests` accepts.
+    Each expression must match the whole method, path or host; an empty expression matches anything. The expressions use
+    only the regex syntax that `weave.npc.policy.requests` accepts.
     """
 
     method: str = ""

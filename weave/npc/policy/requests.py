@@ -1,11 +1,11 @@
 """Parse and match the HTTP request patterns of policies. No I/O.
 
-A pattern is a regular expression that must match the whole field. The CLI evaluates patterns with Python, and the proxy
-with PCRE. So only the syntax on which Python, PCRE and Envoy agree is accepted: letters, escaped punctuation, `.`,
-character classes, groups, alternatives and repetitions.
+A pattern is a regular expression that must match the whole method, path or host. The CLI evaluates patterns with
+Python, and the proxy with PCRE. So only the syntax on which Python, PCRE and Envoy agree is accepted: letters, escaped
+punctuation, `.`, character classes, groups, alternatives and repetitions.
 
-As in Cilium, `path` is matched against the path with its query. The server gets the request unchanged, so the path is
-normalised for matching only in the steps that all servers share: percent-encoded characters are decoded, and `//` and
+As in Cilium, `path` is matched against the path with its query. The server gets the request unchanged, so matching
+applies only the path normalisations that all servers perform: percent-encoded characters are decoded, and `//` and
 `/./` become `/`. An encoded `/` or `?` (`%2F`, `%3F`) is matched only by the wildcard `.`. An ambiguous path matches
 only the patterns that allow every path.
 """

@@ -226,7 +226,7 @@ class _Writer:
             yield name
 
     def _other_ranges(self) -> list[str]:
-        """Return the name of the set with the ranges of other clusters; no name if there are no such ranges."""
+        """Return the names of the nftables sets that contain the IP ranges of other clusters; possibly none."""
         return [name for block in self._identity.other_ranges for name in self._block_set(block)]
 
     def _ports(self, ports: Sequence[Port | Invalid]) -> Iterator[tuple[Match, ...]]:

@@ -92,7 +92,10 @@ _Identity = tuple[Direction, int, tuple[tuple[int, ...], ...]]
 
 @dataclass(frozen=True, slots=True)
 class _LocalPod:
-    """A local pod's addresses in nft syntax, and its policies. Rulesets share these strings, so they compare fast."""
+    """A local pod's addresses and policies.
+
+    Successive rulesets reuse the same string objects for the addresses, which makes rulesets fast to compare.
+    """
 
     pod: Pod | None
     addresses: tuple[IPAddress, ...]
@@ -236,8 +239,9 @@ class Compiler:
                  shared: Container[int]) -> str:
         """Create the nftables chain for the policies that select a pod, and return the chain's name.
 
-        A policy's rules are inlined unless several of these chains use the policy. Fewer chains make updates faster,
-        because the kernel checks all chains of the table for loops whenever a map element with a jump is added.
+        A policy's rules are inlined in the chain. A policy in `shared`, which the chains of several profiles use, gets
+        its own chain instead. Fewer chains make updates faster, because the kernel checks all chains of the table for
+        loops whenever a map element with a jump is added.
         """
         rules = [NftRule((), Jump(self._tier(made, profile.admin, direction, family)))] if profile.admin else []
         for policy in profile.policies:

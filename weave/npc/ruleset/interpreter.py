@@ -36,7 +36,10 @@ from weave.npc.ruleset.model import (
 
 @dataclass(frozen=True, slots=True)
 class FirstPacket:
-    """The first packet of a connection, after DNAT. For ICMP, `port` is the type, and 0 means an echo request."""
+    """The first packet of a connection, after DNAT.
+
+    For ICMP, `port` is the ICMP type, except that the default of 0 stands for an echo request.
+    """
 
     source: IPAddress
     destination: IPAddress

@@ -268,7 +268,10 @@ def _remove(index: dict[Name, dict[Entry, Value]], place: Name, entry: Entry) ->
 
 
 def _hints(selector: Selector) -> tuple[Pair | None, ...]:
-    """Return the (key, value) labels of which a pod needs one to match a selector; `(None,)` if any pod may match."""
+    """Return the (key, value) labels under which to index a selector. A matching pod has at least one of them.
+
+    Return `(None,)` if the selector requires no label that can be indexed.
+    """
     for requirement in selector.requirements:
         if requirement.operator is Operator.IN and requirement.key != SERVICE_ACCOUNT_LABEL:  # that label may be absent
             return tuple((requirement.key, value) for value in sorted(requirement.values))

@@ -86,8 +86,8 @@ SAFE = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789
 def full_text(ruleset: PolicyRuleset, *, bridge: str, ports: str, multicast: bool, is_learning: bool = False) -> str:
     """Return the nft transaction that replaces the tables `inet weave-npc` and `bridge weave-npc` completely.
 
-    `bridge` is the name of the bridge, and `ports` the prefix of the containers' ports. `is_learning` is true while the
-    controller reads DNS replies.
+    `bridge` is the name of the bridge, and `ports` is the name prefix of the containers' bridge ports. `is_learning` is
+    true while the controller reads DNS replies.
     """
     lines = [line for table in (POLICY, ADMISSION) for line in _recreate(table)]
     lines += _policy_base(ruleset, bridge, multicast=multicast)

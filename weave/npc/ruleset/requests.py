@@ -1,8 +1,8 @@
 """Find the local pods' ports that have HTTP rules, and the requests that each peer may send. No I/O.
 
 Ingress rules apply to the clients of a pod, and egress rules to its servers. Peers that all policies treat alike form
-one group. A group is allowed either all traffic or only certain requests. The kernel drops the traffic of a group with
-no access, without the proxy.
+one group. A group is allowed either all traffic or only certain requests. If a group has no access, the kernel drops
+its traffic, and the proxy is not involved.
 """
 
 from collections.abc import Mapping, Sequence
@@ -172,7 +172,10 @@ class _Family:
         return _merged(ports, self._peers, self._family)
 
     def _requests(self, index: int, port: int) -> PortRequests | None:
-        """Return the HTTP requests allowed between a pod group and each peer; None if all requests are allowed."""
+        """Return the HTTP requests allowed on `port` between the pod group `index` and each peer group.
+
+        Return None if the HTTP proxy has no traffic to filter on this port.
+        """
         candidates, requests = self._matrix.requests_over(index, port, self._direction)
         opened: dict[int, list[tuple[str, ContentPattern]]] = {}
         for policy, pattern, matched in requests:

@@ -1,5 +1,8 @@
 """Generate the nftables rules that redirect connections with HTTP rules to the proxy. No I/O.
 
+The chains `entering` and `leaving` see the frames that enter and leave a container; `entering` also sees the frames
+that enter a tunnel. The chain `calling` sees the frames that the proxy sends.
+
 Connections between pods, and from external clients, are redirected where they leave the bridge. DNAT and the policy
 rules have then been applied:
 
@@ -135,7 +138,10 @@ def _hooks(new: Steering) -> dict[str, str]:
 
 
 def _collections(new: Steering) -> dict[str, tuple[str, list[str]]]:
-    """Return the type and the elements of each nftables set and map that the controller fills, rather than packets."""
+    """Return the type and the elements of each nftables set and map that the controller fills.
+
+    Dynamic sets, which the kernel fills from packets, are not included.
+    """
     found = {"tls_ports": ("inet_service", [str(port) for port in new.tls_ports])}
     for prefix, targets in (("direct", new.servers), ("proxied", new.clients)):
         found |= {f"{prefix}-{name}": (f"{ADDRESS[family_of(ranges[0])].value}; flags interval", list(ranges))
@@ -156,7 +162,11 @@ def _collections(new: Steering) -> dict[str, tuple[str, list[str]]]:
 
 
 def _per_family(*rules: str) -> list[str]:
-    """Return each rule for both IP families, with `{ip}`, `{v}`, `{request}` and `{reply}` filled in."""
+    """Return each rule template twice: formatted for IPv4, and formatted for IPv6.
+
+    `{ip}` becomes `ip` or `ip6`, and `{v}` becomes 4 or 6. `{request}` and `{reply}` become the family's entries in
+    `_REQUEST` and `_REPLY`.
+    """
     return [rule.format(ip=PROTOCOL[family], v=family, request=_REQUEST[family], reply=_REPLY[family])
             for rule in rules for family in FAMILIES]
 
