@@ -1,7 +1,8 @@
 """Check the path from an external client. Another host plays the client, and sends the probes from its LAN interface.
 
-    lan  a trace request; "f": the ingress endpoint, where probes are counted
-         response  "v", "x": as for `path`; "f": the source address. Empty if the host has no suitable route.
+    operation  message   keys
+    lan        request   the keys of a trace request; "f" is the ingress endpoint, where probes are counted
+               response  "v", "x": see `path_check`; "f": source IP. Empty if the host has no suitable route.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,8 +1,10 @@
 """Check the path between two endpoints: send probes, resolve the destination, and trace the settings.
 
-    path   a trace request (see `trace.messages`)
-           response "v": probe results (see `encode_packets`); "x": see `encode_verdicts`; "s", "d": DNS steps
-    ports  "t": address        response "l": [[protocol, port], ...], the open ports
+    operation  message   keys
+    path       request   the keys of a trace request (see `trace.messages`)
+               response  "v": probe results (`encode_packets`); "x": verdicts (`encode_verdicts`); "s", "d": DNS steps
+    ports      request   "t": destination IP
+               response  "l": the open ports, each as [protocol, port]
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -3,8 +3,11 @@
 The destination's router gets two requests: `watch` starts a capture before the first probe, and `count` ends it.
 The owner of an egress IP gets the same requests, with the egress IP as the destination.
 
-    watch  "f", "t": addresses; "p": protocol; "m": probe ids  response  "w": capture id; "u": MTU of the port
-    count  "w": capture id                                     response  "c": list of [interface, probes, replies]
+    operation  message   keys
+    watch      request   "f": source IP; "t": destination IP; "p": protocol; "m": probe ids
+               response  "w": capture id; "u": MTU of the destination's veth
+    count      request   "w": capture id
+               response  "c": list of [interface, probes, replies]
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,6 +1,6 @@
 """Encode and decode the RPC messages of `weave trace` and `weave check`.
 
-    request   "f", "t": addresses (4 or 16 bytes); "p": protocol; "n": port; "c": whether the user chose the port;
+    request   "f": source IP; "t": destination IP; "p": protocol; "n": port; "c": whether the user chose the port;
               "b": whether this is the return path; "r": whether to repair first; "w": the user's names for both ends;
               "d": whether to resolve the destination's name; "h": whether all probes have passed
     response  "s": list of [step, state, text]; "d": for each step an empty list, or [cause, remedy, command, seen]
