@@ -78,7 +78,7 @@ class PeerTable(Generic[K, V]):
         return self._entries.keys()
 
     def published_by(self, peer: PeerName) -> dict[K, V]:
-        """Return the entries of one peer, by key."""
+        """Return the entries of one peer, as a map from key to value."""
         return {key: entries[peer] for key, entries in self._entries.items() if peer in entries}
 
 

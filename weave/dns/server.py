@@ -114,7 +114,7 @@ class DnsServer:
         return self._upstream.servers
 
     def counters(self) -> dict[str, int]:
-        """Return all counters by name."""
+        """Map the name of each DNS counter to its value."""
         counts = self._responder.counts
         totals: Counter[str] = Counter()
         for (qtype, rcode), number in counts.items():

@@ -38,7 +38,7 @@ class PendingEffects:
         self._effects.append(Publish(key, value))
 
     def receive(self, key: bytes, value: bytes | None) -> None:
-        """Note that this peer has already published a gossip entry, possibly from a previous router process.
+        """Record a gossip entry that the local peer has already published, possibly before a restart.
 
         A `value` of None means that the entry has been withdrawn.
         """

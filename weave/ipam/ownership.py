@@ -72,7 +72,7 @@ class Ownership:
         self._outbox.persist([self._rows.unused(address) for address in found])
 
     def receive(self, publisher: PeerName, block: Block, range_: Range | None) -> None:
-        """Note that `publisher` gossips who owns an address block. Only `merge` changes the IPAM ring itself."""
+        """Record that `publisher` gossips who owns an address block. Only `merge` changes the IPAM ring itself."""
         if range_ is not None and range_.owner == publisher:
             self._copies[block] = range_
         self._publish(block)

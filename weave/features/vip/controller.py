@@ -340,8 +340,8 @@ class VipController:
             if has_withdrawn:
                 await trio.sleep(GOSSIP_FLUSH_S)
         except WeaveError as exc:
-            log.warning("cannot release the VIPs at shutdown, or keep them for a restart; they fail over when their "
-                        "leases expire", extra=fields(reason=exc))
+            log.warning("graceful shutdown of the VIPs failed; the VIPs fail over when their leases expire",
+                        extra=fields(reason=exc))
 
     async def _elect(self) -> None:
         requested, now = {} if self._is_stopping else self._merged, trio.current_time()

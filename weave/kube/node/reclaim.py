@@ -105,7 +105,7 @@ class Reclaimer:
         self._not_before[peer] = now + limits.REFUSED_RETRY_S
 
     def _observe(self, record: Record, now: float) -> None:
-        """Note when each claim on a deleted node's IP ranges last changed, so that a stalled claim can expire."""
+        """Record when each claim on a deleted node's IP ranges last changed, so that a stalled claim can expire."""
         self._seen = {
             peer: (leaving, self._seen[peer][1] if peer in self._seen and self._seen[peer][0] == leaving else now)
             for peer, leaving in record.leaving.items()

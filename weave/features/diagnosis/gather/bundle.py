@@ -33,7 +33,7 @@ REDACTED = "[removed]"
 
 
 def collect(secrets: Collection[str], log: int = 2) -> dict[str, str]:
-    """Return the files by name, with `secrets` redacted. `log` is the file descriptor of this process's log."""
+    """Map each file name of the support bundle to its content, with `secrets` redacted. `log` is the log's fd."""
     files = {name: _run(command) for name, command in COMMANDS.items() if shutil.which(command[0])}
     files["settings.txt"] = "".join(f"{name} = {_read(Path('/proc/sys/net') / name)}\n" for name in SETTINGS)
     files["versions.txt"] = _versions()
