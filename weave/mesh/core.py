@@ -272,7 +272,7 @@ class MeshCore(MeshStatus):
         return TOO_MANY if self._connections.exceeds_limit(connection) else ""
 
     def _clone_report(self, kind: str, connection: Connection) -> Unicast:
-        """Build the unicast that warns a connection's peer of a suspected clone at the connection's remote address."""
+        """Build the unicast that warns a peer: a second host with its identity key has opened this connection."""
         seen_at = join_host_port(key_host(connection.address), connection.remote.control_port)
         return Unicast(self._me.name, connection.peer, 0, kind, seen_at.encode())
 

@@ -199,8 +199,8 @@ def _most_likely(causes: Sequence[FindingReport]) -> FindingReport | None:
 def _finding(step: StepReport, host: str, *, is_proven: bool = False, is_poor: bool = False) -> FindingReport | None:
     """Convert a trace step to a finding; return None if the step reports no problem.
 
-    `is_proven` means that probes were answered, which refutes some warnings. `is_poor` means that some probes were
-    lost, so every possible cause of loss is reported.
+    If the path passed its probes (`is_proven`), omit the warnings that the replies contradict. If some probes were
+    lost (`is_poor`), report every possible cause of packet loss.
     """
     is_suspect = is_poor and step["Step"] in SUSPECTS and "Command" in step
     if step["State"] == "ok" or (

@@ -2,7 +2,7 @@
 
     operation  message   keys
     lan        request   the keys of a trace request; "f" is the ingress endpoint, where probes are counted
-               response  "v", "x": see `path_check`; "f": source IP. Empty if the host has no suitable route.
+               response  "v", "x": see `path_check`; "f": source IP. A host without a route sends no keys.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -74,7 +74,7 @@ class LanPaths:
                                           f"{dst.address} through the LAN, so {local.host} sent the probes itself",
                                           "test from an external machine"))
                 return path
-        raise LocalError(f"no exposed host has a route to {dst.address}; test from an external machine")
+        raise LocalError(f"no host can send probes to {dst.address}; test from an external machine")
 
     async def _explain(self, sender: End, client: End, dst: End, ingress: End, backends: Sequence[End],
                        flows: Sequence[Flow], path: PathReport) -> PathReport:

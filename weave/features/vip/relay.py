@@ -74,7 +74,7 @@ def _orphans(relays: Collection[Relay], version: int, bridge: str) -> Iterator[s
 
 def find_relays(members: Mapping[Frontend, Collection[Target]], owners: Mapping[IPAddress, str | None], me: str,
                 hosts: Mapping[IPAddress, str], gateways: Mapping[tuple[str, int], IPAddress]) -> list[Relay]:
-    """Return a `Relay` for each frontend that has both a local backend and another possible ingress host.
+    """Return a `Relay` for each frontend that has a local backend, and that clients may enter at another host.
 
     The ingress host is the VIP's owner. If a VIP has no owner, every host with a backend may advertise it by BGP.
 
