@@ -140,8 +140,9 @@ def flood_of_entries(peer: Intruder) -> None:
 def flood_of_unicasts(peer: Intruder) -> None:
     """Requests for address space that make no sense, and mail for peers that do not exist."""
     target = peer.established.hello.identity.name
+    rng = random.Random(1)  # with some other seeds, a few payloads are well-formed messages about another ring
     for number in range(2000):
-        peer.say(Unicast(peer.me, target, 0, "ipam", os.urandom(number % 300)),
+        peer.say(Unicast(peer.me, target, 0, "ipam", rng.randbytes(number % 300)),
                  Unicast(target, target, 32, "ipam", b"\xc0"), Unicast(peer.me, UNKNOWN_PEER, 0, "x", b""))
 
 
