@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from tests.unit.mesh.loopback import until
 from weave.net.sleeve import limits
 from weave.net.sleeve.control.client import SleeveClient, SleeveConfig
 from weave.net.sleeve.control.messages import VERSION, Keys, ProcessInfo, Status, frame
@@ -90,9 +91,18 @@ async def test_slow_sleeve_is_awaited(tmp_path: Path, monkeypatch: pytest.Monkey
 @pytest.mark.usefixtures("quick")
 async def test_unresponsive_sleeve_is_killed_before_another_starts(tmp_path: Path,
                                                                    monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "START_DEADLINE_S", 0.3)
     scene = Scene(tmp_path, monkeypatch, first=1, slow_s=60.0)
-    await scene.serve()
+
+    async def expire_first_start() -> None:
+        """Shorten the deadline for the first process only: on a busy machine, the second would miss it too."""
+        await until(scene.pids, DEADLINE_S)
+        with monkeypatch.context() as patch:
+            patch.setattr(limits, "START_DEADLINE_S", 0.3)
+            await until(lambda: scene.client.starts == 2, DEADLINE_S)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(expire_first_start)
+        await scene.serve()
     assert len(scene.pids()) == 2
     with pytest.raises(ProcessLookupError):
         os.kill(scene.pids()[0], 0)
