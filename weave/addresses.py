@@ -128,3 +128,8 @@ def host_of(address: str) -> IPAddress | None:
 def is_within(inner: IPNetwork, outer: IPNetwork) -> bool:
     """Return whether `inner` is a subnet of `outer`; False if their families differ."""
     return inner.version == outer.version and inner.subnet_of(outer)  # type: ignore[arg-type]
+
+
+def as_dns_label(address: str) -> str:
+    """Return the DNS label of an endpoint that has no hostname, such as `10-32-0-5` for 10.32.0.5."""
+    return address.replace(".", "-").replace(":", "-").strip("-")

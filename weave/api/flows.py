@@ -154,6 +154,11 @@ def render_flows(report: FlowsReport) -> str:
     return "\n".join([*lines, ""])
 
 
+def first_names(names: Sequence[str], limit: int) -> str:
+    """Join up to `limit` names with commas, and count the rest: `h1, h2 and 5 more`."""
+    return ", ".join(names[:limit]) + (f" and {len(names) - limit} more" if len(names) > limit else "")
+
+
 def aligned(rows: Sequence[Sequence[str]], numbers: Collection[int] = ()) -> list[str]:
     """Return the lines of a table, with the given numeric columns right-aligned."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]

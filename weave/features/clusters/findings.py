@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from weave.addresses import IPAddress, IPNetwork
 from weave.api.check import THIS_HOST, FindingReport, finding, read_finding
 from weave.api.clusters import CONNECTED, UNREACHABLE, summarise_clusters
+from weave.api.flows import first_names
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.features.clusters.state import ClusterState
 from weave.names import PeerName
@@ -83,6 +84,4 @@ class ClusterHealth:
                           "status links` shows the reason")
 
     def _list(self, peers: Sequence[PeerName]) -> str:
-        names = sorted(self.nicknames.get(peer) or peer for peer in peers)
-        more = len(names) - MAX_HOSTS_SHOWN
-        return ", ".join(names[:MAX_HOSTS_SHOWN]) + (f" and {more} more" if more > 0 else "")
+        return first_names(sorted(self.nicknames.get(peer) or peer for peer in peers), MAX_HOSTS_SHOWN)

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
 
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, as_dns_label
 from weave.api import exports as api
 from weave.api.exports import ImportReport
 from weave.clusters import Cluster
@@ -169,15 +169,10 @@ def dns_data(key: str, service: Import, addresses: Sequence[IPAddress], hosts: C
             PublishedPort(port.name, port.protocol, port.number) for port in ports)) if addresses else None
     backends = [item for item in service.backends if item.peer in hosts.reachable] or service.backends
     return ClusterService(namespace, name, endpoints=tuple(
-        ServiceEndpoint(f"{item.hostname or _spelled(item.address)}.{item.cluster}", (item.address,), tuple(
+        ServiceEndpoint(f"{item.hostname or as_dns_label(str(item.address))}.{item.cluster}", (item.address,), tuple(
             PublishedPort(port.name, port.protocol, target) for port in ports
             if (target := item.targets.get((port.protocol, port.number)))))
         for item in backends[:MAX_SERVICE_RECORDS // (1 + len(ports))]))
-
-
-def _spelled(address: IPAddress) -> str:
-    """Return an address as a DNS label, such as `10-32-0-5`."""
-    return str(address).replace(".", "-").replace(":", "-").strip("-")
 
 
 def report(key: str, service: Import, addresses: Sequence[IPAddress], hosts: ClusterSet) -> ImportReport:

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
+from weave.api.flows import first_names
 from weave.features.services.gossip import Service, fallback_check, fallback_ports
 
 HAS_SERVICES = "services"
@@ -32,5 +33,4 @@ def version_warnings(services: Mapping[str, Service], hosts: Iterable[tuple[str,
 
 
 def _listed(names: Collection[str]) -> str:
-    more = f" and {len(names) - MAX_NAMES} more" if len(names) > MAX_NAMES else ""
-    return ", ".join(sorted(names)[:MAX_NAMES]) + more
+    return first_names(sorted(names), MAX_NAMES)

@@ -7,7 +7,7 @@ A service is sent to the router as one JSON document, or as several if it has ma
 import json
 from collections.abc import Iterable, Iterator
 
-from weave.addresses import is_address
+from weave.addresses import as_dns_label, is_address
 from weave.kube.delta import Document
 from weave.kube.resource import Object, mapping, metadata, sequence, text
 
@@ -80,8 +80,7 @@ def _endpoints(value: Object, *, is_headless: bool) -> Iterable[Document]:
         addresses, hostname = _addresses(sequence(endpoint.get("addresses"))), endpoint.get("hostname")
         is_ready = mapping(endpoint.get("conditions")).get("ready") is not False
         if addresses and is_ready and (hostname or is_headless):
-            made_up = addresses[0].replace(".", "-").replace(":", "-").strip("-")
-            yield {"hostname": text(hostname) or made_up, "addresses": addresses, "ports": ports}
+            yield {"hostname": text(hostname) or as_dns_label(addresses[0]), "addresses": addresses, "ports": ports}
 
 
 def _addresses(values: Iterable[object]) -> list[str]:

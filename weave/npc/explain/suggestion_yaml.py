@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
-from weave.api.flows import age
+from weave.api.flows import age, first_names
 from weave.npc.explain.identity import Workload
 from weave.npc.explain.suggestion import SuggestedPolicy, SuggestedRule, Suggestion
 from weave.npc.policy.manifests import NAME_LABEL
@@ -73,8 +73,7 @@ def _comment(rule: SuggestedRule, preposition: str) -> str:
 
 
 def _some(names: Sequence[str]) -> str:
-    more = f" and {len(names) - MAX_NAMES} more" if len(names) > MAX_NAMES else ""
-    return ", ".join(name if name.isprintable() else ascii(name) for name in names[:MAX_NAMES]) + more
+    return first_names([name if name.isprintable() else ascii(name) for name in names], MAX_NAMES)
 
 
 # YAML
