@@ -185,7 +185,7 @@ def _chains(new: Steering) -> dict[str, list[str]]:
 
 
 def _entering() -> list[str]:
-    """Return the rules for frames on their way into a container or a tunnel, as they leave the bridge."""
+    """Return the rules for frames that leave the bridge for a container or a tunnel."""
     return [
         "meta l4proto != tcp accept",
         *_per_family(f"{has_mark(FROM_PROXY)} {{request}} @back{{v}} goto to_proxy"),
