@@ -22,7 +22,7 @@ INSIDE = {4: "10.32.0.0/12", 6: "fd00:77::/64"}
 ENDS = ("stop", "power cut", "crash")
 ROUNDS = int(os.environ.get("WEAVE_OUTSIDE_ROUNDS", "2"))
 """The number of failovers; 20 take some minutes."""
-ROUTED_VIP = "198.18.0.50"
+ROUTED_VIPS = {4: "198.18.0.50", 6: "fd00:18::50"}
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
 CLOSED_PORTS = """
 import socket, sys
@@ -38,20 +38,22 @@ for port in range(10000, 20001, 1000):
 print("refused")
 """
 TOO_BIG = """
-import socket, struct, subprocess, sys
-vip, client = map(socket.inet_aton, sys.argv[1:])
-def route(via):
-    subprocess.run(["ip", "route", "replace", sys.argv[1], "via", via], check=True)
-route("198.51.100.1")
+import socket, struct, sys
 with socket.create_connection((sys.argv[1], 90), 2) as stream:
-    route("198.51.100.2")
-    body = struct.pack(">HHBBHIBBH4s4sHHI", 0, 1400, 0x45, 0, 1500, 0x4000, 64, 6, 0, vip, client, 90,
-                       stream.getsockname()[1], 0)
-    checksum = ~((0x0304 + sum(struct.unpack(">16H", body))) % 0xFFFF) & 0xFFFF
-    socket.socket(type=socket.SOCK_RAW, proto=1).sendto(struct.pack(">HH", 0x0304, checksum) + body, (sys.argv[1], 0))
-    route("198.51.100.1")
+    stream.recv(1)
+    family, (client, port, *_) = stream.family, stream.getsockname()
+    flow = socket.inet_pton(family, sys.argv[1]) + socket.inet_pton(family, client) + struct.pack(">HHI", 90, port, 0)
+    if family == socket.AF_INET:
+        body = struct.pack(">IBBHIBBH", 1400, 0x45, 0, 1500, 0x4000, 64, 6, 0) + flow
+        checksum = ~((0x0304 + sum(struct.unpack(">16H", body))) % 0xFFFF) & 0xFFFF
+        protocol, header = 1, struct.pack(">HH", 0x0304, checksum)
+    else:
+        body = struct.pack(">IIHBB", 1300, 6 << 28, 1460, 6, 64) + flow
+        protocol, header = 58, struct.pack(">HH", 0x0200, 0)  # the kernel computes the checksum
+    socket.socket(family, socket.SOCK_RAW, protocol).sendto(header + body, (sys.argv[1], 0))
+    stream.recv(1000), stream.recv(1000)
 """
-"""Connects through h1, and reports "fragmentation needed" through h2, as a router with ECMP may do."""
+"""Connects to a VIP, and sends it an ICMP "packet too big" error for that connection, as a router does."""
 
 
 @pytest.fixture(scope="module")
@@ -130,16 +132,27 @@ def test_icmp_errors_of_all_backends_of_a_port_range_reach_the_client(lan: Outsi
                       "an ICMP error is lost")
 
 
-def test_an_icmp_error_reaches_the_backend_through_another_ecmp_host(lan: Outside) -> None:
+@pytest.mark.parametrize(("family", "subnet", "icmp", "counter"), [
+    (4, "198.51.100.", "1", "IcmpInDestUnreachs"), (6, "fd00:51::", "58", "Icmp6InPktTooBigs")])
+def test_an_icmp_error_reaches_the_backend_through_another_ecmp_host(lan: Outside, family: int, subnet: str, icmp: str,
+                                                                     counter: str) -> None:
+    """All TCP packets enter at h1, and the ICMP error at h2, which has no conntrack entry for the connection."""
     def errors() -> int:
-        tables = ([line.split() for line in lan.net.inside(f"web-{host}", "cat", "/proc/net/snmp").splitlines()
-                   if line.startswith("Icmp:")] for host in HOSTS)
-        return sum(int(values[names.index("InDestUnreachs")]) for names, values in tables)
+        return sum(int(lan.net.inside(f"web-{host}", "nstat", "-asz", counter).split()[2]) for host in HOSTS)
 
-    with service(lan, "90:81", f"--external-ip={ROUTED_VIP}"):
-        before = errors()
-        lan.net.until(lambda: (attempt(lan, TOO_BIG, ROUTED_VIP, CLIENT[4]), errors()),
-                      lambda seen: seen[1] > before, "no backend gets the ICMP error")
+    def route(verb: str) -> None:
+        kernel.run("ip", f"-{family}", "-n", lan.netns, "-batch", "-", stdin=(
+            f"route {verb} {vip} via {subnet}1\nroute {verb} {vip} via {subnet}2 table 100\n"
+            f"rule {verb} to {vip} ipproto {icmp} table 100\n"))
+
+    vip, before = ROUTED_VIPS[family], errors()
+    with service(lan, "90:81", f"--external-ip={vip}"):
+        route("add")
+        try:
+            lan.net.until(lambda: (attempt(lan, TOO_BIG, vip), errors()), lambda seen: seen[1] > before,
+                          "no backend gets the ICMP error")
+        finally:
+            route("delete")
 
 
 def test_replies_leave_by_the_nic_of_arrival_with_strict_rp_filter(lan: Outside) -> None:

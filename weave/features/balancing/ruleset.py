@@ -122,7 +122,9 @@ _BASE_CHAINS = {
                                                               "fib saddr . oif type != local masquerade")},
     INBOUND: {"dnat_prerouting": _DNAT, "filter_forward": [_RETRY, *_REJECT]},
     VIP_DNAT: {"dnat_prerouting": _DNAT, "dnat_output": _DNAT, "filter_input": [_RETRY, *_REJECT],
-               "filter_forward": [_RETRY, *_REJECT], "filter_output": _REJECT}}
+               "filter_forward": [_RETRY, *_REJECT],
+               # The ICMP errors that `vip.relay` copies to other hosts are untracked, and still addressed to the VIP.
+               "filter_output": ["ct state untracked meta l4proto { icmp, ipv6-icmp } accept", *_REJECT]}}
 
 
 def _set_types(special: Assignments) -> Iterator[tuple[str, str]]:
