@@ -56,5 +56,5 @@ def decode_change(data: bytes) -> PolicyChange:
     if not change.contents or not all(place.startswith("/") for place in change.contents):
         raise LocalError("invalid policy change: expected file contents keyed by absolute path")
     if not 1 <= change.watch_s <= MAX_WATCH_S:
-        raise LocalError(f"the watch time of a policy change must be 1 to {MAX_WATCH_S} seconds")
+        raise LocalError(f"the --watch period of a policy change must be 1 to {MAX_WATCH_S} seconds")
     return change

@@ -92,7 +92,7 @@ def up(hosts: int, options: tuple[str, ...], policy_dir: Path | None, example: b
         from weave.lab.controllers import start_controllers
 
         started = start_controllers(selected, policy_dir)
-        click.echo(f"policy is enforced on {' '.join(started) or 'all hosts already'}")
+        click.echo(f"policy is enforced on {' '.join(started) or 'all hosts; weave-npc was already running'}")
     if example:
         from weave.lab.example import start_example
 

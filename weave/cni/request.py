@@ -78,7 +78,7 @@ def decode_request(body: bytes) -> Request:
     while True:
         end = body.find(b"\0", offset)
         if end < 0:
-            raise LocalError("malformed CNI request: expected NUL-terminated variables, followed by an empty variable")
+            raise LocalError("malformed CNI request: the list of environment variables lacks its terminating NUL")
         item, offset = body[offset:end], end + 1
         if not item:
             return Request(environment, body[offset:])

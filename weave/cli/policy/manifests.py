@@ -28,8 +28,8 @@ def read_directory(directory: Path, namespace: str) -> "Cluster":
     if not any(pod.addresses for pod in cluster.pods.values()):
         cluster = _with_containers(cluster)
     if not cluster.identity.name and _selects_clusters(cluster):
-        warn("joined clusters are ignored, as on a router without --cluster-name: --policy-dir includes them only if "
-             "the pods are the containers of a router with that option; to include them, omit --policy-dir")
+        warn("joined clusters are ignored, because the pods being evaluated do not come from a router with "
+             "--cluster-name; to include joined clusters, omit --policy-dir")
     warn_of_ineffective_peers(cluster)
     return cluster
 

@@ -116,7 +116,7 @@ def select(value: object, path: str) -> object:
     """Return the part of the report at a path such as `DNS.Domain` or `{{.DNS.Domain}}`. `.` is the whole report."""
     template = _TEMPLATE.fullmatch(path.strip())
     if template is None and "{{" in path:
-        raise LocalError(f"{path!r} is not a simple path such as DNS.Domain; for templates, use `weave report | jq`")
+        raise LocalError(f"{path!r} is not a field selector such as DNS.Domain; for queries, use `weave report | jq`")
     for word in (template[1] if template else path).strip(".").split("."):
         match value:
             case _ if not word:

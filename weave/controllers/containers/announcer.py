@@ -87,6 +87,7 @@ class Announcer:
             try:
                 self._mesh.publish(CHANNEL, key, value)
             except LocalError as exc:  # other entries have filled the channel since the check
-                log.warning("cannot announce a container to other hosts", extra=fields(mac=key.hex(":"), reason=exc))
+                log.warning("cannot gossip a container's MAC and IPs to other hosts",
+                            extra=fields(mac=key.hex(":"), reason=exc))
         if pending:
             self.on_changed()

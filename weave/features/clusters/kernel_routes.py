@@ -151,7 +151,7 @@ def _index_of(netlink: Netlink, interface: Interface) -> int:
     found = [link for link in inspection.links(netlink)
              if link.mac == interface.mac and (interface.owner or link.name == interface.name)]
     if not found:
-        raise EnvironmentFailure(f"no interface has the MAC {interface.mac}; attach the container again")
+        raise EnvironmentFailure(f"no interface of the container has the MAC {interface.mac}; attach it again")
     return found[0].index
 
 

@@ -66,7 +66,7 @@ async def _start(engine: Engine, container: str, error: re.Pattern[str], expect:
     try:
         await engine.call("POST", "containers", container, "start", deadline_s=START_DEADLINE_S)
     except EnvironmentFailure as exc:
-        log.warning("cannot start a container that Docker failed to start at boot", extra=fields(
+        log.warning("a container failed to start at boot, and weave's retry failed too", extra=fields(
             container=name, reason=exc))
         return False
     finally:

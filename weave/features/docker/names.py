@@ -90,9 +90,8 @@ class DockerNames:
             try:
                 await self._serve(scope, descriptor, network, tuple(addresses))
             except WeaveError as exc:
-                log.warning("cannot intercept a container's DNS queries, so it cannot resolve remote containers",
-                            extra=fields(
-                    namespace=netns, reason=exc))
+                log.warning("cannot intercept a container's DNS queries, so the container cannot resolve the names of "
+                            "containers on other hosts", extra=fields(namespace=netns, reason=exc))
             finally:
                 os.close(descriptor)
 

@@ -260,7 +260,7 @@ def _decode_service(item: object) -> tuple[str, str]:
     texts = [expect_str(text, "a Compose service", most=MAX_SERVICE_CHARACTERS)
              for text in expect_list(item, "a Compose service", most=2)]
     if len(texts) != 2:
-        raise WireError("a Compose service needs a name and a digest")
+        raise WireError("invalid Compose service entry: expected the service's name and a hash of its configuration")
     return texts[0], texts[1]
 
 

@@ -100,7 +100,7 @@ def read_export(value: object) -> Export:
     ports = tuple(map(_port, expect_list(body.get("ports"), "the ports", most=MAX_PORTS)))
     families = expect_list(body.get("families"), "the IP families", most=2)
     if families not in ([4], [6], [4, 6]):
-        raise WireError("the IP families should be [4], [6] or [4, 6]")
+        raise WireError("invalid service export: the IP families should be [4], [6] or [4, 6]")
     properties = _texts(body, "properties")
     return Export(
         ports, tuple(expect_int(version, "an IP family") for version in families),
@@ -114,7 +114,7 @@ def read_export(value: object) -> Export:
 def _port(value: object) -> Port:
     name, protocol, number, last, app_protocol = expect_list(value, "a port", size=5)
     if protocol not in ("tcp", "udp", "sctp"):
-        raise WireError("the protocol of a port should be tcp, udp or sctp")
+        raise WireError("invalid service export: the protocol of a port should be tcp, udp or sctp")
     first = expect_int(number, "a port", 1, MAX_PORT)
     return Port(_label(name, "the name of a port"), str(protocol), first,
                 0 if last == 0 else expect_int(last, "the last port of a range", first + 1, MAX_PORT),

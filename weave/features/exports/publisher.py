@@ -134,7 +134,7 @@ def _read(key: str, document: Mapping[str, object], count: int) -> Export:
     `count` is the number of other exports.
     """
     if not is_kubernetes(check_key(key)):
-        raise WireError("the name should be NAMESPACE/NAME")
+        raise WireError("invalid name of an exported Kubernetes service: expected NAMESPACE/NAME")
     if count >= api.MAX_SERVICES:
         raise WireError(f"limit of {api.MAX_SERVICES} exported services reached")
     if document.get("oversized"):

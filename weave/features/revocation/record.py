@@ -72,9 +72,10 @@ class Record:
             revoked=frozenset(map(peer_name_from_bytes, _split(body.get("r"), "revoked peers", PEER_NAME_BYTES))),
             retired=_split(body.get("o"), "retired keys", PSK_BYTES))
         if not (record.ids and secret.password.isalnum() and any(secret.psk) and secret.psk not in record.retired):
-            raise WireError("a revocation record needs an ID and a new password of letters and digits")
+            raise WireError("invalid revocation record: it has no revocation ID, its new password is not "
+                            "alphanumeric, or its new pre-shared key is all zeros or already retired")
         if not 1 <= len(record.retired) <= MAX_RETIRED or not record.has_room():
-            raise WireError("a revocation record is too large, or retires no key")
+            raise WireError("invalid revocation record: it is too large, or lists no previous pre-shared key")
         return record
 
     def has_room(self) -> bool:
@@ -145,5 +146,5 @@ def _split(value: object, what: str, size: int) -> tuple[bytes, ...]:
     """Split a byte string into items of equal size."""
     data = expect_bytes(value, what)
     if len(data) % size:
-        raise WireError(f"{what} should have {size} bytes each")
+        raise WireError(f"invalid revocation record: the {what} should have {size} bytes each")
     return tuple(data[start:start + size] for start in range(0, len(data), size))

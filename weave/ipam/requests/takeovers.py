@@ -101,7 +101,7 @@ class Takeovers:
 
     def _abort(self, request: int, taker: PeerName) -> None:
         takeover = self._takeovers.pop(request)
-        self._end(request, LocalError(f"{taker} is taking over the ranges of {takeover.peer} at this moment"))
+        self._end(request, LocalError(f"rmpeer aborted: {taker} is taking over the ranges of {takeover.peer}"))
 
     def _take(self, peer: PeerName, now: float) -> int:
         segments = self._ownership.ring.of(peer)

@@ -177,8 +177,8 @@ class Agent:
             return
         saved = await trio.to_thread.run_sync(load_membership, self._options.state_dir)
         if saved is None or saved.peer != incarnation[0]:
-            raise EnvironmentFailure(f"the running router is not the peer registered in {self._options.state_dir}; "
-                                     "start the router with `weave-kube router`")
+            raise EnvironmentFailure("the running router's peer name does not match the cluster membership saved in "
+                                     f"{self._options.state_dir}; start the router with `weave-kube router`")
         if self._reclaimer is None or self._reclaimer.saved.peer != saved.peer:
             self._reclaimer = self._reclaim_service(saved)
         await self._reclaimer.work()

@@ -86,7 +86,8 @@ class Registration:
             case Start(seed):
                 assert stored.record is not None
                 if self._options.range_error:
-                    log.warning("services may be unreachable from pods", extra=fields(reason=self._options.range_error))
+                    log.warning("the pod range overlaps the service CIDR, so pods may not reach cluster IPs",
+                                extra=fields(reason=self._options.range_error))
                 save_membership(self._options.state_dir, SavedMembership(
                     self._peer, seed, self._options.range, stored.record.birth))
                 log.info("node registered; starting the router", extra=fields(peer=self._peer, seed=",".join(seed)))

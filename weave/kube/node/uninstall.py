@@ -94,8 +94,8 @@ async def _check_nodes(namespace: str, client: KubeClient) -> None:
     status = mapping((await client.get(DAEMON_SETS.path(namespace, NAME))).get("status"))
     done, nodes = status.get("numberReady"), status.get("desiredNumberScheduled")
     if not status.get("observedGeneration") or done != nodes:
-        raise EnvironmentFailure(f"{done} of {nodes} nodes are cleaned up; to list the other nodes, run: kubectl -n "
-                                 f"{namespace} get pods -l name={NAME} -o wide")
+        raise EnvironmentFailure(f"weave was removed from only {done} of {nodes} nodes; to find the other nodes, run: "
+                                 f"kubectl -n {namespace} get pods -l name={NAME} -o wide")
 
 
 async def _clean_cluster(options: NodeOptions, client: KubeClient) -> None:

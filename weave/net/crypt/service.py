@@ -316,7 +316,8 @@ class SecureLinks:
                 self._refuse(self._core.peers_by(KernelTunnel.WIREGUARD), KernelTunnel.WIREGUARD, exc)
 
     def _refuse(self, peers: Iterable[PeerName], tunnel: KernelTunnel, exc: EnvironmentFailure) -> None:
-        log.warning("the kernel refused an encrypted tunnel", extra=fields(tunnel=tunnel.link_mode, reason=exc))
+        log.warning("cannot configure a WireGuard or IPsec tunnel in the kernel",
+                    extra=fields(tunnel=tunnel.link_mode, reason=exc))
         now = trio.current_time()
         for peer in peers:
             self._apply(self._core.refuse(peer, tunnel, str(exc), now))

@@ -183,7 +183,7 @@ def _select(policy: _Policy, read: Fields) -> None:
     if policy.namespace is not None and not all(
             one.key == NAMESPACE_NAME and fulfils(one, {NAMESPACE_NAME: policy.namespace})
             for one in (namespaces or EVERYTHING).requirements):
-        raise ManifestError(f"{where} must not select pods outside the policy's namespace")
+        raise ManifestError(f"{where} can match pods outside the policy's namespace, which is not allowed")
     policy.pods, policy.namespaces = pods, policy.home if policy.namespace is not None else namespaces or EVERYTHING
 
 

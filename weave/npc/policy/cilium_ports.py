@@ -91,7 +91,7 @@ def _request(value: object, where: str) -> RequestPattern:
     if len(dict(headers)) < len(headers):
         raise ManifestError(f"{where} has conflicting values for the same header")
     if sum(len(name) + len(content or "") for name, content in headers) > MAX_HEADERS_CHARACTERS:
-        raise ManifestError(f"{where} has headers with more than {MAX_HEADERS_CHARACTERS} characters")
+        raise ManifestError(f"the header names and values in {where} exceed {MAX_HEADERS_CHARACTERS} characters in all")
     return RequestPattern(patterns["method"], patterns["path"], patterns["host"].lower(),
                           tuple(sorted(headers, key=lambda header: header[0])))
 
