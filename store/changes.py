@@ -1,6 +1,7 @@
 """The two kinds of change in a transaction: `Put` and `Delete`.
 
-A table is a named group of rows and needs no declaration. The changes of one change set apply in order.
+A table is a named group of rows and needs no declaration. A change set is a list of changes that are
+applied in order and stored atomically.
 """
 
 from dataclasses import dataclass

@@ -11,7 +11,7 @@ UNNAMED = "this router is in no named cluster; start it with --cluster-name and 
 
 
 class ClusterReport(TypedDict):
-    """One cluster of the network."""
+    """The status of one cluster in a multi-cluster network: its IP ranges, state and host counts."""
 
     Name: str
     Ranges: list[str]

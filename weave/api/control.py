@@ -278,7 +278,7 @@ class ApiParts(Protocol):
 
     @property
     def addressing(self) -> Addressing:
-        """Return the address allocator."""
+        """Return the controller that validates requests for IP addresses and passes them to IPAM."""
 
     @property
     def containers(self) -> Containers:

@@ -1,4 +1,4 @@
-"""The limits and report rows of the services that joined clusters export, and their text form."""
+"""Multi-cluster services: the limits on service exports, and the imported services as JSON and as a table."""
 
 from collections.abc import Sequence
 from typing import TypedDict
@@ -41,7 +41,7 @@ class ExporterReport(TypedDict):
 
 
 class ImportReport(TypedDict):
-    """An imported service."""
+    """A multi-cluster service that the local cluster imports: its ClusterSet IPs, ports and exporting clusters."""
 
     Name: str
     """NAMESPACE/NAME for a Kubernetes service; NAME.CLUSTER for a weave service."""

@@ -60,7 +60,7 @@ class FlowReport(TypedDict):
 
 
 class RequestCountReport(TypedDict):
-    """HTTP request counters for one set of policies on one host, since the host's HTTP proxy started."""
+    """The numbers of HTTP requests that the policies in `Policy` allowed and denied since a host's proxy started."""
 
     Policy: str
     Allowed: int

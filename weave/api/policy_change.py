@@ -19,7 +19,7 @@ MAX_CHANGE_BYTES = 8 << 20
 
 
 class PolicyChangeReport(TypedDict):
-    """The outcome of a policy change."""
+    """The state of a `weave policy apply`: the new policies are still monitored, were kept, or were rolled back."""
 
     State: Literal["watched", "kept", "taken back"]
     Reason: str

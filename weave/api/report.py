@@ -245,7 +245,7 @@ class BridgeReport(TypedDict):
 
 
 class FlowCacheReport(TypedDict):
-    """The status and counters of this host's flow cache."""
+    """The status and counters of this host's flow cache, the eBPF fast path that bypasses the bridge and nftables."""
 
     Enabled: bool
     Reason: str

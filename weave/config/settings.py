@@ -426,7 +426,7 @@ def _advertised(text: str) -> IPAddress:
 
 
 def _at_most(values: Iterable[T], option: str) -> tuple[T, ...]:
-    """Deduplicate an option's IPs or subnets; raise `LocalError` if a router cannot advertise that many."""
+    """Deduplicate an option's IPs or subnets; raise `LocalError` if more than `MAX_ADDRESSES` remain."""
     unique = tuple(dict.fromkeys(values))
     if len(unique) > MAX_ADDRESSES:
         raise LocalError(f"{option} has {len(unique)} values; a peer can advertise at most {MAX_ADDRESSES}")

@@ -94,7 +94,7 @@ async def serve_connection(shared: Shared, stream: BoundedStream, begun: bytes =
 
 
 async def _next_request(shared: Shared, stream: BoundedStream, wire: h11.Connection) -> h11.Request | None:
-    """Return the head of the next request; None if no request arrives, or if the request was invalid."""
+    """Return the next request's request line and headers; None if no request arrives, or if it is invalid."""
     with trio.move_on_after(shared.idle_deadline_s) as scope:
         shared.idle.add(scope)
         try:

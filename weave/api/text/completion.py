@@ -65,7 +65,7 @@ def ends(report: Report) -> list[str]:
 
 
 def is_known(word: str, report: Report) -> bool:
-    """Return whether an argument is a known endpoint name, or any IP address or subnet."""
+    """Return whether an argument is an IP address, a subnet, or a name or container ID prefix in the report."""
     return as_network(word) is not None or word in set(_full_names(report)) or (
         len(word) >= MIN_PREFIX_CHARACTERS
         and any(endpoint["ContainerID"].startswith(word) for endpoint in report["Endpoints"]))

@@ -43,7 +43,7 @@ def _full(ipam: IpamReport, waiting: int) -> Iterator[str]:
 
 
 def _uninitialised(ipam: IpamReport) -> str:
-    """Explain why IPAM is not initialised yet: all routers are observers, or consensus has no quorum."""
+    """Explain why IPAM is not initialised: its consensus has no quorum, or no reachable router votes (observers)."""
     paxos = ipam["Paxos"]
     if paxos is None:
         return (f"the range {ipam['Range']} is not initialised, because all reachable routers are observers; start one "

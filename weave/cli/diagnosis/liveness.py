@@ -74,7 +74,7 @@ def require_not_suspended(router: Client) -> None:
 
 
 def check_without_router(why: FindingReport) -> CheckReport:
-    """Run the host checks when the router does not respond."""
+    """Check this host's sysctls, firewall, routes and bridge directly, because the router does not respond."""
     from weave.features.diagnosis.findings.host import host_findings
     from weave.features.diagnosis.findings.offline import kernel_finding
     from weave.features.diagnosis.findings.verdict import in_order

@@ -123,7 +123,7 @@ def _watch(change: "WatchedChange", before: "Cluster", desired: "Cluster", recor
           watch_s: int) -> "Sequence[FlowReport]":
     """Poll for previously used connections that the new policies deny; return the first such flows found.
 
-    Return no flows if the policy change ends, or if none are denied within `watch_s` seconds.
+    Return no flows if the router rolls the policies back first, or if no flow is denied within `watch_s` seconds.
     """
     from weave.npc.explain.replay import refused_by_change
 

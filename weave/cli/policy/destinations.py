@@ -20,7 +20,7 @@ NO_KUBECONFIG = ("changing policies in Kubernetes needs your credentials: give y
 
 def in_directory(directory: Path, data: Mapping[Path, bytes],
                  changes: "Mapping[Path, FileContents]") -> dict[str, bytes]:
-    """Choose a destination in the policy directory for each input file; return the contents by absolute path."""
+    """Choose the file in the policy directory to which each manifest is copied; return `{absolute path: content}`."""
     from weave.npc.policy.objects import DEFAULT_NAMESPACE
     from weave.npc.source.files import SUFFIXES, place_for
 

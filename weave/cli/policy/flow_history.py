@@ -47,7 +47,7 @@ def read_flow_history(since: str) -> FlowHistory:
 
 def _complete(first: "FlowsReport", since_s: int,
               owners: "Collection[IPAddress]") -> "tuple[Sequence[FlowReport], int]":
-    """Fetch the flows that are missing from the truncated response `first`, with one query per client subnet.
+    """Fetch the flows that the truncated response `first` omits, by querying ever smaller subnets of client IPs.
 
     Return all fetched flows, and the number of flows that are still missing.
     """

@@ -19,7 +19,7 @@ STANDARD_INPUT = Path("-")
 def read_directory(directory: Path, namespace: str) -> "Cluster":
     """Load the pods and policies from a directory of manifests.
 
-    All running containers count as pods if the manifests give no pod IPs and every pod in the manifests is a running
+    The running containers are added as pods, unless a manifest gives a pod IP or defines a pod that is not a running
     container.
     """
     if not directory.is_dir():
@@ -35,7 +35,10 @@ def read_directory(directory: Path, namespace: str) -> "Cluster":
 
 
 def _selects_clusters(cluster: "Cluster") -> bool:
-    """Return whether a policy has a selector with the cluster label, other than those that `fromRequires` implies."""
+    """Return whether a policy selects pods by their cluster (the label `io.cilium.k8s.policy.cluster`).
+
+    The selectors that weave derives from Cilium's `fromRequires` field do not count.
+    """
     from weave.npc.policy.groups import mentions_of
 
     return any(peer.clusters.requirements or not peer.is_denied for peer in mentions_of([cluster]).cluster_peers)

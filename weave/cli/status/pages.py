@@ -90,7 +90,8 @@ def _quality(rtt_ms: float | None, loss_percent: float | None) -> tuple[str, str
 def _reasons(report: Report, screen: Screen, omit: re.Pattern[str] | None = None) -> Iterable[str]:
     """Yield the lines that explain why links to other hosts use a slower mode, such as sleeve.
 
-    Hosts with the same mode and reason are listed together. Parts of a reason that match `omit` are skipped.
+    Sleeve is the user-space tunnel. Hosts with the same link mode and reason are listed together. Clauses of a reason
+    that match the pattern `omit` are skipped.
     """
     reachable = {peer["Name"] for peer in report["Router"]["Peers"] if peer["Reachable"]}
     links = [link for link in report["Links"] if link["Reason"] and link["Peer"] in reachable]

@@ -1,7 +1,7 @@
 """Serve the CNI requests that the executables `weave-net` and `weave-ipam` forward to the router.
 
-An answer is the exit status of the executable and its standard output. Every failure is a CNI error with a code. An ADD
-that fails leaves nothing behind; a DEL tries every step before it reports a failure.
+The router returns the exit status and the standard output for the executable. Every failure is a CNI error with a code.
+A failed ADD is rolled back; a DEL tries every cleanup step before it reports a failure.
 """
 
 import json

@@ -54,7 +54,7 @@ class Announcer:
     def announce(self, endpoint: Endpoint) -> None:
         """Queue the announcement of a local endpoint to all peers.
 
-        Raise `LocalError` if peers would refuse the entry.
+        Raise `LocalError` if the endpoint's gossip entry cannot be published, for example because it is too large.
         """
         local = replace(endpoint, peer=self._me)
         if self._local.get(local.mac) == local:
