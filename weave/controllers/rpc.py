@@ -63,7 +63,7 @@ async def call_all(hosts: Mapping[str, PeerName], call: Callable[[PeerName, str]
 
 
 class RpcChannel:
-    """Sends and handles the requests of one message kind."""
+    """Sends RPC requests to other routers and handles their requests. Each channel has its own message type."""
 
     def __init__(self, mesh: MeshService, kind: str, handler: Handler, concurrency: int = MAX_CONCURRENT) -> None:
         self.refused: Counter[str] = Counter()

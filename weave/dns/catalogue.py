@@ -278,8 +278,9 @@ class Catalogue:
         """Resolve a name in the weave domain to its reachable addresses within the Docker `networks`.
 
         If no address is found, try the name as NAME.NETWORK, such as `db.shop_back`. `named` lists the allowed values
-        of NETWORK; None allows any network. The joined clusters are searched last, and only if `named` is None and
-        `networks` includes `COMMON`, the network of all containers that are not in an isolated Docker network.
+        of NETWORK; None allows any network. The joined clusters are searched last, and only if `named` is None,
+        `networks` includes `COMMON`, and the name is not registered in `COMMON`. `COMMON` is the network of all
+        containers that are not in an isolated Docker network.
         """
         found = self._preferred(
             [(owner, address) for owner, address in self._live(name) if self.network_of(address) in networks])

@@ -85,7 +85,7 @@ class Query:
 
     @property
     def folded(self) -> Labels:
-        """Return the name in lower case."""
+        """Return the labels of the QNAME in lower case."""
         return tuple(label.lower() for label in self.name)
 
     @property

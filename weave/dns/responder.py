@@ -194,7 +194,7 @@ class Responder:
         return finding if ours.outcome is LookupOutcome.NXDOMAIN else ours
 
     def _follow(self, alias: Alias) -> bytes | AskUpstream:
-        """Return the reply for an alias, with the records of its target."""
+        """Follow a CNAME chain; return the reply, or a query to forward if the target is outside the local zones."""
         target = self._find(alias.question) if alias.needs_target else None
         while target is not None and target.rtype == rtypes.CNAME:
             if len(alias.via) == MAX_ALIASES:

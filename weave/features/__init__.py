@@ -1,1 +1,1 @@
-"""Optional capabilities, one package each: services, VIPs, egress, BGP, flows, Docker and diagnosis."""
+"""The router's optional features, one package each, such as services, VIPs, egress, BGP and Docker."""

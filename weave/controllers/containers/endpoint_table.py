@@ -1,4 +1,4 @@
-"""The table of endpoints announced by other hosts, indexed so that an update does not scan the whole table.
+"""The endpoints (container interfaces) that other hosts announce, indexed so that an update needs no full scan.
 
 Several peers may announce the same MAC or address. Reachable peers take precedence, then the peer with the lowest name.
 If a reachable and an unreachable peer announce the same IP, the unreachable peer's announcement is ignored, because

@@ -67,7 +67,7 @@ def namespace_at(path: str) -> str:
 
 
 class Leases:
-    """Stores the leases of this host."""
+    """Stores this host's `weave-ipam` leases: which container interface owns each IP allocation."""
 
     def __init__(self, store: Store, addressing: Addressing) -> None:
         self._store = store

@@ -266,7 +266,7 @@ class Containers:
             return removed
 
     async def rename(self, container: str, interface: str, other: str) -> None:
-        """Move an attachment to the new id of its container."""
+        """Change the container id of an attached interface from `container` to `other`. The IPs stay the same."""
         async with self._container_locks.hold(container), self._container_locks.hold(other):
             held = self._attached.get((container, interface))
             if held is None:

@@ -51,7 +51,7 @@ def attachment_key(attachment: ContainerAttachment) -> tuple[str, str]:
 
 
 class Records:
-    """Stores the attachments of this host."""
+    """Stores this host's attachments: one record for each container interface that is attached to weave."""
 
     def __init__(self, store: Store, announcer: Announcer) -> None:
         self.attached: dict[tuple[str, str], ContainerAttachment] = {}

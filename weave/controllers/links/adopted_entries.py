@@ -66,10 +66,7 @@ class AdoptedEntries:
         return min((self._until[destination] for destination in self._entries), default=float("inf"))
 
     def remotes(self, named: Iterable[Remote]) -> list[Remote]:
-        """Return the remote hosts in `named`, plus any other host to which an inherited forwarding entry points.
-
-        An inherited entry is one that the previous router process created.
-        """
+        """Return the hosts in `named`, plus those to which the previous router process's forwarding entries point."""
         result = list(named)
         known_vteps = {remote.vtep for remote in result}
         peers = {remote.peer for remote in result}
@@ -101,5 +98,5 @@ class AdoptedEntries:
 
 
 def _placeholder(vtep: IPAddress) -> PeerName:
-    """Return a placeholder for an unknown peer name. It sorts after every real name."""
+    """Return a placeholder peer name for a VTEP whose peer is unknown. It sorts after every real peer name."""
     return PeerName(f"unknown at {vtep}")

@@ -140,7 +140,7 @@ class LinkManager:
         return self.links if self.direct is None else self.direct.shown(self.links)
 
     def starting(self) -> frozenset[PeerName]:
-        """Return the peers whose link entered its current mode within the last `STARTING_S`."""
+        """Return the peers whose link entered its current mode, such as VXLAN, within the last `STARTING_S`."""
         now = trio.current_time()
         return frozenset(peer for peer, (_, since) in self._since.items() if now < since + STARTING_S)
 
@@ -191,7 +191,7 @@ class LinkManager:
         await self._reconciler.run()
 
     def set_psks(self, psks: Sequence[bytes]) -> None:
-        """Pass the keys of new passwords to the sleeve and to the kernel tunnels."""
+        """After a password change, pass the pre-shared keys to the user-space tunnel (sleeve) and kernel tunnels."""
         self._sleeve.set_psks(map(sleeve_psk, psks))
         if self._secure is not None:
             self._secure.set_psks(psks)
@@ -425,7 +425,7 @@ class LinkManager:
         return [improve(link, tunnels[link.peer]) if link.peer in tunnels else link for link in links]
 
     def _counterpart(self, peer: PeerUnderlay, link: LinkDecision) -> "Counterpart | None":
-        """Return what an encrypted tunnel needs to know about a peer; None if the peer's key or route is unknown."""
+        """Return a peer's parameters for an encrypted tunnel; None if its public key or the route to it is unknown."""
         from weave.net import Counterpart
 
         identity = self._mesh.identity_of(peer.name)

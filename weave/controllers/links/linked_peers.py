@@ -1,6 +1,6 @@
-"""The peers to which this host has data links: the peers of its own cluster, and the peers of joined clusters.
+"""The peers with which this host exchanges container traffic: those of its own cluster and of joined clusters.
 
-This combined view is used only to set up data links. Everything else sees only the mesh of the local cluster.
+This combined view is used only to set up the data plane. All other components see only the local cluster's mesh.
 """
 
 from collections.abc import Sequence
@@ -38,7 +38,7 @@ class LinkedPeers:
                                                   if view.peer in self.joined)]
 
     def is_reachable(self, peer: PeerName) -> bool:
-        """Return whether there is a path to a peer."""
+        """Return whether a peer is reachable over the mesh's control connections, directly or through other peers."""
         return self._mesh_of(peer).core.is_reachable(peer)
 
     def identity_of(self, peer: PeerName) -> bytes | None:

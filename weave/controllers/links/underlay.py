@@ -83,7 +83,7 @@ def decide_link(peer: PeerUnderlay, *, encrypts: bool, trusted_subnets: Sequence
 
 
 def degrade(decision: LinkDecision, reason: str) -> LinkDecision:
-    """Return the fallback link mode for a peer whose plain VXLAN probes fail."""
+    """Switch a link to the user-space tunnel (sleeve), because its plain VXLAN probes fail."""
     return replace(decision, mode=MODE_SLEEVE, vtep=None, reason=f"{VXLAN_FAILED}: {reason}")
 
 

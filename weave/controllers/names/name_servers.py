@@ -107,7 +107,7 @@ class NameServers:
         self._listen()
 
     def endpoints_changed(self) -> None:
-        """Schedule an update of the other hosts' DNS servers that receive forwarded queries for `--dns-address`."""
+        """Schedule a new selection of the remote DNS servers to which queries for `--dns-address` are forwarded."""
         self._stale.set()
 
     def reachable(self, peers: frozenset[PeerName]) -> None:

@@ -90,7 +90,7 @@ def read_changes(data: bytes) -> ServiceChanges:
 
 
 def _key(document: object) -> str:
-    """Return a service document's key: NAMESPACE/NAME or NAMESPACE/NAME/PART."""
+    """Return NAMESPACE/NAME for a Kubernetes service's JSON; append /PART for a later part of a large service."""
     fields = _map(document, "a service")
     words = [_label(fields.get(name), "a service") for name in ("namespace", "name")]
     part = fields.get("part")

@@ -47,13 +47,13 @@ class Assignment(NamedTuple):
 def assign(pool: Pool, client: IPAddress | None = None) -> Assignment:
     """Assign a pool's ready backends to hash table slots.
 
-    Pass `client` if the nftables table serves only that IP. A sticky pool is then pinned to one backend.
+    Pass `client` if the nftables table serves only that IP. A pool with session affinity then uses a single backend.
     """
     return _assign({target.packed for target in pool.backends}, pool, client)
 
 
 def assign_all(changes: PoolChanges) -> dict[Frontend, Assignment | None]:
-    """Assign the backends of each changed pool to hash table slots, without pinning a sticky pool to one client."""
+    """Assign the backends of each changed pool to hash table slots, for an nftables table that serves many clients."""
     return {frontend: None if pool is None else assign(pool) for frontend, pool in changes.items()}
 
 

@@ -143,7 +143,7 @@ class Clusters:
         return sorted(peer for peer, cluster in self.state.peers.items() if cluster.name == name)
 
     def members(self) -> dict[PeerName, Cluster]:
-        """Map each known peer of the local and the joined clusters to its cluster. Omit peers that announce none."""
+        """Map each known peer of the local and joined clusters to its cluster. Omit peers that announce no cluster."""
         own = self._host.mesh.core.nicknames()
         return {self._host.me: self.state.local,
                 **{peer: cluster for peer, cluster in self.state.peers.items()

@@ -87,7 +87,7 @@ class Importer:
         self._pod_labels: dict[tuple[PeerName, str], PodLabels] = {}
 
     def pod_labels(self, peer: PeerName, mac: str) -> PodLabels:
-        """Return the labels of the pod and the namespace of an imported endpoint."""
+        """Return the pod labels and the Kubernetes namespace labels of an endpoint in a joined cluster."""
         return self._pod_labels.get((peer, mac), UNKNOWN_LABELS)
 
     def set_peers(self, peers: Mapping[PeerName, Cluster]) -> None:

@@ -1,6 +1,6 @@
 """The wire formats that only the inter-cluster mesh uses. No I/O.
 
-channel `clusters`   key: the cluster as text     value: map {"v": version, "j": joined (true) or left (false)}
+channel `clusters`   key: "NAME RANGE..."     value: map {"v": version, "j": joined (true) or left (false)}
 """
 
 from collections.abc import Mapping
@@ -19,7 +19,7 @@ CACHED_CLUSTERS = 1024
 
 
 def decode_cluster(value: object) -> Cluster:
-    """Decode the text form of a cluster; raise `WireError` if it is invalid or not canonical."""
+    """Parse a cluster's name and IP ranges from `NAME RANGE...`; raise `WireError` if invalid or not canonical."""
     text = expect_str(value, "a cluster")
     name, *words = text.split(" ")
     try:
@@ -32,7 +32,7 @@ def decode_cluster(value: object) -> Cluster:
 
 
 def cluster_in(features: Mapping[str, object]) -> Cluster | None:
-    """Return the cluster in a hello or a peer record; None if the cluster is missing or invalid."""
+    """Return the cluster name and IP ranges that a peer advertises in `features`; None if missing or invalid."""
     text = features.get(CLUSTER)
     return _parse(text) if isinstance(text, str) else None
 

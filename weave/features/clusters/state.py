@@ -65,7 +65,7 @@ class ClusterState:
         return {peer: cluster for peer, cluster in self.peers.items() if cluster in joined}
 
     def named(self, name: str) -> Cluster | None:
-        """Return the cluster with this name, if any. If several clusters have the name, prefer one in `conflicts`."""
+        """Return the cluster with this name, if any. If several have the name, prefer one rejected for a conflict."""
         found = (cluster for cluster in (*self.conflicts, *self.registered(), self.local) if cluster.name == name)
         return next(found, None)
 

@@ -81,7 +81,7 @@ def _kind(message: int) -> int:
 
 
 def _matches(address_at: int, port_at: int) -> list[bytes]:
-    """Return the expressions that match UDP with the resolver's address and port, as source or as destination."""
+    """Return nftables expressions that match UDP packets from or to 127.0.0.11:53, depending on the header offsets."""
     return [
         _expression("meta", attribute(1, _BE32.pack(_REGISTER)), attribute(2, _BE32.pack(_META_L4PROTO))),
         _equals(bytes([_UDP])),

@@ -48,7 +48,7 @@ class SecondaryNetworks:
         """The interfaces that `weave attach --plugin` created."""
 
     async def recover(self) -> None:
-        """Load the stored interfaces after a restart of the router."""
+        """Load the containers' secondary interfaces from the state file after a restart of the router."""
         for key, value in sorted((await self._store.read(TABLE)).items()):
             with suppress(CniError):  # written by another version; the user has to attach it again
                 container, _, interface = key.decode().partition("\0")

@@ -126,7 +126,7 @@ def _routed(isolated: Collection[IPNetwork], host: Host) -> Iterator[str]:
 
 
 def _destinations(subnets: Collection[IPNetwork]) -> Iterator[str]:
-    """Yield one match for each IP version of these destination subnets."""
+    """Yield an nftables `daddr` match for these subnets, one for each IP version."""
     for version, family in IP.items():
         if of_family := [str(subnet) for subnet in subnets if subnet.version == version]:
             yield f"{family} daddr {{ {', '.join(of_family)} }}"

@@ -97,7 +97,7 @@ class NetworkProvisioner:
                              f"create it without --subnet and without {SUBNET_OPTION}={COMMON}")
 
     def dedicated_subnets(self, subnets: Sequence[IPNetwork]) -> tuple[IPNetwork, ...]:
-        """Return those of `subnets` that are dedicated to one network: they do not cover weave's default subnet."""
+        """Return the `subnets` that belong to a single Docker network: those not containing weave's default subnet."""
         return tuple(subnet for subnet in subnets if not any(
             is_within(default, subnet) for default in self._default_subnets))
 
@@ -138,7 +138,7 @@ class NetworkProvisioner:
             self._chosen.pop(self._published_name(found), None)  # Docker may have two networks of one name
 
     async def publish(self, found: ListedNetwork, containers: Collection[ListedContainer] = ()) -> None:
-        """Publish the name, the subnets and the Compose services of a network that uses the weave IPAM driver."""
+        """Gossip the name, dedicated subnets and Compose services of a network that uses the weave IPAM driver."""
         services = {item.compose_service for item in containers if found.name in item.networks}
         await self._networks.put(found.identity, DockerNetwork(
             self._published_name(found), self.dedicated_subnets(found.subnets),

@@ -114,7 +114,7 @@ class DockerAddresses:
                                                  {*self._networks.static_ips(), *last})
 
     def expect(self, name: str) -> None:
-        """Treat Docker's next address requests as requests for the container `name`; an empty name ends that."""
+        """Attribute Docker's address requests to the container `name`, until this is called with an empty name."""
         self._expected = name
 
     # -- pools --------------------------------------------------------------------------------------------------------

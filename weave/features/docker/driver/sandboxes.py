@@ -1,9 +1,9 @@
 """Complete an attachment after `Join`, in the container's network namespace, which Docker calls its sandbox.
 
     1. Docker moves the interface into the namespace and configures it. The driver renames the interface on request.
-    2. If the interface has only a /32 or /128 address, the driver adds the subnet.
+    2. If the interface has only a /32 or /128 address, the driver adds a route to the subnet.
     3. If the container was attached under a provisional id, it gets its real id, name and labels.
-    4. Once Docker has started the container, the driver registers its names and stores its addresses.
+    4. Once Docker has started the container, the driver registers its DNS names and stores its addresses.
 
 Docker rejects an interface whose subnet overlaps a route of the container, so the route is removed during step 1.
 """
