@@ -65,7 +65,7 @@ def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, rep
 
 
 def redeem(request: JoinRequest, token: str) -> JoinSettings:
-    """Register this cluster with the inviting host, and return that host's settings.
+    """Redeem the invitation token: register this cluster with the inviting host, and return the network's settings.
 
     If either host refuses the handshake, the token stays valid.
     """

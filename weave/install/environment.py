@@ -69,7 +69,7 @@ def _words(line: str, index: int, name: str) -> list[str]:
 
 
 def with_network(text: str, network: "JoinSettings") -> str:
-    """Return the options file with the network-wide options replaced by new values."""
+    """Return the options file's text, with the password and network-wide options of the network being joined."""
     kept = list(_without(words_of(text, OPTIONS), {*SHARED_OPTIONS, "--password", "--password-file"}))
     password = [PASSWORD_OPTION] if network.password else []
     words = [*password, *kept, *(f"{name}={value}" for name, value in network.options.items())]

@@ -54,7 +54,7 @@ class Package:
 
     @property
     def is_debian_package(self) -> bool:
-        """Return whether this is the Debian package, which has its own units and links."""
+        """Return whether weave was installed from the Debian package, which has its own systemd units and symlinks."""
         return self.programs.is_relative_to("/usr/lib")
 
 

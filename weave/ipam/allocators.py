@@ -55,7 +55,7 @@ class Allocators:
         return await self.reserve(ident, subnet).settled()
 
     def reserve(self, ident: str, subnet: IPNetwork | None = None) -> Reservation:
-        """Start an allocation; the caller may configure the address locally before the allocation is durable."""
+        """Start allocating an IP; the caller may configure the IP locally before the allocation is written to disk."""
         self._before_request()
         return (self._first if subnet is None else self._of(subnet.version)).reserve(ident, subnet)
 
@@ -64,7 +64,7 @@ class Allocators:
         await self.reserve_one(ident, interface).settled()
 
     def reserve_one(self, ident: str, interface: IPInterface) -> Reservation:
-        """Start allocating one specific IP; the caller may configure the IP before the allocation is durable."""
+        """Start allocating a specific IP; the caller may configure the IP before the allocation is written to disk."""
         self._before_request()
         return self._of(interface.version).reserve_one(ident, interface)
 
@@ -149,7 +149,7 @@ class Allocators:
             service.set_exclusions(networks, fixed)
 
     def assume_standalone(self) -> None:
-        """Record that no peers are configured, so that allocation need not wait for a ring sync at startup."""
+        """Record that no peers are configured, so that allocation need not wait to sync the IPAM ring at startup."""
         for service in self._services.values():
             service.assume_standalone()
 

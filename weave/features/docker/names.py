@@ -112,7 +112,7 @@ class DockerNames:
             del self._served[key]
 
     def left(self, network: str) -> None:
-        """Remove an endpoint. Stop answering a container's queries when its last endpoint is removed."""
+        """Handle Docker's `Leave`. Stop answering a container's DNS queries when it leaves its last network."""
         if network in self._awaited:
             self._awaited[network].cancel()
         for served in self._served.values():

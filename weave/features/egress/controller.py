@@ -146,7 +146,7 @@ class Egress:
 
     @property
     def part(self) -> Part:
-        """Return the component that the router registers for egress IPs."""
+        """Return the tasks and handlers that the router runs for egress IPs."""
         return Part(name="egress", leave=self.shut_down,
                     tasks=(self._tables.run, self._conntrack.run, self._routes.run, self._run_after_sync),
                     channels={RULES.channel: self._replica.receive, ENDPOINTS: self._endpoints_changed},

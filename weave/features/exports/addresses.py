@@ -46,7 +46,7 @@ class ClusterSetIps:
 
     @property
     def can_allocate(self) -> bool:
-        """Return whether this router has a range from which to allocate."""
+        """Return whether this router has an IPAM range from which to allocate ClusterSet IPs."""
         return self._addressing.has_range
 
     async def reconcile(self, needed: Collection[str], *, may_release: bool) -> None:

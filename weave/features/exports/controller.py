@@ -101,7 +101,7 @@ class Exports:
         return self._is_synced.is_set()
 
     async def wait_until_synced(self) -> None:
-        """Wait until the imports are known after a restart. Return at once if the cluster has no ClusterSet IPs."""
+        """Wait for the sync of imported services after a restart, unless the cluster has no ClusterSet IPs."""
         if self._addresses.values.all_keys():
             await self._is_synced.wait()
 
@@ -170,7 +170,7 @@ class Exports:
     # --- ClusterSet IPs ------------------------------------------------------------------------------------------
 
     async def _run_allocation(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Allocate IPs once this router has received the existing allocations and exports."""
+        """Allocate ClusterSet IPs, after waiting for other hosts to gossip their allocations and exported services."""
         task_status.started()
         with trio.move_on_after(SYNC_TIMEOUT_S):
             await self._is_connected.wait()

@@ -27,7 +27,7 @@ MAX_IMPORTED_BACKENDS = SIZES[-1]
 
 @dataclass(frozen=True, slots=True)
 class ClusterSet:
-    """The hosts whose exports this host uses."""
+    """The hosts of the local cluster and of the joined clusters, and which of them are reachable."""
 
     me: PeerName
     clusters: Mapping[PeerName, Cluster]

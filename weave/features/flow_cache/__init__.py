@@ -1,1 +1,1 @@
-"""The flow cache: eBPF programs that repeat the verdict of the bridge and nftables for busy flows."""
+"""The flow cache: an eBPF fast path for busy flows that the bridge and nftables have already accepted."""

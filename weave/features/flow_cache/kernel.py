@@ -126,7 +126,7 @@ class KernelCache:
         return int(state.CHANGES.unpack(self._maps["changes"].get(_FIRST))[0])
 
     def admit(self, key: bytes, target: Target, qdisc_changes: int) -> None:
-        """Add a flow to the cache. The cache forwards the flow only after the bridge has forwarded one more frame."""
+        """Add a flow to the cache. The fast path starts only after the bridge has forwarded the flow's next frame."""
         self._maps["flows"].put(key, state.ADMISSION.pack(target.port, target.is_to_tunnel, target.vtep or b"",
                                                           qdisc_changes))
 

@@ -36,7 +36,7 @@ def resolve_services(query: FlowQuery, services: Sequence[ServiceReport], domain
 
 
 def _target(service: ServiceReport, port: str) -> str:
-    """Return the target port for a port of the service. Any other port is returned unchanged."""
+    """Translate a service port to its backends' target port. Return `port` unchanged if there is no unique match."""
     words = set(port.lower().split("/"))
     number = next((int(word) for word in words if word.isdecimal() and len(word) <= len(str(MAX_PORT))), 0)
     ports = [each.select(number) or each for each in map(parse_port, service["Ports"])]

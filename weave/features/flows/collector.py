@@ -210,7 +210,7 @@ class FlowCollector:
         self._is_reset |= self._table.kernel.outline(name) is None
 
     async def _resume(self) -> FlowStore:
-        """Resume from the flows that the previous router process saved, or start with an empty table."""
+        """Return the flow store that the previous router process saved; or reset the counters and start empty."""
         try:
             saved = decode_store(self._file.read_text(encoding="utf-8"), self._names)
         except FileNotFoundError:

@@ -53,7 +53,7 @@ class FlowHistory:
                     self.flows[key] = one
 
     def forget(self, now: float) -> None:
-        """Drop expired flows. Above the size limit, also evict the oldest flows, external flows first."""
+        """Drop expired flows. Above the size limit, evict the oldest flows, but container-to-container flows last."""
         old = [key for key, flow in self.flows.items() if now - flow.last > MAX_SINCE_S]
         if len(self.flows) - len(old) > MAX_PAIRS:
             old = nsmallest(len(self.flows) - MAX_PAIRS, self.flows, key=lambda key: self._value(key, now))

@@ -98,7 +98,7 @@ def _for_both_families(rules: Iterable[str]) -> Iterator[str]:
 
 
 def read_totals(name: str, elements: Iterable[Counted]) -> dict[bytes, int]:
-    """Return the counter of each element of an nftables set: bytes for traffic sets, packets for all others."""
+    """Return the counter of each element of an nftables set: bytes for `carried4` and `carried6`, otherwise packets."""
     if name.startswith("carried"):
         return {element.key: element.bytes for element in elements}
     return {element.key: element.packets for element in elements}

@@ -97,7 +97,7 @@ class ExtraInterfaces:
     # -- ADD ------------------------------------------------------------------------------------------------------
 
     async def attach(self, container: str, netns: Path, description: bytes) -> ExtraAttachment:
-        """Create the interface that an API client describes."""
+        """Create a secondary interface in a container, from the JSON description in an API request."""
         [made] = await self.add(Place(container, str(netns)), [read_extra(decode(description))])
         async with rollback_on_error() as undo:
             undo.push_async_callback(self.remove, container, owner="", interface=made.extra.interface)

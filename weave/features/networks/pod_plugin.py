@@ -92,7 +92,10 @@ class PodPlugin:
 
 
 def _with_keys(call: CniCall, keys: Mapping[str, object]) -> CniCall:
-    """Merge `keys` into the configuration of a request. The runtime's values take precedence."""
+    """Merge the `ipam`, `runtimeConfig` and label settings in `keys` into the configuration of a CNI request.
+
+    In `runtimeConfig`, the container runtime's values take precedence. In `ipam`, the values in `keys` do.
+    """
     if not keys:
         return call
     conf, more = decode(call.request.stdin), Fields(keys)

@@ -78,7 +78,7 @@ class PodInterfaces:
         return Part(name="networks of pods", recover=self.recover)
 
     def watch_labels(self, on_changed: Callable[[], None]) -> None:
-        """Keep the labels that the agent reports, and call `on_changed` when they change."""
+        """Keep the pod and namespace labels that the Kubernetes agent reports; call `on_changed` when they change."""
         self._on_labels_changed = on_changed
 
     def labels_of(self, endpoint_labels: Labels) -> PodLabels:

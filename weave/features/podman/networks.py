@@ -20,7 +20,7 @@ Subnets = Mapping[str, tuple[IPNetwork, ...]]
 
 
 def networks_in_use(attachments: Iterable[ContainerAttachment], default_subnets: Sequence[IPNetwork]) -> Subnets:
-    """Return the Podman networks of these attachments."""
+    """Return the dedicated subnets of each Podman network that these container attachments use, by network name."""
     found: dict[str, set[IPNetwork]] = {}
     for attachment in attachments:
         if attachment.network is not None and attachment.network.startswith(NETWORK_PREFIX):

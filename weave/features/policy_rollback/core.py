@@ -133,7 +133,7 @@ _SERVER_FIELDS = frozenset({"uid", "resourceVersion", "generation", "creationTim
 
 
 def content_of(manifest: Mapping[str, object]) -> bytes:
-    """Return the canonical JSON of an object, without its status and server-managed metadata."""
+    """Return the canonical JSON of a Kubernetes object, without its status and server-managed metadata."""
     metadata = manifest.get("metadata")
     authored = {key: value for key, value in metadata.items() if key not in _SERVER_FIELDS} \
         if isinstance(metadata, dict) else {}

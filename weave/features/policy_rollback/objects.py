@@ -35,7 +35,7 @@ class PolicyObjects:
         self._client = client
 
     async def read(self, place: str) -> bytes | None:
-        """Return the content of an object."""
+        """Return the content of the Kubernetes object at the API path `place`."""
         current = await self._current(place)
         return None if current is None else content_of(current)
 
@@ -45,7 +45,7 @@ class PolicyObjects:
         return content if current is None else content_of(replacing(json.loads(content), current))
 
     async def write(self, place: str, content: bytes) -> bytes:
-        """Create or replace an object."""
+        """Create or replace the Kubernetes object at the API path `place`."""
         manifest, current = json.loads(content), await self._current(place)
         if current is None:
             return content_of(await self._client.create(place.rpartition("/")[0], manifest))
@@ -53,7 +53,7 @@ class PolicyObjects:
         return content_of(await self._client.replace(place, {**manifest, "metadata": versioned}))
 
     async def remove(self, place: str) -> None:
-        """Delete an object."""
+        """Delete the Kubernetes object at the API path `place`."""
         if await self._current(place) is not None:
             await self._client.delete(place)
 

@@ -47,7 +47,7 @@ class _Neighbour:
 
 
 class RevocationGate(Gate):
-    """Admits peers to the meshes of this router according to the keyring."""
+    """Accepts or refuses each peer's control connection, based on the passwords and the revocation record."""
 
     def __init__(self, me: PeerName, keyring: Keyring, meshes: Sequence[MeshService]) -> None:
         super().__init__(meshes[0].gate.psks())

@@ -44,7 +44,7 @@ class Secret:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """The result of all revocations so far."""
+    """The state after all revocations: the new password, its recipients, the revoked peers and the retired keys."""
 
     ids: frozenset[bytes] = field(repr=False)
     secret: Secret

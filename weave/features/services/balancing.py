@@ -13,7 +13,7 @@ Backends = Mapping[PeerName, Sequence[Backend]]
 
 @dataclass(frozen=True, slots=True)
 class Hosts:
-    """The hosts whose backends this host may use."""
+    """The hosts whose backends this host may use: the reachable hosts, and those that just became unreachable."""
 
     me: PeerName
     reachable: frozenset[PeerName]

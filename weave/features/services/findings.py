@@ -52,7 +52,7 @@ def explain(services: Iterable[ServiceReport], outdated: Collection[str], client
 
 def _other_subnet(service: ServiceReport, client: EndpointReport,
                   healthy: Collection[IPAddress]) -> Iterator[StepReport]:
-    """Yield a failed step of a connection trace unless a client subnet has a service IP and a healthy backend."""
+    """Yield a failed `weave check` step if none of the client's subnets has both a service IP and a healthy backend."""
     subnets = [ip_interface(text).network for text in client["Addresses"]]
     served = [subnet for subnet in subnets if any(ip_address(text) in subnet for text in service["Addresses"])]
     if not any(address in subnet for subnet in served for address in healthy):

@@ -41,7 +41,7 @@ class Client:
 
     @property
     def subnets(self) -> frozenset[IPNetwork]:
-        """Return the subnets whose services the client can use."""
+        """Return the subnets of the client's addresses. The client can use only the services in these subnets."""
         return frozenset(address.network for address in self.addresses)
 
     def source(self, vip: IPAddress) -> IPAddress:

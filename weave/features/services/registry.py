@@ -144,7 +144,8 @@ class Registry:
 def _further_subnets(service: Service, spec: ServiceSpec, requests: Sequence[AddressRequest]) -> list[AddressRequest]:
     """Return the IPAM requests for the subnets in which an existing service has no service IP yet.
 
-    Raise `Conflict` if the name belongs to a different service in another network, or the service has too many IPs.
+    Raise `Conflict` if the service would get too many IPs. Also raise it if all requested subnets are new, and the
+    existing service has different settings or an external IP.
     """
     served = [AnyInSubnet(address.network) for address in service.addresses]
     further = [request for request in requests if request not in served]

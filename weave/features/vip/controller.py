@@ -129,7 +129,7 @@ class VipController:
         self._kept = self.owned().intersection(vips) - self._interfaces.lan.on_ipvs
 
     def subscribe(self, on_changed: Callable[[], None]) -> None:
-        """Register a callback for changes of any claim. The callback must not block."""
+        """Register a callback that runs when any host's claim in the VIP election changes. It must not block."""
         self._subscribers.append(on_changed)
 
     def requested(self) -> list[IPAddress]:

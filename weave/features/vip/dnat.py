@@ -132,7 +132,7 @@ class DnatController:
         self._conntrack.trigger()
 
     def _next_path(self, changes: PoolChanges) -> ReturnPath:
-        """Return the content of the return path tables after these changes."""
+        """Return the content of the nftables return path tables after applying these changes to the backend pools."""
         pools, changed = self._registry.pools, {*changes, *self._backends.former}
         self._backends.update(changes)
         if self._backends.former:

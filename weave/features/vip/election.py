@@ -92,7 +92,7 @@ def decide(vip: IPAddress, me: PeerName, claims: Mapping[PeerName, Claim], reach
 
 def candidates(vip: IPAddress, claims: Mapping[PeerName, Claim], reachable: frozenset[PeerName],
                preferred: frozenset[PeerName] = frozenset()) -> list[PeerName]:
-    """Return the eligible hosts in order of rank. If any preferred host is eligible, return only preferred hosts."""
+    """Return the hosts eligible to own a VIP, best first. If any preferred host is eligible, omit all other hosts."""
     eligible = {peer for peer, claim in claims.items() if peer in reachable and not claim.problem}
     return sorted(eligible & preferred or eligible, key=lambda peer: _rank(vip, peer), reverse=True)
 

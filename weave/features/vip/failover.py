@@ -4,8 +4,9 @@ The standby probes the VIP by ARP or NDP. After `MISSED_PROBES` probes without a
 there is no failover if only the standby's link is down, or if the owner is alive but slow to reply. The mesh's failure
 detection is not enough: it takes 8 s, and cannot see that a kernel still answers after its router has crashed.
 
-If the mesh is partitioned but the LAN is not, a standby that reaches a backend adds DAD queries to its probes. An owner
-that reaches no backend then releases the VIP, and the standby takes over as after a failure.
+If the mesh is partitioned but the LAN is not, a standby that reaches a backend signals this to the owner by adding
+duplicate address detection (DAD) queries to its probes. An owner that reaches no backend then releases the VIP, and the
+standby takes over as after a failure.
 """
 
 import logging

@@ -108,7 +108,7 @@ def remove_vips(netlink: Netlink, nics: Mapping[IPAddress, Nic], bridge: int) ->
 
 
 def routed_vips(netlink: Netlink) -> dict[IPAddress, int]:
-    """Return the VIPs that have a route, with the index of the route's bridge."""
+    """Return a map from each VIP that has a route on this host to the ifindex of the bridge that the route uses."""
     routes = (read_route(body) for version in _versions()
               for body in netlink.dump(vips.dump_routes(version), "list the routes of VIPs"))
     return {route.destination.network_address: route.device for route in routes if route is not None}

@@ -109,7 +109,7 @@ def vip_requests(services: Iterable[BalancedService], nodes: Mapping[PeerName, s
 
 
 def virtual_servers(services: Iterable[BalancedService]) -> Iterator[VirtualServer]:
-    """Yield one virtual server for each VIP and TCP or UDP port. The ports of a service can have different pods."""
+    """Yield a `VirtualServer` (frontend and backend pods) for each VIP and each TCP or UDP port of the services."""
     for service in services:
         for address, ((protocol, port), pods) in product(service.addresses, service.ports.items()):
             usable = [pod for pod in pods if pod.address.version == address.version]

@@ -45,7 +45,7 @@ _IS_UNREACHABLE = {4: "icmp type destination-unreachable", 6: "icmpv6 type desti
 
 @dataclass(frozen=True, slots=True)
 class ReturnPath:
-    """The content of one host's return path tables."""
+    """The content of one host's nftables tables that send backend replies back through the host that did the DNAT."""
 
     members: Mapping[Frontend, Collection[Target]]
     """The backends of each frontend that may have connections."""
@@ -104,7 +104,10 @@ def _backend_sets(path: ReturnPath) -> Iterator[NftSet]:
 
 
 def _is_backend(version: int, side: str) -> tuple[str, str]:
-    """Return the single-port and port-range matches for a backend. `side` is `s` (source) or `d` (destination)."""
+    """Return two nftables expressions that match a backend's IP and port: for single ports and for port ranges.
+
+    `side` is `s` to match the packet's source, or `d` to match its destination.
+    """
     address = f"{IP[version]} {side}addr . meta l4proto"
     return (f"{address} . th {side}port @backends{version}",
             f"{address} @range_backends{version} th {side}port @range_ports")

@@ -33,7 +33,7 @@ _CONFIGURED = frozenset({nl.RTPROT_KERNEL, nl.RTPROT_BOOT, nl.RTPROT_STATIC, nl.
 
 @dataclass(frozen=True, slots=True)
 class Uplink:
-    """One IP version of a secondary uplink."""
+    """A NIC other than the default NIC that receives requests for external IPs, with its gateway for one IP version."""
 
     number: int
     device: str
@@ -94,7 +94,7 @@ def is_routing_change(notification: KernelReply) -> bool:
 
 
 def uplink_table(uplinks: Sequence[Uplink], vips: Iterable[IPAddress]) -> Table:
-    """Return the table that marks requests on these uplinks, and their replies."""
+    """Return the nftables table that sets an fwmark on requests that arrive on these uplinks, and on their replies."""
     others = ~UPLINK_MASK & 0xFFFFFFFF
     sets, requests, replies = address_sets("vips", vips), list[str](), list[str]()
     for uplink in uplinks:
