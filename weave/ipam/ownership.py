@@ -65,7 +65,10 @@ class Ownership:
         self._outbox.persist([self._rows.reserved(address, peer) for address in found])
 
     def end_reservations(self, peers: Collection[PeerName], until: float) -> None:
-        """Start the expiry timer of the IPs that were reserved for these peers while the peers were considered dead."""
+        """End the IP reservations of peers that were considered dead but are reachable again.
+
+        This host does not allocate those IPs before the time `until`, so that the peers can reclaim them.
+        """
         found = [address for address, peer in sorted(self.space.reserved.items()) if peer in peers]
         for address in found:
             self.space.end_reservation(address, until)

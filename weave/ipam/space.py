@@ -237,7 +237,7 @@ class Space:
         self.free.remove(start, end)
 
     def suspect(self, start: int, end: int, until: float) -> None:
-        """Exclude addresses that may be in use from automatic allocation. Explicit claims remain allowed."""
+        """Skip possibly used IPs in automatic allocation until the time `until`. They can still be claimed."""
         self._suspect.append((until, start, end))
         self.free.remove(start, end)
 

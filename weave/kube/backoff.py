@@ -49,7 +49,7 @@ class Backoff:
         self.may_be_starting = False
 
     def after_failure(self, at_least_s: float = 0.0, longest_s: float | None = None) -> float:
-        """Return the next delay in seconds."""
+        """Return the seconds to wait before retrying a failed request, and increase the backoff."""
         longest = limits.MAX_UNREACHABLE_RETRY_S if self._is_unreachable else limits.MAX_RETRY_S
         delay = min(self._next, longest if longest_s is None else longest_s) * self._rng.uniform(*limits.JITTER)
         self._next = min(self._next * limits.GROWTH, limits.MAX_RETRY_S)

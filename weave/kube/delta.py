@@ -1,4 +1,4 @@
-"""Encode the messages that sync a set of documents (services or pods) to the router. No I/O.
+"""Encode the messages that sync services or pods to the router, each as a JSON document with a key. No I/O.
 
     {"changed": [DOCUMENT, ...], "gone": [KEY, ...], "begins": BOOL, "ends": BOOL}
 

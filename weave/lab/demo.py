@@ -99,7 +99,7 @@ def _run_step(step: Step, function: StepFunction, scenario: Scenario) -> None:
 
 
 def expect(condition: bool, otherwise: str) -> None:
-    """Raise `StepFailed` with the actual result if a condition is not met."""
+    """Raise `StepFailed` with the message `otherwise` if `condition` is false."""
     if not condition:
         raise StepFailed(otherwise)
 

@@ -208,7 +208,7 @@ class Lab:
             state.hosts[host].containers.remove(name)
 
     def command(self, place: str, words: Sequence[str]) -> tuple[list[str], dict[str, str]]:
-        """Return the command line and environment that run `words` on a host or in a container."""
+        """Return the argv and environment that run the command `words` on the lab host or container `place`."""
         state = load(self.name)
         if place in state.hosts:
             host, netns = place, namespace(self.name, place)

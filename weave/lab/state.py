@@ -43,7 +43,7 @@ class LabProcess:
 
 @dataclass(slots=True)
 class HostState:
-    """One host: its number on the underlay, its router and its containers."""
+    """One lab host: its index (which determines its underlay IP and MAC), its router and its containers."""
 
     number: int
     options: list[str]

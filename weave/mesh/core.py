@@ -320,7 +320,7 @@ class MeshCore(MeshStatus):
     def retire(self, now: float) -> list[Effect]:
         """Withdraw this peer's gossip entries before this peer leaves the mesh permanently.
 
-        Entries in persisted channels are kept.
+        The peer keeps its entries in the gossip channels that are stored on disk, and its links, which routing needs.
         """
         self._now = now
         self._gossip.withdraw(self._relays.next_hops, now)

@@ -69,7 +69,7 @@ class Bootstrap:
     # --- events --------------------------------------------------------------------------------------------------
 
     def receive(self, peer: PeerName, entry: BootstrapEntry) -> None:
-        """Process a peer's gossip entry for the ring bootstrap."""
+        """Process a peer's gossip entry about finding or creating the IPAM ring, such as a ring id or a Paxos vote."""
         match entry:
             case InitialAllocationEntry(initial):
                 _set(self._published, peer, initial)

@@ -136,7 +136,7 @@ class Paxos:
         return sorted([*reachable, *([self._me] if self.is_elector else [])])
 
     def decision(self) -> tuple[PeerName, ...] | None:
-        """Return the agreed value, or None if there is no decision yet."""
+        """Return the peers that Paxos chose to share the IPAM range initially; None if there is no decision yet."""
         counts: dict[Ballot, int] = {}
         values: dict[Ballot, tuple[PeerName, ...]] = {}
         for vote in self._votes().values():

@@ -69,7 +69,7 @@ class Rows:
         return Put(self._used, address.to_bytes(self._address_range.address_bytes), value)
 
     def reserved(self, address: int, peer: PeerName) -> Change:
-        """Return the row that reserves an IP for another peer. Older versions treat this row as a normal allocation."""
+        """Return the database write that reserves an IP for another peer. Older routers read it as an allocation."""
         return self.used(address, Allocation(f"{RESERVED}{peer}", self._address_range.bits))
 
     def unused(self, address: int) -> Change:

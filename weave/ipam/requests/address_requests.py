@@ -172,7 +172,7 @@ class AddressRequests:
     def serve_last_resort(self, bounds: tuple[int, int]) -> None:
         """Serve pending requests with fallback addresses (`Space.last_resort`), because no peer has free addresses.
 
-        Only requests for an arbitrary address in the interval `bounds` are served.
+        Only requests for the interval `bounds` are served, and only if they do not claim a specific IP.
         """
         for request, spec in list(self.pending.items()):
             if spec.bounds == bounds and spec.claimed is None:
@@ -228,7 +228,7 @@ class AddressRequests:
 
 
 def _checked(ident: str) -> str:
-    """Return `ident`; raise `LocalError` if it cannot be stored and sent."""
+    """Return the container ID `ident`; raise `LocalError` if it is empty, too long or not printable."""
     if not 0 < len(ident) <= MAX_IDENT_CHARS or not ident.isprintable():
         raise LocalError(f"the container id for an address must have 1 to {MAX_IDENT_CHARS} printable characters")
     return ident

@@ -122,7 +122,7 @@ class ServiceExports:
             raise EnvironmentFailure(errors[0])
 
     def _writes(self, imported: Mapping[str, ImportReport]) -> Iterator[Callable[[], Awaitable[None]]]:
-        """Yield one write for each ServiceExport and ServiceImport.
+        """Yield one function for each ServiceExport and ServiceImport, which syncs that object to the API server.
 
         The writes are separate, so that an object that the API server rejects does not block the others.
         """

@@ -38,7 +38,7 @@ def validity(service: Object | None) -> Condition:
 
 def document_of(key: str, export: Object, service: Object, slices: Iterable[Slice], node: str, *,
                 is_leader: bool) -> Document | None:
-    """Return a node's document for an exported service: the service's settings, and its ready endpoints on the node.
+    """Return an exported service's settings and its ready endpoints on `node`, as a JSON document for the router.
 
     Return None if the node has no ready endpoint and is not a leader (a node that writes the ServiceImports).
     """

@@ -69,7 +69,10 @@ class Request:
 
 
 def read_requests(services: Mapping[str, Object], *, takes_all: bool) -> dict[str, Request]:
-    """Return the IP requests by service; with `takes_all`, include services without a `loadBalancerClass`."""
+    """Map each service that weave load-balances to its request for external IPs.
+
+    With `takes_all`, weave also load-balances the LoadBalancer services that have no `loadBalancerClass`.
+    """
     return {key: _read(key, service) for key, service in services.items() if is_managed(service, takes_all=takes_all)}
 
 

@@ -22,7 +22,10 @@ MAX_PORTS_PER_PART = 100
 
 
 def documents_of(key: str, service: Object, slices: Iterable[Object]) -> dict[str, Document]:
-    """Return a service's DNS data as documents for the router, keyed by `key`, `key/1`, `key/2` and so on."""
+    """Return a service's IPs, ports and endpoints as JSON objects for the router's DNS server.
+
+    The first object has the key `key`. A service too large for one message continues in `key/1`, `key/2` and so on.
+    """
     parts = parts_of(document_of(service, slices))
     return {f"{key}/{number}" if number else key: part for number, part in enumerate(parts)}
 
@@ -41,7 +44,7 @@ def document_of(service: Object, slices: Iterable[Object]) -> Document:
 
 
 def parts_of(document: Document) -> list[Document]:
-    """Split a service's DNS document into chunks that each fit into one message to the router."""
+    """Split a service's ports and endpoints over JSON objects that each fit into one message to the router."""
     if "endpoints" not in document or _size(document) <= PART_BYTES:
         return [document]
     head = {**document, "ports": [], "endpoints": []}

@@ -1,6 +1,6 @@
 """Compute a pod's secondary interfaces from its annotations and the NetworkAttachmentDefinitions. No I/O.
 
-The result is the document that the router receives for each pod on its node. If the annotations are invalid, the
+The router receives the interfaces of each local pod as a JSON document. If the annotations are invalid, the
 document contains an error instead. The router returns the error to the kubelet, which reports it as a pod event.
 """
 
@@ -97,7 +97,7 @@ def document_of(pod: object, definitions: Definitions, *, has_networks: bool = T
 
 
 def with_labels(document: Document, pod: object, namespace: object) -> Document:
-    """Add the labels of a pod and of its namespace to the pod's document for the router.
+    """Add the labels of a pod and of its namespace to the JSON document that describes the pod to the router.
 
     The labels are for the network policies of clusters that are connected with `weave cluster join`.
     """

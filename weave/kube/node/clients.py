@@ -84,7 +84,7 @@ class RouterClient(_Socket):
                                  timeout_s=OPERATION_DEADLINE_S))
 
     async def send_services(self, message: Mapping[str, object]) -> None:
-        """Send services for the cluster DNS domain; `weave.kube.delta` describes the message."""
+        """Send Kubernetes services to the router's cluster DNS; `weave.kube.delta` describes the message."""
         await self._call("POST", "services", body=message)
 
     async def send_load_balancers(self, message: Mapping[str, object]) -> ExternalIpState:

@@ -64,7 +64,10 @@ class NameOptions:
 
 def read_name_options(environ: Mapping[str, str], extra: Sequence[str], version: int, *,
                       has_stub_zone: bool) -> NameOptions:
-    """Parse the DNS options. `extra` has router arguments, and `version` is the first pod range's IP version."""
+    """Parse the DNS options from the environment and from `extra`, the extra arguments for `weave router`.
+
+    `version` is the IP version (4 or 6) of the first pod range; it selects the default DNS server addresses.
+    """
     given = environ.get("DNS_ADDRESS", "").strip()
     addresses = ADDRESSES[version] if not given else () if given.lower() == OFF else tuple(
         argument.strip() for argument in given.split(","))

@@ -64,7 +64,7 @@ class TargetView:
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class DialAttempt:
-    """A target or neighbour to connect to, with the history of its dials."""
+    """The connection attempts to one configured address or discovered peer: failures, backoff and next dial time."""
 
     due: float
     peer: PeerName | None = None
