@@ -102,7 +102,7 @@ class KeyVerifier:
 
 
 def static_key_of(encoded: bytes) -> bytes:
-    """Return the static key of an encoded identity that is already verified, such as a pinned identity."""
+    """Return the X25519 public key in an encoded identity. The caller must have verified the identity."""
     return encoded[KEY_BYTES : 2 * KEY_BYTES]
 
 
@@ -132,7 +132,7 @@ class Identity:
 
     @property
     def static_private(self) -> bytes:
-        """Return the X25519 private key, which the sleeve process also uses. Never log this key."""
+        """Return the X25519 private key, which the user-space tunnel (sleeve) also uses. Never log this key."""
         return self.static_keys.private
 
     def sign(self, data: bytes, context: bytes = RECORD_CONTEXT) -> bytes:

@@ -65,5 +65,5 @@ class InterClusterStore:
 
 
 def with_table_prefix(changes: Sequence[Change]) -> list[Change]:
-    """Redirect changes of the mesh's tables to the tables of the inter-cluster mesh."""
+    """Prefix the table names in these state file writes, so that the inter-cluster mesh has its own tables."""
     return [replace(change, table=TABLE_PREFIX + change.table) for change in changes]

@@ -68,7 +68,7 @@ class MeshMembership:
         self._topology_changed(now)
 
     def publish_links(self, now: float) -> None:
-        """Publish the links of this peer."""
+        """Gossip the list of this peer's control connections in the topology channel."""
         self.links_due = inf
         self._links_done_at = now
         links = self._connections.links()

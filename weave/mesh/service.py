@@ -97,7 +97,7 @@ class InboundRefusal:
 
 
 def _refuse_inter_cluster(hello: Hello) -> Refusal | None:
-    """Refuse a peer that asks for the inter-cluster mesh, which this router does not run; None for other peers."""
+    """Return a refusal if the hello asks for the inter-cluster mesh, which this router does not run; otherwise None."""
     return (Reason.NO_CLUSTER, "") if INTER_CLUSTER in hello.features else None
 
 

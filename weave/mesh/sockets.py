@@ -24,7 +24,7 @@ ANY_IPV4, ANY_IPV6 = "0.0.0.0", "::"  # noqa: S104 - peers connect from anywhere
 def open_listeners(host: IPAddress | None, port: int) -> list[trio.SocketListener]:
     """Listen on one address, or without `host` on all addresses; raise `EnvironmentFailure` if that fails.
 
-    Without `host`, the router works without the IPv6 listener, and logs a warning unless the kernel lacks IPv6.
+    Without `host`, only the IPv4 listener is required. An IPv6 failure logs a warning, unless the kernel lacks IPv6.
     """
     if host is not None:
         return [_listen(str(host), port)]

@@ -41,7 +41,7 @@ class MeshStatus:
 
     @property
     def refused(self) -> Counter[str]:
-        """Return the counters of rejected input, by reason."""
+        """Return how many messages and gossip entries were rejected or dropped, by reason."""
         return self._gossip.refused
 
     def reachable(self) -> frozenset[PeerName]:

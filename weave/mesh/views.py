@@ -8,7 +8,7 @@ from weave.names import PeerName
 
 @dataclass(frozen=True, slots=True)
 class LinkView:
-    """A link, as one of its two peers publishes it."""
+    """A control connection between two peers, as one of them reports it in the topology."""
 
     peer: PeerName
     nickname: str

@@ -26,7 +26,7 @@ class Entries(Protocol):
         """Return the expected MAC in the neighbour entry for an IP address."""
 
     def has_forward(self, mac: Mac, vtep: Packed | None) -> bool:
-        """Return whether the kernel should have this forwarding entry."""
+        """Return whether the kernel should have an FDB entry for this MAC and VTEP."""
 
 
 class AlteredEntries:

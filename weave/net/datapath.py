@@ -134,7 +134,7 @@ class Datapath:
 
     @property
     def least_mtu(self) -> int:
-        """Return the minimum MTU of the overlay network."""
+        """Return the lower limit for the overlay MTU."""
         return self._config.least_mtu
 
     @property

@@ -155,6 +155,6 @@ class Discovery:
         return any(name not in up and not each.needs_replacement(now) for name, each in self.candidates.items())
 
     def replacement_times(self, now: float) -> list[float]:
-        """Return the times at which unreachable neighbours time out, so that discovery dials other peers."""
+        """Return the times at which neighbours without a usable address time out, so that replacements are dialled."""
         ends = (each.since + NO_ADDRESS_TIMEOUT_S for each in self.candidates.values() if not each.usable())
         return [end for end in ends if end > now]

@@ -98,7 +98,7 @@ class Author:
         return self._put_floor(fresh, floor_version)
 
     def continue_above(self, version: int) -> None:
-        """Advance the version counter past the given version."""
+        """Make this peer's next gossip entry get a version higher than `version`."""
         self._counter = max(self._counter, version)
 
     def bump_incarnation(self, first_version: int) -> None:

@@ -227,5 +227,5 @@ class Channel:
 
 
 def live_keys(held: OwnerEntries) -> list[bytes]:
-    """Return the keys that have a value, unsorted."""
+    """Return the keys of one peer's gossip entries, unsorted. Deleted keys and the reserved `FLOOR_KEY` are omitted."""
     return [key for key, entry in held.entries.items() if entry.value is not None and key != FLOOR_KEY]

@@ -85,7 +85,7 @@ class Identities:
 
 @dataclass(slots=True)
 class Received:
-    """The result of merging a delta: changes for the listeners, and rows for the store."""
+    """The result of merging received gossip entries: changes for the listeners, and rows for the state file."""
 
     changes: list[ChannelChange] = field(default_factory=list)
     rows: list[Change] = field(default_factory=list)
@@ -157,7 +157,7 @@ class Gossip:
         return True
 
     def withdraw(self, next_hops: NextHops, now: float) -> None:
-        """Withdraw this peer's entries from channels that are not persisted. Keep its links, which routing needs."""
+        """Delete this peer's entries in non-persisted channels, except its list of connections, which routing needs."""
         for name, replica in self.replicas.items():
             held = replica.channel.held(self._me)
             if replica.channel.durable or held is None:

@@ -38,7 +38,7 @@ class Preamble:
 
     @classmethod
     def of(cls, protocol_min: int, protocol_max: int, psks: Sequence[bytes]) -> "Preamble":
-        """Build the local preamble, with the authentication flags for these pre-shared keys."""
+        """Build the local preamble. Its flags say whether `psks` accept peers with a password, without one, or both."""
         accepts_password = any(psk != OPEN_PSK for psk in psks)
         accepts_open = OPEN_PSK in psks
         flags = _ACCEPTS_PASSWORD * accepts_password | _ACCEPTS_OPEN * accepts_open

@@ -51,7 +51,7 @@ class Reason(Enum):
 
     @property
     def mirrored(self) -> "Reason":
-        """Return the equivalent reason from the remote peer's perspective."""
+        """Return this refusal reason as the remote peer shows it, with the two ends of the connection swapped."""
         return _MIRRORED.get(self, self)
 
     @classmethod

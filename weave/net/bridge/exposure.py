@@ -53,7 +53,7 @@ class BridgeAddresses:
 
     @property
     def exposed(self) -> frozenset[IPNetwork]:
-        """Return the subnets that this host routes to external hosts."""
+        """Return the container subnets that `weave expose` has made reachable from external hosts through this host."""
         return frozenset(item.network for item in self._exposed)
 
     def adopt(self) -> None:

@@ -8,7 +8,7 @@ A remote endpoint has three entries. The kernel answers ARP for it only if all t
 
 An endpoint behind the sleeve has only the last two, because the TAP device needs no underlay addresses.
 
-Broadcasts and frames for unknown MACs are flooded: a MAC of zeros has an entry for each peer (head-end replication).
+Broadcasts and frames for unknown MACs are flooded: the all-zeros MAC has an entry per peer (head-end replication).
 The MAC of a multicast group has an entry for each peer with members. A group without entries is flooded.
 """
 

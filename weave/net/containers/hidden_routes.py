@@ -73,7 +73,7 @@ def _moved(body: bytes, before: int, after: int) -> tuple[Message, Message]:
 
 
 def _rule(kind: int, version: int) -> Message:
-    """Return the netlink message that adds or deletes the `ip rule` for the table that holds the hidden routes."""
+    """Return the netlink message that adds or deletes the `ip rule` for the temporary routing table."""
     header = messages.ROUTE.pack(_FAMILY[version], 0, 0, 0, 0, 0, 0, _TO_TABLE, 0)
     flags = NLM_F_CREATE | NLM_F_EXCL if kind == _RTM_NEWRULE else 0
     return Message(kind, flags, header + u32(_FRA_PRIORITY, PRIORITY) + u32(RTA_TABLE, TABLE))

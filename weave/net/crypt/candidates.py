@@ -93,9 +93,9 @@ def read_features(features: Mapping[str, object]) -> Claim:
 
 
 def candidates(local: Claim, remote: Claim, version: int, *, translated: bool) -> tuple[KernelTunnel, ...]:
-    """Return the tunnels that both hosts support over an underlay of this address family, best first.
+    """Return the tunnel types (WireGuard, IPsec) that both hosts support for this underlay IP version, best first.
 
-    `translated` means that there is NAT between the two hosts.
+    `translated` means that there is NAT between the two hosts, which rules out IPsec.
     """
     found = []
     if local.wireguard_key and remote.wireguard_key:

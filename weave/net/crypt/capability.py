@@ -29,7 +29,7 @@ _TRIAL_ENDS = {4: ("192.0.2.1", "192.0.2.2"), 6: ("2001:db8::1", "2001:db8::2")}
 
 
 def probe_kernel() -> KernelAbility:
-    """Return which encrypted tunnels this kernel supports."""
+    """Test whether this kernel supports WireGuard, ESP over IPv4 and ESP over IPv6."""
     try:
         scratch = new_namespace()
     except (EnvironmentFailure, OSError) as exc:

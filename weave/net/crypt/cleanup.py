@@ -20,7 +20,7 @@ from weave.nft.table import Table
 
 
 def managed_table(desired: Callable[[], Iterable[Table] | None], netns: int | None) -> ManagedTable:
-    """Return the controller of the table `weave_links` in a network namespace."""
+    """Return the reconciler for the nftables table `weave_links`, which restricts VXLAN to encrypted tunnels."""
     return ManagedTable("encrypted-links", (LINKS,), desired, impact="VXLAN is not restricted to encrypted tunnels",
                         kernel=nftables_in(netns))
 

@@ -156,7 +156,7 @@ class CryptCore:
         )
 
     def release_adopted(self, now: float) -> list[Effect]:
-        """Remove the previous router process's tunnels, except the tunnels to peers that are known."""
+        """Remove the previous router process's tunnels, except those to the peers that were passed to `set_peers`."""
         known = [peer.desired for peer in self._peers.values()]
         return self._finish(self._release(self._adopted_keys - {peer.claim.wireguard_key for peer in known},
                                           self._adopted_pairs.keys() - {peer.pair for peer in known}), now, ())
@@ -205,7 +205,7 @@ class CryptCore:
         return self._finish(effects, now, ())
 
     def refuse(self, peer: PeerName, tunnel: KernelTunnel, reason: str, now: float) -> list[Effect]:
-        """Record that the kernel rejected a tunnel."""
+        """Disable a tunnel type for one peer temporarily, because the local kernel rejected its configuration."""
         known = self._peers.get(peer)
         return [] if known is None else self._finish(known.refuse(tunnel, reason, now), now, [peer])
 

@@ -62,7 +62,7 @@ Effect = SendKeyMessage | InstallAssociation | RemoveAssociation | ReconcileKern
 
 @dataclass(frozen=True, slots=True)
 class TunnelQuality:
-    """The quality of a tunnel in use."""
+    """The RTT, packet loss, verified datagram size and byte counters of a tunnel in use."""
 
     rtt_s: float | None
     loss: float

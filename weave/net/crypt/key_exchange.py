@@ -73,7 +73,7 @@ class KeyExchange:
     # -- requests ------------------------------------------------------------------------------------------------
 
     def set_pair(self, pair: AddressPair | None, now: float) -> list[Effect]:
-        """Set the IPsec address pair; None disables IPsec. SAs for other addresses are removed."""
+        """Set the local and remote underlay IPs for IPsec; None disables IPsec. SAs for the old IPs are removed."""
         if pair == self._pair:
             return []
         self._pair = pair

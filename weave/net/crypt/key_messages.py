@@ -52,7 +52,7 @@ Way = AddressPair  # the name in earlier releases
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """The parameters that one peer proposes in the key exchange."""
+    """One peer's key exchange parameters: its inbound SPI, the IPsec addresses, and counters against replay."""
 
     spi: int = 0
     """The SPI for receiving ESP; 0 if the sender does not want ESP."""

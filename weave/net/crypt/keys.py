@@ -46,7 +46,7 @@ def exchange_psk(password_key: bytes) -> bytes:
 
 
 def pair_key(password_key: bytes, one: bytes, other: bytes) -> bytes:
-    """Return the pre-shared key of two peers; the order of their public WireGuard keys does not matter."""
+    """Derive the WireGuard pre-shared key for two peers from the password key and their public keys, in any order."""
     return _derive(password_key, b"wireguard psk" + min(one, other) + max(one, other))
 
 

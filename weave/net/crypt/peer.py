@@ -88,7 +88,7 @@ class SecurePeer:
     # -- queries --------------------------------------------------------------------------------------------------
 
     def candidates(self) -> tuple[KernelTunnel, ...]:
-        """Return the tunnels that both peers support."""
+        """Return the tunnel types that both peers support, except types that the local kernel recently rejected."""
         desired = self.desired
         found = candidates(self._host.claim, desired.claim, desired.pair.other.version, translated=desired.translated)
         return tuple(tunnel for tunnel in found if tunnel not in self._refused)
@@ -220,7 +220,7 @@ class SecurePeer:
         return self._is_adopted(tunnel, now)
 
     def _is_proven(self, tunnel: KernelTunnel, now: float) -> bool:
-        """Return whether outgoing probes flag the tunnel as verified.
+        """Return whether this host reports the tunnel as verified in the probes that it sends to the peer.
 
         A tunnel counts as verified if it passed its probes. A tunnel that the previous router process left also counts
         for a limited time, unless it fails.

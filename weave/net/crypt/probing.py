@@ -231,7 +231,7 @@ class TunnelMonitor:
         self._peer_proven_at += late_s
 
     def _peer_proof_expires_at(self) -> float:
-        """Return the time at which the peer's last confirmation of the tunnel expires."""
+        """Return the expiry time of the peer's latest report that it has verified this tunnel."""
         return self._peer_proven_at + limits.PEER_FRESH_S * max(self.pace, self._timeout.factor)
 
     def _ends_at(self) -> float:

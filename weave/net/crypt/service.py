@@ -80,7 +80,7 @@ class CryptConfig:
 
     @property
     def claim(self) -> Claim:
-        """Return the tunnels that this host announces."""
+        """Return the tunnel types that this host supports, with its WireGuard public key and UDP ports, for gossip."""
         return claim_of(self.ability, wireguard_keys(self.static.private).public, self.wireguard_port, self.probe_port)
 
 
@@ -131,7 +131,7 @@ class SecureLinks:
 
     @property
     def claim(self) -> Claim:
-        """Return the tunnels that this host announces in its gossip."""
+        """Return the tunnel types that this host supports, with its WireGuard public key and UDP ports, for gossip."""
         return self._config.claim
 
     def links(self) -> Mapping[PeerName, SecureLink]:
@@ -139,7 +139,7 @@ class SecureLinks:
         return self._core.links()
 
     def qualities(self) -> dict[PeerName, TunnelQuality]:
-        """Read the current quality metrics of the active tunnels from the kernel."""
+        """Return each active tunnel's RTT and packet loss from probes, and its byte counters from the kernel."""
         traffic: dict[bytes | AssociationId, tuple[int, int]] = {}
         with suppress(EnvironmentFailure):
             device = None if self._wireguard is None else self._wireguard.read()
@@ -184,7 +184,7 @@ class SecureLinks:
         self._core.set_password_keys(tuple(map(exchange_psk, psks)))
 
     async def remove_unknown(self) -> None:
-        """Remove the previous router process's tunnels to unknown peers; wait until WireGuard is updated."""
+        """Remove the previous router process's tunnels to peers not in `set_peers`; wait until WireGuard is updated."""
         self._apply(self._core.release_adopted(trio.current_time()))
         await self._wireguard_reconciler.reconcile_now()
 
@@ -330,7 +330,7 @@ class SecureLinks:
     # -- state of the previous process -----------------------------------------------------------------------------
 
     def _read_adopted(self) -> AdoptedState:
-        """Read the previous router process's tunnels from the kernel, if their keys match the current local keys."""
+        """Read the previous router process's tunnels from the kernel. Skip WireGuard if its private key differs."""
         device = None
         if self._wireguard is not None:
             with suppress(NetlinkFailure):

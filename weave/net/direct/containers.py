@@ -64,7 +64,7 @@ class DirectContainers:
                                      for item in endpoints}
 
     def remote(self) -> Iterator[tuple[int, str, str]]:
-        """Yield one nftables map element, in nft syntax, for each remote container that is programmed."""
+        """Yield the nftables map element, in nft syntax, for each remote container IP that uses a direct link."""
         return (text for item in self._programmed.values() for text in item.texts)
 
     def change(self, usable: Collection[PeerName], local: Mapping[Packed, Mac], now: float) -> Change:

@@ -50,7 +50,7 @@ class DirectProof:
                          if monitor.is_usable(now) and not monitor.missed)
 
     def why_not(self, peer: PeerName) -> str:
-        """Return why the path to a peer is not usable."""
+        """Return why probes have not verified the direct (non-VXLAN) path to a peer."""
         monitor = self._monitors.get(peer)
         return "it has not been probed yet" if monitor is None else (
             monitor.reason or ("the last probe was not answered" if monitor.missed else
