@@ -53,7 +53,7 @@ def tunnel_mac(device: str, peer: PeerName) -> str:
 
 
 def bridge_mac(peer: PeerName) -> str:
-    """Return the MAC for the bridge. The peer name is used as the MAC."""
+    """Return the MAC for the bridge: the 48-bit peer name, as a locally administered unicast address."""
     return _local_mac(mac_bytes(peer))
 
 
@@ -82,7 +82,7 @@ def check_mac(mac: str) -> str:
 
 
 def peer_mac(purpose: str, peer: PeerName) -> str:
-    """Return a MAC that every host derives identically from a purpose and a peer name."""
+    """Return a MAC hashed from a label (`purpose`) and a peer name, so that every host computes the same MAC."""
     return _local_mac(_digest(purpose, peer))
 
 

@@ -108,7 +108,10 @@ def suspected_port(notification: KernelReply) -> int | None:
 
 
 def is_membership_change(notification: KernelReply) -> bool:
-    """Return whether an MDB notification concerns a multicast router port, or a group that is not always flooded."""
+    """Return whether a bridge MDB notification affects which hosts must receive multicast traffic.
+
+    That is the case if it names a multicast router port, or a group that is sent only to hosts with members.
+    """
     found = read_groups(notification.body)
     return bool(found.routers) or any(is_pruned(mac_of(group)) for _, group in found.members)
 

@@ -134,7 +134,10 @@ class Overlay:
         self._remove(stale_devices.stale_bridges(inspection.links(self._netlink), self._config))
 
     async def reconcile(self, *, entries: bool) -> None:
-        """Reconcile the kernel with the desired state. With `entries`, first reread all forwarding entries."""
+        """Reconcile weave's devices, FDB and neighbour entries, and nftables tables with the desired state.
+
+        With `entries`, reread the FDB and neighbour entries from the kernel instead of using the cached copy.
+        """
         async with self._lock:
             cached, steps = None if self._stale else self.table.actual, self.device_steps
             self._reconcile_devices()
@@ -197,8 +200,9 @@ class Overlay:
     async def set_remotes(self, remotes: Sequence[Remote], accepted: Collection[IPAddress] = ()) -> None:
         """Replace the set of peers. Peers with a VTEP address exchange plain VXLAN with this host.
 
-        VXLAN from the `accepted` addresses is also accepted. If a peer is listed twice, its last entry is used. A peer
-        is skipped if its tunnel device cannot be created (see `device_error`); the next call retries.
+        The firewall accepts VXLAN from these VTEPs and from the additional source IPs in `accepted`. If a peer is
+        listed twice, its last entry is used. A peer is skipped if its tunnel device cannot be created (see
+        `device_error`); the next call retries.
         """
         self._remotes = tuple({remote.peer: remote for remote in remotes}.values())
         vteps = frozenset(remote.vtep for remote in self._remotes if remote.vtep is not None)
@@ -264,7 +268,7 @@ class Overlay:
             await self.firewall.table.apply()
 
     async def keep_sources(self, local: frozenset[IPAddress] | None) -> None:
-        """Set the container IPs for which inbound external traffic is exempt from SNAT; None disables the exemption."""
+        """Stop masquerading external clients' packets to the containers in `local`; None restores the masquerading."""
         async with self._lock:
             self.firewall.local = local
             await self.firewall.table.apply()
@@ -336,7 +340,7 @@ class Overlay:
                 return
 
     async def _plan(self) -> ForwardingChange:
-        """Compare the dirty FDB and neighbour entries with the kernel, and return the changes to make."""
+        """Return the FDB and neighbour changes to make: the desired entries compared with the cached kernel entries."""
         actual = self.table.actual
         parts = []
         if self._remotes is not None:
@@ -372,7 +376,7 @@ class Overlay:
     def _moved(self, change: ForwardingChange) -> list[bytes]:
         """Return gratuitous ARP and ND frames that notify local containers of remote IPs whose MAC has changed.
 
-        A remote container's own announcements do not arrive, because the bridge suppresses ARP and ND.
+        The gratuitous ARP and ND frames of the remote container do not arrive, because the bridge suppresses them.
         """
         known = self.table.actual.neighbours
         frames = [announcement(mac, ip) for ip, mac in change.neighbours

@@ -139,7 +139,10 @@ def is_established(body: bytes) -> bool:
 
 
 def relax_tcp(connection: FiveTuple) -> Message:
-    """Disable conntrack's TCP window check for a connection, and clear the ACK state in its conntrack entry."""
+    """Set conntrack's be-liberal flag on a TCP connection, which disables the TCP window check.
+
+    Also clear the entry's flags `TCP_DATA_UNACKNOWLEDGED` and `TCP_MAXACK_SET`, in both directions.
+    """
     flags = bytes([TCP_BE_LIBERAL, TCP_BE_LIBERAL | TCP_DATA_UNACKNOWLEDGED | TCP_MAXACK_SET])  # value and mask
     return _for_entry(IPCTNL_MSG_CT_NEW, connection, nested(CTA_PROTOINFO, nested(
         CTA_PROTOINFO_TCP, attribute(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, flags),

@@ -279,7 +279,7 @@ def add_flood(device: int, mac: bytes, vtep: bytes) -> Message:
 
 
 def add_blackhole(device: int, mac: bytes, own: bytes) -> Message:
-    """Blackhole a MAC, with an FDB entry that points to an unused VNI on the loopback address.
+    """Blackhole a MAC, with a VXLAN FDB entry that points to an unused VNI at the loopback address `own`.
 
     The VXLAN device counts the dropped frames as errors. The loopback address is needed because the device rejects an
     FDB entry without a destination.

@@ -124,7 +124,7 @@ class Nftables:
                 await trio.sleep(BATCH_S)
 
     def poll(self) -> None:
-        """Deliver the notifications that are waiting."""
+        """Pass the queued notifications of other programs' nftables changes to the subscribers, without blocking."""
         if self._listener is None:
             return
         received = receive_notifications(self._listener)
@@ -179,7 +179,10 @@ class Nftables:
         return sum(rule.packets for rule in self.rules(table))
 
     async def is_filled(self, table: Table) -> bool:
-        """Return whether the kernel's sets match the elements of `table`. Always False if `table` has a dynamic set."""
+        """Return whether the kernel's sets have exactly the elements that `table` defines.
+
+        Return False without checking if `table` has a dynamic set, because listing such a set may take seconds.
+        """
         if any(item.updates is Updates.DYNAMIC for item in table.sets):
             return False  # listing dynamic sets may take seconds
         name = table.name

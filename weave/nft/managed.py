@@ -76,7 +76,7 @@ class ManagedTable:
         return self._loaded.get(name)
 
     def restore_after(self, other: "ManagedTable") -> None:
-        """After a ruleset flush, restore the tables of `other` first, so that no packet bypasses their drop rules."""
+        """After `nft flush ruleset`, restore `other` before these tables, so that no packet bypasses its drop rules."""
         self._restored_first.append(other.apply)
 
     def trigger(self) -> None:
@@ -107,12 +107,12 @@ class ManagedTable:
                 await self.reconciler.run(task_status)
 
     def update_elements(self, transaction: Sequence[Message]) -> None:
-        """Add or delete set elements immediately, through netlink.
+        """Add or delete nftables set elements immediately, through netlink, without waiting for a reconcile.
 
-        This is meant for sets that are updated by netlink (`Updates.NETLINK`) or by the kernel (`Updates.DYNAMIC`). To
-        a set that the reconciler updates (`Updates.DECLARED`), the caller may only add elements that the next reconcile
-        would add anyway. The `desired` callback must already return the changed state. If the table is missing or has
-        an unexpected structure, the reconciler reloads it.
+        Update the desired state first, so that the `desired` callback already includes the change. Use this method for
+        sets in the modes `Updates.NETLINK` and `Updates.DYNAMIC`. In the mode `Updates.DECLARED`, only add elements
+        that the next reconcile would add anyway. If the table is missing or has an unexpected structure, the reconciler
+        reloads it.
         """
         if self._replay is not None:
             self._replay.append(transaction)

@@ -81,7 +81,7 @@ def _between_subnets(subnets: Iterable[IPNetwork], bridge: str, mac: str) -> Ite
 
 def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPAddress] | None = None,
               joined: Sequence[tuple[IPNetwork, IPNetwork]] = ()) -> Table | None:
-    """Return the table that masquerades these subnets, or None without subnets.
+    """Return the nftables table that masquerades these container subnets; None if `subnets` is empty.
 
     Traffic between a subnet and external hosts is masqueraded in both directions, so that containers need no route to
     those hosts. If `local` (the IPs of local containers) is not None, two kinds of packets keep their source IP:

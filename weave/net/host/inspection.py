@@ -92,9 +92,8 @@ def links(netlink: Netlink) -> list[NetworkDevice]:
 def addresses(netlink: Netlink, index: int = 0, where: int | None = None) -> list[Address]:
     """Return the IPs of the device with the ifindex `index`, or by default of all devices.
 
-    `where` is the nsid of the namespace to read; the default is the current namespace. The result omits the expiring
-    addresses that weave adds for VIP failover. These are the VIPs on a NIC, and one address whose lifetime acts as this
-    host's lease on its VIPs.
+    `where` is the nsid of the namespace to read; the default is the current namespace. The result omits weave's VIPs,
+    and the expiring loopback address that makes the kernel delete the VIP routes unless the router renews it.
     """
     bodies = netlink.dump(messages.dump_addresses(index, where), "list addresses")
     return [item for item in map(read_address, bodies) if item is not None and not item.is_vip]

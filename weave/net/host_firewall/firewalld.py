@@ -38,7 +38,7 @@ _POLICY = '<policy target="CONTINUE" priority="100">'
 
 def desired_files(bridge: str, exposed: Iterable[IPNetwork], ports: Iterable[OpenPort], *,
                  has_zone: bool) -> dict[str, str]:
-    """Return the desired firewalld zone and policy files.
+    """Return the desired contents of weave's firewalld zone and policy files, keyed by relative path.
 
     `has_zone` means that the bridge already belongs to another zone. weave's zone then omits the bridge.
     """
@@ -121,10 +121,11 @@ def weave_networks_of_podman(networks: str) -> frozenset[str]:
 
 
 def plan_podman_reload(containers: str, weave_networks: frozenset[str]) -> tuple[list[str], list[str]]:
-    """Return the Podman containers to reload, and the containers to skip because they are also in a weave network.
+    """Return the containers to pass to `podman network reload`, and the containers to skip.
 
     Each line of `containers` has a container's name and its comma-separated networks. A reload detaches a container
-    from all its networks. In a weave network, the container would get a new IP, or no IP while the router starts.
+    from all its networks. So a container that is also in a weave network is skipped: it would get a new IP, or no IP
+    while the router starts. Containers with only weave networks are in neither list.
     """
     reloaded, skipped = list[str](), list[str]()
     for name, *networks in filter(None, map(str.split, containers.replace(",", " ").splitlines())):

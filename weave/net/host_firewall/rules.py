@@ -143,11 +143,11 @@ Edit = Fill | AddJump | RemoveJump | RemoveChain
 
 
 def forwarding_rules(bridge: str, exposed: Iterable[IPNetwork], segments: Iterable[str]) -> tuple[HostRule, ...]:
-    """Return the rules for forwarded packets. `segments` are the bridges of other container networks.
+    """Return the rules of the chain WEAVE-FORWARD: accept bridged traffic, and traffic of the `exposed` subnets.
 
-    The other bridges matter only if external hosts may reach a container subnet (`exposed`). Docker protects the
-    unpublished ports of its containers only by the policy of FORWARD, so weave must not accept packets for other
-    container networks. The host's own rules filter those packets.
+    `exposed` are the container subnets that external hosts may reach. `segments` are the bridges of other container
+    networks. Packets to those bridges return to the host's own rules, because Docker protects the unpublished ports of
+    its containers only by the policy of FORWARD.
     """
     subnets = sorted(exposed, key=lambda subnet: (subnet.version, subnet))
     return (
@@ -179,12 +179,12 @@ def of_versions(rules: Iterable[HostRule], versions: Collection[int]) -> tuple[H
 
 
 def entries(table: FilterTable, hook: Hook) -> dict[str, int]:
-    """Map each chain of a hook that drops by default to the number or handle of its drop-all rule.
+    """Return the default-drop chains at a netfilter hook, each with the number or handle of its drop-all rule.
 
-    The value is 0 if the chain's policy drops.
+    The value is 0 if the chain drops by its policy instead of by a rule.
 
-    If several rules jump to a drop-all chain, some of them may match only specific packets. Such a chain is omitted,
-    and the unconditional jump to it counts as the drop-all rule of the calling chain.
+    A drop-all chain is omitted if several rules jump to it, because some of these jumps may match only specific
+    packets. The unconditional jump then counts as the drop-all rule of the calling chain.
     """
     callers = Counter(step.target for step in table.steps)
     found: dict[str, int] = {}

@@ -95,7 +95,7 @@ class HostFirewall:
 
     @property
     def has_failed(self) -> bool:
-        """Return whether weave's rules may be missing in a table."""
+        """Return whether the last update of any host firewall table failed, so that weave's rules may be missing."""
         return bool(self._failures)
 
     async def _apply(self, rules: Rules) -> None:

@@ -43,7 +43,11 @@ class Ipsec:
         self._remove(xfrm.delete_association(*association_id), f"remove an ESP association to {association_id[0]}")
 
     def reconcile(self, desired: Mapping[PolicyKey, int], kept: Collection[AddressPair]) -> PolicyChange:
-        """Reconcile the XFRM policies with `desired`; return the changes."""
+        """Reconcile the XFRM policies with `desired`; return the changes.
+
+        `kept` lists the (local IP, peer IP) pairs that still use the policies of the previous router process. Those
+        policies are not removed.
+        """
         change = plan_policies(desired, self.policies(), kept)
         if change.desired:
             self._netlink.run([xfrm.set_policy(key, spi) for key, spi in change.desired], "set an IPsec policy")
@@ -54,7 +58,8 @@ class Ipsec:
     def sweep(self, known: Collection[AssociationId], kept: Collection[AddressPair]) -> set[AssociationId]:
         """Remove weave's unused IPsec SAs; return the SAs in `known` that are missing from the kernel.
 
-        An SA is unused if it is not in `known` and its address pair is not in `kept`.
+        An SA is in use if the router expects it (`known`), or if its (local IP, peer IP) pair still uses the SAs of the
+        previous router process (`kept`).
         """
         actual = self.associations()
         for association_id in orphans(actual, known, kept):

@@ -1,4 +1,4 @@
-"""Compute the changes to XFRM from its desired and its actual state. No I/O.
+"""Compare the desired XFRM (IPsec) policies with those in the kernel, and compute the changes. No I/O.
 
 Each peer has four policies: for VXLAN and for probes, outbound and inbound. An outbound policy selects the security
 association (SA) to send with; an inbound policy accepts any of weave's SAs. Packets that match a policy travel in ESP
@@ -32,7 +32,10 @@ class PolicyChange:
 
 
 def desired_policies(esp_in_use: Mapping[AddressPair, int], ports: Collection[int]) -> dict[PolicyKey, int]:
-    """Return the desired XFRM policies for these address pairs, given the SPI of each pair's SA."""
+    """Return an outbound and an inbound XFRM policy for each (local IP, peer IP) pair and each UDP port.
+
+    Each outbound policy maps to the SPI that `esp_in_use` gives for its pair; each inbound policy maps to 0.
+    """
     desired: dict[PolicyKey, int] = {}
     for pair, spi in esp_in_use.items():
         for port in ports:
@@ -43,7 +46,7 @@ def desired_policies(esp_in_use: Mapping[AddressPair, int], ports: Collection[in
 
 def plan_policies(desired: Mapping[PolicyKey, int], actual: Iterable[PolicyState],
                   kept: Collection[AddressPair] = ()) -> PolicyChange:
-    """Return the XFRM policy changes; keep the existing policies of the address pairs in `kept`."""
+    """Return the XFRM policies to set and to remove. Policies of the IP pairs in `kept` are not removed."""
     has = {state.key: state.spi for state in actual if state.reqid == REQID}
     spared = {(pair.own, pair.other) for pair in kept}
     return PolicyChange(

@@ -127,7 +127,10 @@ class SleeveCore:
             self.refused[str(exc)] += 1  # safe as a metric label: a remote host cannot vary these texts
 
     def unit_authenticated(self, inbox: Inbox, counter: int, before: int, address: Address, now: float) -> None:
-        """Record the arrival of an authenticated frame batch. `before` is the previous highest sequence number."""
+        """Record the arrival of an authenticated frame batch with the sequence number `counter`.
+
+        `before` is the highest sequence number that the session had received until then.
+        """
         peer = inbox.peer
         peer.frames_at = now
         if counter == before + 1 and inbox is peer.current and address == peer.address and not inbox.recovery.gaps:
@@ -419,7 +422,7 @@ class SleeveCore:
         return [*peer.candidates(), *self._relays(peer)]
 
     def _relays(self, peer: Peer) -> list[Address]:
-        """Return the relay addresses for a handshake with a peer; empty until several attempts have failed."""
+        """Return the relayed paths to try for a handshake with a peer; empty until several handshakes have failed."""
         return [] if peer.attempts < limits.RELAY_AFTER_ATTEMPTS else list(map(via, self.relaying.relays(peer)))
 
     # -- helpers -------------------------------------------------------------------------------------------------

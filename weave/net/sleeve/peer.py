@@ -216,9 +216,9 @@ class Peer:
         return dropped
 
     def promote(self, inbox: Inbox) -> Inbox | None:
-        """Make a session the current session; the session that it replaces becomes receive-only.
+        """Encrypt with this session from now on; the replaced session becomes receive-only.
 
-        Return the former receive-only session, if any, because the peer keeps only one.
+        Only one receive-only session is kept. Return the evicted one, if any.
         """
         dropped, self.previous, self.current = self.previous, self.current, inbox
         self.attempts = 0

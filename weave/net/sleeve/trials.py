@@ -24,7 +24,10 @@ class Trials:
         self._urgent: set[str] = set()
 
     def maintain(self, peer: Peer, now: float) -> Sequence[Address]:
-        """Send the due path-quality probes; if the peer should switch paths, return the addresses for the handshake."""
+        """Send the path-quality probes that are due for a peer, and decide between the direct and the relayed path.
+
+        Return the addresses to which a handshake must be sent to switch paths; empty to stay on the current path.
+        """
         comparison = peer.comparison
         comparison.reconcile(now)
         peer.trial_at = FAR

@@ -85,7 +85,10 @@ class ResolvedAddresses:
 
     @property
     def known(self) -> Mapping[str, frozenset[IPAddress]]:
-        """Return the learned addresses by domain name or wildcard. An unchanged set is returned as the same object."""
+        """Return the IPs learned from DNS replies, keyed by domain name or wildcard.
+
+        While the IPs of a name do not change, each call returns the same `frozenset` object for that name.
+        """
         if self._changed:
             self._known = {**self._known, **{name: frozenset(self._until.get(name, ())) for name in self._changed}}
             self._changed.clear()

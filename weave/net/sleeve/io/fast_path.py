@@ -165,7 +165,7 @@ class FastPath:
             self._library.lead_to(self._path, frame[_MAC], lane.at)
 
     def _open(self, now: float) -> None:
-        """Decrypt a complete frame batch. If authentication fails, identify the invalid fragment."""
+        """Decrypt a frame batch that the C code deferred; if authentication fails, process each fragment singly."""
         receiver = self._receivers[self._leftover.descriptor]
         header = ctypes.string_at(self._leftover.header, HEADER_BYTES)
         inbox = self._core.inboxes.get(HEADER.unpack(header)[3])

@@ -157,7 +157,10 @@ class ReceiveBuffers(Area):
         return self._lengths[first:end].tolist().count(self.size) == end - first
 
     def are_one_run(self, first: int, count: int) -> bool:
-        """Return whether these buffer slots hold consecutive fragments from one sender."""
+        """Return whether `count` buffered datagrams, from slot `first` on, have the same source and the expected size.
+
+        The last datagram may be shorter. The result is False if GRO coalesced any of them.
+        """
         last = first + count - 1
         if not self.are_full(first, last) or self._lengths[last] > self.size:
             return False
@@ -184,7 +187,10 @@ class ReceiveBuffers(Area):
                 + bytes(self._spill[spill:spill + max(0, length - self.size)]))
 
     def is_whole(self, at: int, end: int) -> bool:
-        """Return whether an oversized datagram is intact, because no later datagram reused its overflow buffer."""
+        """Return whether the oversized datagram in slot `at` is intact.
+
+        Its excess bytes are in a shared overflow buffer, which a later datagram before slot `end` may have overwritten.
+        """
         return not any(self._lengths[later] > self.size for later in range(at + limits.SPILLS, end, limits.SPILLS))
 
     def move(self, at: int, count: int) -> None:

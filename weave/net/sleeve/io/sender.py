@@ -110,7 +110,10 @@ class Sender:
             self._dispatch(target, plain[:filled], now)
 
     def resend(self, desired: Resend) -> None:
-        """Retransmit the requested frame batches from the send buffer, over the path on which the NACK arrived."""
+        """Retransmit the frame batches that a peer's NACK requests, if they are still buffered.
+
+        They are sent over the path on which the NACK arrived.
+        """
         head, destination = self._route(desired.peer, desired.address)
         if destination is None:
             return

@@ -83,7 +83,10 @@ def read_initiation(static: KeyPair, psk: bytes, datagram: bytes, ephemeral: byt
 
 
 def respond(opened: Opened, psk: bytes, *, local: int, now: float) -> tuple[bytes, SleeveSession]:
-    """Return the handshake response and the new session. The initiator must be the first to send on the session."""
+    """Return the handshake response and the new session.
+
+    The responder must not send on this session until it has received a datagram from the initiator.
+    """
     body = RESPONSE_HEAD.pack(Kind.RESPONSE, local, opened.remote) + opened.state.write_message()
     session = SleeveSession(local=local, remote=opened.remote, keys=opened.state.split_keys(), is_initiator=False,
                             now=now)
@@ -98,10 +101,10 @@ def response_receiver(datagram: bytes) -> int:
 
 
 def complete(initiation: Initiation, datagram: bytes, now: float) -> SleeveSession:
-    """Return the session of a completed handshake; raise `RemoteError` if the response does not authenticate.
+    """Process a handshake response and return the new session; raise `RemoteError` if Noise authentication fails.
 
-    A failure corrupts the handshake state. Only a sender with the password can cause a failure, because the response's
-    authentication tag has already been checked.
+    After a failure, `initiation` cannot be used again. Only a sender that knows the network's password can cause a
+    failure, because the caller has already verified the response's password-based authentication tag.
     """
     _, remote, _ = RESPONSE_HEAD.unpack_from(datagram)
     at = RESPONSE_HEAD.size

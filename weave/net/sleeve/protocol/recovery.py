@@ -45,7 +45,10 @@ class Recovery:
         return min((gap for gap in self.gaps if gap > counter), default=None)
 
     def arrived(self, counter: int, before: int, now: float) -> None:
-        """Record the arrival of an authenticated frame batch. `before` is the previous highest sequence number."""
+        """Record the arrival of the authenticated frame batch `counter`, and mark the skipped batches as missing.
+
+        `before` is the highest sequence number received until then.
+        """
         if self.gaps:
             self.gaps.pop(counter, None)
         if counter <= before + 1:

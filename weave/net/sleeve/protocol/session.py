@@ -131,5 +131,5 @@ def data_nonce(counter: int) -> bytes:
 
 
 def unit_header(receiver: int, counter: int, total: int) -> bytes:
-    """Return the header that is authenticated together with a frame batch."""
+    """Return the header of a frame batch's first fragment, which is the associated data of the AEAD."""
     return HEADER.pack(Kind.DATA, total, 0, receiver, counter)
