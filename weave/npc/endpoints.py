@@ -185,6 +185,9 @@ class EndpointStore:
         return [endpoint for _, endpoint in sorted({**retained, **self._current}.items())]
 
     def _same(self, endpoint: RouterEndpoint) -> RouterEndpoint:
-        """Return the cached object equal to `endpoint`, if there is one, because the compiler compares with `is`."""
+        """Return the stored object that equals `endpoint`, or else `endpoint`.
+
+        The policy compiler detects changes by object identity, so an unchanged endpoint must stay the same object.
+        """
         known = self._current.get(endpoint.mac)
         return known if known == endpoint else endpoint

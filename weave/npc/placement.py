@@ -164,7 +164,7 @@ def _merge_hosts(objects: Mapping[str, Node], hosts: Sequence[MeshHost],
 
 
 def _located(pod: Pod, here: Set[IPAddress], endpoints: Sequence[RouterEndpoint]) -> Pod:
-    """Return the pod with its actual IPs: those on the local bridge, plus declared IPs that no other endpoint uses."""
+    """Return the pod with its IPs on the local bridge, plus the IPs in its manifest that no other interface uses."""
     elsewhere = {*pod.addresses} - here
     if elsewhere:  # rare: the pod has moved, or got a new sandbox
         key = Key(pod.namespace, pod.name)

@@ -83,7 +83,8 @@ def parts_of(control: Control) -> Mapping[str, PagePart]:
 def compact(found: FlowsReport, overview: Overview) -> Mapping[str, object]:
     """Return the flows in the web UI's compact format: one array per flow, about a sixth of the usual size.
 
-    The key `Ends` has details only for the IPs that the overview does not already list.
+    An array identifies its source and destination only by IP. The result's key `Ends` maps each IP to its details, such
+    as its workload, unless the browser already has that IP from `overview`.
     """
     ends = {end["Address"]: end for row in found["Flows"] for end in (row["From"], row["To"])
             if end["Address"] not in overview.listed}

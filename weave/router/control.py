@@ -72,7 +72,10 @@ class RouterControl:
             await remember_targets(self.parts.disk, (), targets, port=self.parts.settings.port)
 
     def invite(self) -> Invitation:
-        """Create a one-time invitation. Fail if the password cannot be represented in a password file."""
+        """Create a one-time token with which a new host can join the network.
+
+        Fail if the network's password cannot be written to a password file.
+        """
         mesh, token = self.parts.mesh, make_token(secrets.token_bytes(TOKEN_BYTES))
         mesh.join_settings()
         mesh.invitations.open(token, trio.current_time())
@@ -98,7 +101,7 @@ class RouterControl:
         return await ipam.takeover(found[0])
 
     async def hand_over(self) -> None:
-        """Hand the local address space over to another peer. Refuse while a clone of this peer is running."""
+        """Hand this peer's IPAM ranges over to another peer. Refuse while another machine runs with this peer's key."""
         if self.parts.mesh.core.has_clone():
             raise Conflict(f"another machine runs with the key of this peer ({self.parts.me}) and allocates the same "
                            "addresses, so the IP ranges cannot be handed over; `weave reset --force` removes this "

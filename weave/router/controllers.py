@@ -98,7 +98,7 @@ def sleeve_config(settings: Settings, state: SelfState, datapath: Datapath, psks
 
 
 def ability(settings: Settings) -> Ability:
-    """Return the link modes that this host supports."""
+    """Return which tunnel types this host can use: the sleeve (the userspace tunnel) and VXLAN."""
     return Ability(sleeve=has_tap(), vxlan=not settings.no_vxlan)
 
 
@@ -316,7 +316,7 @@ class Controllers:
         self.linked.send(peer, KEYS_KIND, payload)
 
     def _inter_cluster_message(self, kind: str, source: PeerName, payload: bytes) -> None:
-        """Deliver the messages that set up data links. Other clusters cannot send any other kind of message."""
+        """Deliver another cluster's message only if it is a key exchange or a request to stand by as a relay."""
         if kind in (KEYS_KIND, STANDBY_KIND) and source in self.linked.joined:
             self.all_parts.message(kind, source, payload)
 

@@ -23,5 +23,5 @@ class Recent(Generic[T]):
         return self._latest[1]
 
     def expire(self) -> None:
-        """Discard the result, so that a command sees the effects of the previous command."""
+        """Discard the cached result, so that the next call builds a new one that includes the latest changes."""
         self._latest = None

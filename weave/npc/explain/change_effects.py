@@ -61,7 +61,10 @@ def _selects(applied: Policies, pod: Pod | None, direction: Direction) -> bool:
 
 
 def _possible(cluster: Cluster, clients: Collection[ConnectionEnd], servers: Sequence[Pod]) -> Iterator[PodConnection]:
-    """Yield a connection for each client, server and group of TCP, UDP or SCTP ports."""
+    """Yield a sample connection from each client to each server, for each set of ports that policies treat alike.
+
+    Only TCP, UDP and SCTP are covered. Samples on the DNS port are skipped.
+    """
     ports = [group for group in group_ports(cluster, mentions_of([cluster])) if group.protocol is not None]
     for client in clients:
         family = 4 if client.address is None else client.address.version

@@ -120,7 +120,7 @@ def _families(end: ConnectionEnd) -> set[int]:
 # Services
 
 def _service_port(service: PolicyService, port: PortQuery) -> ServicePort:
-    """Return the service port that the query selects."""
+    """Return the service's port that matches `port`, or its only port if `port` is None; else raise `LocalError`."""
     selected = [one for one in service.ports if port in (None, (one.protocol, one.port))]
     if len(selected) != 1:
         ports = ", ".join(f"{one.protocol.value.lower()}/{one.port}" for one in service.ports) or "no port"

@@ -93,7 +93,7 @@ def grid_text(reaches: Sequence[Reachability], protocol: Protocol | None, port: 
 
 
 def contains_port(ports: PortGroup, protocol: Protocol | None, port: int) -> bool:
-    """Return whether a port group contains a port."""
+    """Return whether `ports` includes this protocol and port. A `protocol` of None stands for an ICMP echo request."""
     numbers = ECHO_REQUEST.values() if protocol is None else [port]
     return ports.protocol is protocol and (
         not ports.ranges or any(first <= number <= last for first, last in ports.ranges for number in numbers))

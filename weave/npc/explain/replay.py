@@ -113,10 +113,10 @@ def _governed(connection: PodConnection) -> Iterator[_Governed]:
 
 def refused_by_change(before: Cluster, record: Iterable[FlowReport], denied: Sequence[FlowReport],
                       owners: Owners) -> list[FlowReport]:
-    """Return the recorded flows that were allowed before the policy change and are denied now.
+    """Return the flows in `denied` that the old policies, `before`, allowed.
 
-    A flow counts only if the flow history, `record`, shows that it was once allowed. UDP flows are exempt from this
-    check, because the history of a UDP flow shows only the denial once the flow is denied.
+    A flow counts only if the flow history, `record`, also lists it as allowed. A UDP flow only has to be listed,
+    because a denial replaces the earlier verdict of a UDP flow in the history.
     """
     used = {_pair(flow) for flow in record if flow["Verdict"] != DENIED or flow["Protocol"] == "udp"}
     policies = Policies(before)
@@ -171,7 +171,7 @@ def _merged(flows: Iterable[ReplayedFlow]) -> list[ReplayedFlow]:
 # The change
 
 def with_policies(cluster: Cluster, policies: Cluster) -> Cluster:
-    """Return a copy of `cluster` whose policies are taken from a second `Cluster`, the argument `policies`."""
+    """Return a copy of `cluster` with its policies replaced by those of the cluster `policies`."""
     return replace(cluster, policies=policies.policies, cluster_policies=policies.cluster_policies)
 
 

@@ -42,7 +42,7 @@ def _spec(policy: SuggestedPolicy) -> Manifest:
 
 
 def _rules(policy: SuggestedPolicy, direction: Direction) -> Iterator[tuple[str, Manifest]]:
-    """Yield the rules of a direction, each with a comment."""
+    """Yield (YAML comment, rule manifest) for each ingress rule or each egress rule of a suggested policy."""
     for rule in policy.ingress if direction is Direction.INGRESS else policy.egress:
         peers = [{"ipBlock": {"cidr": block}} for block in rule.blocks] if rule.workload is None else [
             _peer(rule.workload, policy.workload.namespace)]

@@ -10,8 +10,8 @@ For ingress rules, the map `servers` lists the local servers (`ADDRESS:PORT`), a
 egress rules, `servers` lists the local clients (`ADDRESS>SERVER_PORT`), and `outside` lists the servers.
 
 A match cannot span two fields of that string: patterns never match their field's separator, and a request with a
-misplaced space is rejected. An ambiguous path is replaced by a carriage return, which only the rules for all paths
-match.
+misplaced space is rejected. A URL path that servers interpret differently, such as one with a `..` segment, is replaced
+by a carriage return, which only the rules that allow every path match.
 
 haproxy cannot change several maps atomically. So server and client ids carry a generation, and `steps` orders the
 updates so that every request sees either only old or only new rules.
@@ -172,7 +172,7 @@ def steps(old: Maps, new: Maps) -> Iterator[tuple[str, Rows]]:
 
 
 def _group(peers: Mapping[str, str], network: str) -> str:
-    """Return the group id that `peers` assigns to a CIDR block; default to the id of the /0 block."""
+    """Look up a CIDR block in a haproxy map of clients or servers; fall back to the map's entry for the /0 block."""
     return peers.get(network) or peers.get("::/0" if ":" in network else "0.0.0.0/0", "")
 
 

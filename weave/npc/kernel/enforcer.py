@@ -40,7 +40,7 @@ KEPT_PORTS = 64
 
 @dataclass(frozen=True, slots=True)
 class EnforcerOptions:
-    """The rule settings that do not depend on policies."""
+    """The ruleset's fixed settings: the bridge name, the prefix of its port names, and whether multicast is allowed."""
 
     bridge: str = "weave"
     ports: str = "vethwe"

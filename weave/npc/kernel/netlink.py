@@ -75,7 +75,7 @@ class Kernel:
         return [found for body in bodies for found in _read_addresses(body)]
 
     def table(self, table: TableName) -> TableState | None:
-        """Return the state of an nftables table; None if the table does not exist."""
+        """Return the handle and the object count of an nftables table; None if the table does not exist."""
         try:
             return nftables.read_table(self._netlink.query(nftables.get_table(FAMILIES[table.family], table.name),
                                                            f"read the nftables table {table}"))
@@ -85,7 +85,7 @@ class Kernel:
             raise
 
     def tables(self) -> States:
-        """Return the states of the tables `inet weave-npc` and `bridge weave-npc`."""
+        """Return the handles and the object counts of the tables `inet weave-npc` and `bridge weave-npc`."""
         return self.table(POLICY), self.table(ADMISSION)
 
 

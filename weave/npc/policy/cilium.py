@@ -84,7 +84,7 @@ class _Policy:
 
     @property
     def home(self) -> Selector:
-        """Return the default namespace selector of peers: the policy's namespace, or all for a cluster-wide policy."""
+        """Return the namespace selector for a rule that has none: the policy's namespace, or all if cluster-wide."""
         if self.namespace is None:
             return EVERYTHING
         return make_selector([Requirement(NAMESPACE_NAME, Operator.IN, frozenset([self.namespace]))])

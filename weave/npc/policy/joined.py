@@ -38,14 +38,14 @@ def local_peers(peer: ClusterPeer, identity: ClusterIdentity) -> tuple[Peer, ...
 
 
 def may_select_others(peer: ClusterPeer, identity: ClusterIdentity) -> bool:
-    """Return whether a peer can match an address of another cluster."""
+    """Return whether a rule's multi-cluster selector can match an IP address of another cluster."""
     return bool(identity.name) and not any(
         one.operator is Operator.DOES_NOT_EXIST or (one.operator is Operator.IN and one.values == {identity.name})
         for one in peer.clusters.requirements)
 
 
 def listed_addresses(peer: ClusterPeer, cluster: Cluster) -> frozenset[IPAddress]:
-    """Return the IPs of other clusters that a rule's peer matches or, for a deny rule, is known not to match.
+    """Return the IPs of other clusters that an allow rule matches, or that are exempt from a deny rule.
 
     A deny rule matches every IP of other clusters except the returned IPs, so it also denies unknown endpoints.
     """
@@ -57,7 +57,7 @@ def listed_addresses(peer: ClusterPeer, cluster: Cluster) -> frozenset[IPAddress
 
 
 def why_unresolved(peer: ClusterPeer, cluster: Cluster) -> str:
-    """Return why a peer's selector cannot be evaluated; empty if it can."""
+    """Return why a rule's multi-cluster selector cannot be evaluated, such as unknown labels; empty if it can."""
     if not cluster.identity.name:
         return "the router has no --cluster-name" if peer.clusters.requirements else ""
     if not may_select_others(peer, cluster.identity):
@@ -91,7 +91,7 @@ def _matches(peer: ClusterPeer, endpoint: JoinedEndpoint) -> bool:
 
 
 def _evaluate(peer: ClusterPeer, endpoint: JoinedEndpoint) -> bool | None:
-    """Return whether a peer selects an endpoint; None if that depends on unknown labels."""
+    """Return whether a rule's selector matches another cluster's endpoint; None if that depends on unknown labels."""
     if endpoint.is_host or not _selects_cluster(peer, endpoint.cluster):
         return False
     results = {None if labels is None else fulfils(one, labels) for one, labels in _conditions(peer, endpoint)}

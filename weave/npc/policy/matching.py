@@ -114,7 +114,7 @@ class Policies:
         return self._nodes_by_address.get(address, ())
 
     def backends(self, peer: ServicePeer) -> ServiceBackends:
-        """Return the backends of the services that a peer matches."""
+        """Return the backends of the services that a `toServices` entry selects. The result is cached."""
         if peer not in self._backends:
             self._backends[peer] = backends_of(peer, self.cluster)
         return self._backends[peer]

@@ -43,7 +43,10 @@ Bits = int
 
 @dataclass(frozen=True)
 class Matrix:
-    """The verdicts between all endpoint groups, for each port group."""
+    """Computes which endpoints may connect to which, on which ports.
+
+    Endpoints that all policies treat alike form one group, which is evaluated once. Ports are grouped likewise.
+    """
 
     policies: Policies
     groups: Sequence[EndGroup]
@@ -241,9 +244,9 @@ def members(bits: Bits) -> Iterable[int]:
 
 
 def reported_destinations(groups: Sequence[EndGroup], index: int) -> Bits:
-    """Return the destination groups that the reachability table shows for the source group `index`.
+    """Return the bit set of the destination groups that the reachability table shows for the source group `index`.
 
-    Traffic from a pod to itself, and traffic between two groups that contain no pods, is omitted.
+    The table omits traffic from a pod to itself, from nodes or domain names, and between two groups without pods.
     """
     source = groups[index]
     if source.kind is GroupKind.PODS:

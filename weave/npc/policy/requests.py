@@ -6,8 +6,8 @@ punctuation, `.`, character classes, groups, alternatives and repetitions.
 
 As in Cilium, `path` is matched against the path with its query. The server gets the request unchanged, so matching
 applies only the path normalisations that all servers perform: percent-encoded characters are decoded, and `//` and
-`/./` become `/`. An encoded `/` or `?` (`%2F`, `%3F`) is matched only by the wildcard `.`. An ambiguous path matches
-only the patterns that allow every path.
+`/./` become `/`. An encoded `/` or `?` (`%2F`, `%3F`) is matched only by the wildcard `.`. A path that servers
+interpret differently, such as one with a `..` segment, matches only the patterns that allow every path.
 """
 
 import re
@@ -143,7 +143,10 @@ def confined(pattern: str, excluded: str) -> str:
 
 
 def resolve_path(target: str) -> str | None:
-    """Return the normalised path of a request, followed by its unchanged query; None if the path is ambiguous."""
+    """Return a request's normalised URL path, followed by its unchanged query.
+
+    Return None if HTTP servers interpret the path differently, for example because it contains a `..` segment.
+    """
     path, mark, query = target.partition("?")
     if not path.startswith("/") or _AMBIGUOUS.search(path):
         return None

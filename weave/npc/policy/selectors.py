@@ -93,7 +93,7 @@ def _possible_value(value: str, where: str) -> str:
 
 
 def hint(written: str) -> str:
-    """Return a hint for fixing an invalid name or label; empty if there is no typical cause."""
+    """Suggest a fix for an invalid name or label, such as one with stray quotes or a template placeholder."""
     if any(mark in written for mark in _PLACEHOLDERS):
         return "fill in the template first"
     plain = unicodedata.normalize("NFKC", written).strip().strip(_QUOTES).strip()

@@ -21,7 +21,7 @@ class ServiceBackends:
 
 
 def backends_of(peer: ServicePeer, cluster: Cluster) -> ServiceBackends:
-    """Return the backends of the services that a peer matches."""
+    """Return the backends of the services that a `toServices` entry selects."""
     matched = {key: service for key, service in cluster.services.items()
                if peer.name in (None, key.name) and peer.namespace in (None, key.namespace)
                and selects(peer.services, service.labels)}

@@ -288,7 +288,10 @@ def _enter(made: _Structure, at: object, origin: object, compiled: Compiled) -> 
 
 
 def _add_domains(made: _Structure) -> None:
-    """Add the sets that are needed to learn the addresses of domain names."""
+    """Prepare DNS interception for the policies that have domain name rules.
+
+    Add the nftables sets of the cluster's DNS servers, and record which sets receive the IPs of each domain name.
+    """
     made.resolving = frozenset(identity for identity, profile in made.profiles.items()
                                if identity[0] is Direction.EGRESS and profile.has_domains)
     if not made.resolving:

@@ -172,7 +172,7 @@ def _per_family(*rules: str) -> list[str]:
 
 
 def _chains(new: Steering) -> dict[str, list[str]]:
-    """Return the rules of each chain."""
+    """Return the nftables rules that redirect connections to the HTTP proxy, keyed by chain name."""
     chains = {**_redirect_chains(new), **_probe_chains(), **_proxy_port_chains(new)}
     for free, name in _names(new.servers).items():
         chains[f"to-{name}"] = [*(f"{PROTOCOL[family_of(first)]} saddr @direct-{name} return" for first in free[:1]),

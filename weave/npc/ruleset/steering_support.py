@@ -87,7 +87,10 @@ def _masquerading(new: Steering, family: int) -> Iterator[str]:
 
 
 def guard_lines(new: Steering) -> Iterator[str]:
-    """Yield a table that drops traffic with HTTP rules on bridge ports that do not redirect to the proxy yet."""
+    """Yield the nft commands that keep traffic from bypassing the HTTP proxy on a new bridge port.
+
+    Until the port has its redirect rules, connections that HTTP rules should filter are dropped on that port.
+    """
     yield from _recreate(UNSTEERED, "sending")
     yield from collection_lines(UNSTEERED, "ports", "iface_index", (f'"{port}"' for port in (*new.ports, HTTP_PROXY)))
     yield f"add rule {UNSTEERED} sending oif @ports accept"

@@ -205,7 +205,7 @@ _PLACES = {"Pod": "pods", "Namespace": "namespaces", "Node": "nodes", "NetworkPo
 
 
 def _places_of(identity: ObjectKey, value: Manifest | None) -> Iterator[tuple[tuple[str, Key | str], object]]:
-    """Yield the field name, key and value under which an object is stored in a `Cluster`."""
+    """Yield ((name of a `Cluster` attribute, dict key), value) for each entry that a parsed manifest adds."""
     if identity.kind in (CILIUM_KIND, CLUSTERWIDE_KIND):
         for policy in value.parts if isinstance(value, CombinedPolicy) else (value,):
             if isinstance(policy, ClusterPolicy):
