@@ -88,7 +88,7 @@ def test_a_path_into_the_report_prints_one_value(net: World) -> None:
     assert net.weave("h2", "report", "-f", "Router.NickName").strip() == "h2"
     assert net.weave("h2", "report", "-f", "{{.Router.Name}}").strip() == own_name(report)
     assert net.weave("h2", "report", "-f", "IPAM.Entries.0.Token").strip() == "10.32.0.0"
-    assert "no 'Moon' at this path" in net.refused("h2", "report", "-f", "Router.Moon")
+    assert "no field 'Moon' at this level" in net.refused("h2", "report", "-f", "Router.Moon")
 
 
 def test_a_fourth_host_joins_leaves_and_returns(net: World) -> None:

@@ -28,8 +28,8 @@ def read_directory(directory: Path, namespace: str) -> "Cluster":
     if not any(pod.addresses for pod in cluster.pods.values()):
         cluster = _with_containers(cluster)
     if not cluster.identity.name and _selects_clusters(cluster):
-        warn("joined clusters are ignored, because the pods being evaluated do not come from a router with "
-             "--cluster-name; to include joined clusters, omit --policy-dir")
+        warn("a policy selects other clusters, but this evaluation covers only the local cluster; to include joined "
+             "clusters, omit --policy-dir and start the router with --cluster-name")
     warn_of_ineffective_peers(cluster)
     return cluster
 

@@ -126,11 +126,12 @@ def select(value: object, path: str) -> object:
             case list() if word.isdecimal() and int(word) < len(value):
                 value = value[int(word)]
             case dict():
-                raise LocalError(f"the report has no {word!r} at this path; the keys are {', '.join(map(str, value))}")
+                raise LocalError(f"the report has no field {word!r} at this level; "
+                                 f"the keys are {', '.join(map(str, value))}")
             case list():
-                raise LocalError(f"{word!r} should be a list index below {len(value)}")
+                raise LocalError(f"invalid field selector: {word!r} should be a list index below {len(value)}")
             case _:
-                raise LocalError(f"the path continues past the value {value!r}, which has no fields")
+                raise LocalError(f"invalid field selector: the value {value!r} has no field {word!r}")
     return value
 
 

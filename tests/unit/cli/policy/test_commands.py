@@ -203,11 +203,11 @@ def test_a_directory_without_pods_is_evaluated_with_the_routers_joined_clusters(
     for source, verdict in (("10.48.0.1", "allowed"), ("10.48.0.2", "denied")):
         output = run("trace", source, local, "--policy-dir", tmp_path)
         assert f"tcp/80: {verdict}" in output
-        assert "joined clusters are ignored" not in output
+        assert "covers only the local cluster" not in output
 
 
 def test_a_directory_with_pods_warns_that_joined_clusters_are_ignored(directory):
     words = ("trace", "shop/web", "shop/db", "--policy-dir", directory)
-    assert "joined clusters are ignored" not in run(*words)
+    assert "covers only the local cluster" not in run(*words)
     (directory / "policy.yaml").write_text(FROM_EAST)
-    assert "joined clusters are ignored" in run(*words)
+    assert "covers only the local cluster" in run(*words)

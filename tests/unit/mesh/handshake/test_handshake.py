@@ -72,8 +72,8 @@ def test_both_ends_show_the_reason(case: str, size: int | None) -> None:
 
 def test_version_mismatch_names_both_ranges() -> None:
     seen = connect(End(ALICE, versions=(3, 3)), End(BOB, versions=(4, 6)))
-    assert "this end supports version 3, the other end versions 4 to 6" in str(seen.initiator)
-    assert "this end supports versions 4 to 6, the other end version 3" in str(seen.responder)
+    assert "router supports protocol version 3, but the peer supports versions 4 to 6" in str(seen.initiator)
+    assert "router supports protocol versions 4 to 6, but the peer supports version 3" in str(seen.responder)
 
 
 def test_authorization_failure_names_both_peers() -> None:

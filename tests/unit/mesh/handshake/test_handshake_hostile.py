@@ -100,7 +100,7 @@ def test_archived_weave_net_is_a_version_mismatch(role: str) -> None:
     _, outcome = feed(listener(role), b"weave\x01\x02")
     assert isinstance(outcome, HandshakeRefused)
     assert outcome.reason is Reason.VERSION_MISMATCH
-    assert outcome.reply.endswith(b"version 3, the other end versions 1 to 2")
+    assert outcome.reply.endswith(b"version 3, but the peer supports versions 1 to 2")
     if role == "responder":
         assert outcome.reply.startswith(b"weave\x03\x03")
 
