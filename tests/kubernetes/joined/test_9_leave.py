@@ -80,6 +80,9 @@ def test_08_leaving_removes_routes_names_and_endpoints(joined: Sites) -> None:
         assert pod.fetch(f"{remote.address}:{HTTP}/hostname") == [""]
         assert_served_by(pod, before[site.name])
     deploy(west.cluster, "upgrade", west.values(JOINED_SECRET, is_joined=False))
+    name = west.cluster.inside("ds/weave-net", "sh", "-c", 'echo "$CLUSTER_NAME"', container="weave",
+                               namespace="kube-system")
+    assert not name.strip(), "the kubelet started the router with the previous ConfigMap"
     assert not west.report().get("Clusters")
     assert west.pods() == before["west"]
 
