@@ -158,6 +158,10 @@ def check_joined(net: World, web: list[str], db: list[str]) -> None:
     assert cluster_routes(net, "new") == {"10.48.0.0/13", "fd00:32:0:1::/64"}
     assert "reserved for other clusters" in net.refused("h2", "expose", "10.48.9.9/11")
     assert "west (local), east (connected), hub (connected)" in net.weave("h2", "status")
+    net.until(lambda: net.lab.execute("h2", "weave", "check", "web", "db.east").stdout,
+              lambda seen: f"web reaches db.east ({db[0]})" in seen, "`weave check` does not reach db.east", 60)
+    net.until(lambda: net.lab.execute("h4", "weave", "check").stdout,
+              lambda seen: "west (connected)" in seen and "BROKEN" not in seen, "east is not healthy", 60)
     report = net.report("h2")
     assert report["Router"]["Warnings"] == []
     assert {row["NickName"] for row in report["Endpoints"]} == {"h2", "h3"}, "policy would select foreign containers"

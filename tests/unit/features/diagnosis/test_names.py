@@ -1,8 +1,14 @@
 """What a container's resolver does with a name."""
 
-import pytest
+import socket
+from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+from dnslib import RCODE, RR, DNSRecord
+
+from weave.dns.limits import UPSTREAM_DEADLINE_S
 from weave.features.diagnosis.findings.names import DnsResponse, ResolvConf, candidates, names_steps, read_resolv_conf
+from weave.features.diagnosis.gather import names
 
 WEAVE_DNS = "10.32.0.1"
 TEXT = """# made by docker
@@ -66,6 +72,26 @@ def test_a_silent_server_that_is_asked_first_makes_names_slow() -> None:
 def test_a_dns_failure_is_a_warning_unless_the_user_specified_the_name() -> None:
     [step] = names_steps("web", "db", FOREIGN, [SILENT], ["10.40.0.1"], [WEAVE_DNS], is_requested=False)
     assert step["State"] == "doubt"
+
+
+@pytest.mark.parametrize(("second", "addresses", "failure"), [
+    ("NOERROR", ("10.48.0.1",), ""), ("NXDOMAIN", (), "SERVFAIL")])
+def test_the_search_continues_after_a_servfail(second: str, addresses: tuple[str, ...], failure: str) -> None:
+    client, server = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+    with server, ThreadPoolExecutor(1) as pool:
+        for sock in (client, server):
+            sock.settimeout(10)
+        result = pool.submit(names.query, WEAVE_DNS, client, ["db.east.", "db.east.weave.local."], 4)
+        for rcode in ("SERVFAIL", second):
+            reply = DNSRecord.parse(server.recv(512)).reply()
+            reply.header.rcode = getattr(RCODE, rcode)
+            reply.add_answer(*RR.fromZone(f"{reply.q.qname} 1 A 10.48.0.1") if rcode == "NOERROR" else ())
+            server.send(reply.pack())
+        assert (result.result().addresses, result.result().failure) == (addresses, failure)
+
+
+def test_a_query_waits_until_weave_dns_gives_up_on_its_upstream_servers() -> None:
+    assert names.TIMEOUT_S > UPSTREAM_DEADLINE_S
 
 
 def test_names_of_a_host_that_cannot_be_reached_are_left_out() -> None:

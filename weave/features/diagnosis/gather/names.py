@@ -19,8 +19,8 @@ from weave.features.diagnosis.findings.names import (
     uses_dns,
 )
 
-TIMEOUT_S = 4.5
-"""The DNS query timeout, just below the default resolver timeout of 5 s."""
+TIMEOUT_S, AFTER_SERVFAIL_S = 5.0, 0.5
+"""The resolver's default timeout, which outlasts weave DNS's upstream timeout; the timeout after a SERVFAIL."""
 NAMED = Path("/run/netns")
 ETC_NETNS = Path("/etc/netns")
 """The directory of per-namespace configuration files, such as NAME/resolv.conf (ip-netns(8))."""
@@ -73,16 +73,21 @@ def _connect(server: str) -> DnsSocket:
 
 
 def query(server: str, sock: DnsSocket, names: Sequence[str], version: int) -> DnsResponse:
-    """Query each name of the search list until one resolves or the server fails; return the last response."""
+    """Query each name of the search list until one resolves. As in glibc, SERVFAIL does not end the search."""
     if isinstance(sock, OSError):
         return DnsResponse(server, names[0], failure=sock.strerror or str(sock))
-    response = DnsResponse(server, names[0])
+    response, servfail, started = DnsResponse(server, names[0]), None, time.monotonic()
     with sock:
         for name in names:
             response = _exchange(server, sock, name, version)
-            if response.addresses or response.failure not in ("NXDOMAIN", ""):
-                return response
-    return response
+            if response.addresses:
+                return replace(response, seconds=time.monotonic() - started)
+            if response.failure == "SERVFAIL":
+                servfail = servfail or response
+                sock.settimeout(AFTER_SERVFAIL_S)
+            elif response.failure not in ("NXDOMAIN", ""):
+                break
+    return servfail or response
 
 
 def _exchange(server: str, sock: socket.socket, name: str, version: int) -> DnsResponse:
