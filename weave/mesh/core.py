@@ -69,8 +69,8 @@ class MeshCore(MeshStatus):
         gossip = Gossip(me, signer, verifier, config, restored or {})
         network, connections = Network(me.name, memo or Memo()), Connections(me.name)
         sender = GossipSender(gossip, effects)
-        chosen = PlannerConfig(
-            discovery=config.discovery, conn_limit=config.conn_limit, default_port=config.default_port)
+        chosen = PlannerConfig(discovery=config.discovery, conn_limit=config.conn_limit,
+                               default_port=config.default_port, full_mesh_peers=config.full_mesh_peers)
         super().__init__(me, gossip, network, connections, sender, Planner(me=me.name, rng=rng, config=chosen))
         self._now = now
         self._effects = effects

@@ -14,10 +14,13 @@ import trio
 
 from store import Store
 from store.changes import Change
+from weave.mesh import limits
 from weave.mesh.core import MeshCore
 from weave.mesh.gossip import rows
 from weave.mesh.handshake.exchange import Handshake, Hello
 from weave.mesh.handshake.reasons import Refusal
+from weave.mesh.keepalive import ProbeWatch
+from weave.mesh.link import Link
 from weave.mesh.service import INTER_CLUSTER, MeshService
 
 REGISTRY_CHANNEL = "clusters"
@@ -39,6 +42,14 @@ class InterClusterService(MeshService):
 
     def _open_listeners(self) -> Sequence[trio.SocketListener]:
         return ()
+
+    def _host_poll_s(self) -> float:
+        return limits.ONE_SIDED_POLL_S
+
+    def _configure_keepalive(self, link: Link, *, outbound: bool) -> None:
+        """Use one-sided keep-alive, which needs less than half the packets."""
+        link.keepalive_idle_s = limits.ONE_SIDED_IDLE_S
+        link.probe_watch = None if outbound else ProbeWatch()
 
     def _dial_handshake(self, stream: trio.SocketStream) -> Handshake:
         return self._local._handshake(stream, initiator=True, features={INTER_CLUSTER: True},

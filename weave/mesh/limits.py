@@ -6,6 +6,12 @@ Limits on data received from other peers are enforced in `messages`, `gossip.cha
 # --- liveness ---------------------------------------------------------------------------------------------------
 KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S = 3, 1
 """TCP keep-alive: the kernel sends the first probe after 3 s without data, then one each second. Five may be lost."""
+ONE_SIDED_IDLE_S = 4
+"""One-sided keep-alive: the end that dialled sends the first probe after 4 s without data. Four may be lost."""
+ONE_SIDED_OVERDUE_S = 5.0
+"""One-sided keep-alive: the end that accepted sends its own probes after this long without a TCP segment."""
+ONE_SIDED_POLL_S = 1.0
+"""One-sided keep-alive: the interval at which the end that accepted reads the number of received TCP segments."""
 HOST_DEAD_AFTER_S = 8.0
 """A connection is closed when the remote kernel has not responded for this long; all peers learn of it within 10 s."""
 HEARTBEAT_INTERVAL_S = 3.0

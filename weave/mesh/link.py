@@ -4,7 +4,7 @@ Received messages go to the owner of the link (`MeshService`). Messages to send 
 nearly full, the link reports congestion, and the owner stops sending gossip; `send` never blocks.
 
 TCP keep-alive detects dead hosts without waking either router. The kernel also knows when the other host last responded
-(`silence_s`).
+(`silence_s`). With one-sided keep-alive, only the end that dialled sends probes (see `keepalive`).
 """
 
 import socket
@@ -20,6 +20,7 @@ from weave.mesh import limits
 from weave.mesh.handshake.exchange import Established, Handshake, HandshakeRefused
 from weave.mesh.handshake.framing import Session
 from weave.mesh.handshake.reasons import Reason
+from weave.mesh.keepalive import ProbeWatch
 from weave.mesh.messages import Delta, Message, decode, encode, pieces
 
 HANDSHAKE_DEADLINE_S = 5.0
@@ -29,8 +30,8 @@ OUTBOX_HIGH_WATER_BYTES = 1 << 20
 """The high-water mark of the send queue: above it, the link reports congestion and the core pauses gossip."""
 OUTBOX_LOW_WATER_BYTES = 1 << 18
 CLOSE_DEADLINE_S = 1.0
-_TCP_INFO = Struct("=52xII")
-"""The fields `tcpi_last_data_recv` and `tcpi_last_ack_recv` of `struct tcp_info` (linux/tcp.h), in milliseconds."""
+_TCP_INFO = Struct("=52xII80xI")
+"""From `struct tcp_info` (linux/tcp.h): `tcpi_last_data_recv` and `tcpi_last_ack_recv` in ms, and `tcpi_segs_in`."""
 
 
 class LinkClosed(RemoteError):  # noqa: N818 - the name says what happened
@@ -47,6 +48,9 @@ class Link:
     on_congested: Callable[[int, bool], None]
     on_received: Callable[[int], None]
     on_malformed: Callable[[int, RemoteError], None]
+    keepalive_idle_s: int = limits.KEEPALIVE_IDLE_S
+    probe_watch: ProbeWatch | None = None
+    """Set if this end relies on the keep-alive probes of the other end. `silence_s` must then be polled."""
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     close_reason: str = ""
     sent_bytes: int = 0
@@ -78,16 +82,27 @@ class Link:
         self.scope.cancel()
 
     def silence_s(self) -> float:
-        """Return the seconds since TCP data or an ACK was last received from the remote host."""
+        """Return the seconds since TCP data or an ACK was last received from the remote host.
+
+        With a `probe_watch`, received keep-alive probes count too, and local probes are sent only if those are overdue.
+        """
         info = self.stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
         assert isinstance(info, bytes), "getsockopt returns bytes when it gets a size"
-        return float(min(_TCP_INFO.unpack(info))) / 1000
+        data_ms, ack_ms, segments = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
+        silence_s = float(min(data_ms, ack_ms)) / 1000
+        if self.probe_watch is None:
+            return silence_s
+        silence_s = min(silence_s, self.probe_watch.observe(segments, trio.current_time()))
+        if self.keepalive_idle_s != self.probe_watch.keepalive_idle_s:
+            self.keepalive_idle_s = self.probe_watch.keepalive_idle_s
+            _keep_alive(self.stream, self.keepalive_idle_s)
+        return silence_s
 
     async def run(self, leftover: bytes, on_message: Callable[[int, Message], None]) -> str:
         """Send and receive messages until the connection ends; return the reason as text."""
         with self.scope:
             try:
-                _keep_alive(self.stream)
+                _keep_alive(self.stream, self.keepalive_idle_s)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._write)
                     await self._read(leftover, on_message)
@@ -133,11 +148,11 @@ class Link:
             self.on_received(self.conn)
 
 
-def _keep_alive(stream: trio.SocketStream) -> None:
-    """Enable TCP keep-alive."""
+def _keep_alive(stream: trio.SocketStream, idle_s: int) -> None:
+    """Enable TCP keep-alive, with the first probe after `idle_s` without data."""
     for level, option, value in (
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-        (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, limits.KEEPALIVE_IDLE_S),
+        (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle_s),
         (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, limits.KEEPALIVE_INTERVAL_S),
     ):
         stream.setsockopt(level, option, value)

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from weave.mesh.dialing.neighbours import FULL_MESH_PEERS
 from weave.names import PeerName
 from weave.wire import Plain
 
@@ -54,3 +55,4 @@ class MeshConfig:
     discovery: bool = True
     conn_limit: int = 200
     default_port: int = 6783
+    full_mesh_peers: int = FULL_MESH_PEERS

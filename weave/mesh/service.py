@@ -272,8 +272,16 @@ class MeshService:
                 else:
                     longest_s = max(longest_s, silence_s)
             now = trio.current_time()
-            due = floor(now + limits.HOST_DEAD_AFTER_S - longest_s)  # aligned to a full second: see weave.clock
+            wait_s = min(limits.HOST_DEAD_AFTER_S - longest_s, self._host_poll_s())
+            due = floor(now + wait_s)  # aligned to a full second: see weave.clock
             await trio.sleep_until(max(due, now + HOST_CHECK_INTERVAL_S))
+
+    def _host_poll_s(self) -> float:
+        """Return the maximum interval between two checks for dead hosts."""
+        return limits.HOST_DEAD_AFTER_S
+
+    def _configure_keepalive(self, link: Link, *, outbound: bool) -> None:
+        """Set the keep-alive options of a new connection. By default, both ends send probes."""
 
     # -- connections --------------------------------------------------------------------------------------------
 
@@ -348,6 +356,7 @@ class MeshService:
         hello = established.hello
         conn, self._next_conn = self._next_conn, self._next_conn + 1
         link = Link(conn, stream, established.session, self._congested, self._on_received, self._malformed)
+        self._configure_keepalive(link, outbound=target is not None)
         self.gate.opened(link, established)
         self._links[conn] = link
         remote = RemotePeer(identity=hello.identity.encode(), name=hello.identity.name, nickname=hello.nickname,

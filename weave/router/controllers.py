@@ -13,6 +13,7 @@ from weave.controllers.links.underlay import Ability
 from weave.controllers.names.name_servers import ANSWERS_NAMES
 from weave.features.flows.controller import COUNTS_FLOWS, KEEPS_FLOW_HISTORY
 from weave.mesh.core import MeshCore
+from weave.mesh.dialing.neighbours import INTER_CLUSTER_FULL_MESH_PEERS
 from weave.mesh.identity import KeyVerifier
 from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
 from weave.mesh.limits import MAX_ADDRESSES
@@ -109,7 +110,7 @@ def mesh_core(settings: Settings, state: SelfState, uid: int, datapath: Datapath
     config = MeshConfig(discovery=not settings.no_discovery, conn_limit=settings.conn_limit, default_port=settings.port)
     if is_inter_cluster:
         config = replace(config, channels=(REGISTRY_CHANNEL, EXPORTS_CHANNEL, *SHARED_CHANNELS),
-                         durable=frozenset({REGISTRY_CHANNEL}))
+                         durable=frozenset({REGISTRY_CHANNEL}), full_mesh_peers=INTER_CLUSTER_FULL_MESH_PEERS)
     addresses = settings.advertise_address or datapath.underlay_addresses()[:MAX_ADDRESSES]
     return MeshCore(
         me=LocalPeer(

@@ -12,15 +12,7 @@ from typing import TYPE_CHECKING
 
 from weave.mesh.dialing.attempts import NO_ADDRESS_TIMEOUT_S, Candidate
 from weave.mesh.dialing.dial_address import gossiped_key
-from weave.mesh.dialing.neighbours import (
-    REJOIN_SHARE,
-    Side,
-    clockwise,
-    desired_links,
-    full_mesh_bound,
-    replacements,
-    ring_sides,
-)
+from weave.mesh.dialing.neighbours import REJOIN_SHARE, Side, clockwise, desired_links, replacements, ring_sides
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -47,10 +39,10 @@ MAX_BLOCKED = 1024
 class Discovery:
     """The peers known from the topology, and the neighbours selected from them for dialling."""
 
-    def __init__(self, me: PeerName, rng: Random, conn_limit: int) -> None:
+    def __init__(self, me: PeerName, rng: Random, full_mesh_peers: int) -> None:
         self._me = me
         self._rng = rng
-        self._bound = full_mesh_bound(conn_limit)
+        self._bound = full_mesh_peers
         self._known: dict[PeerName, tuple[str, ...]] = {}
         self._sides: list[Side] | None = None
         self._is_sparse = False

@@ -29,6 +29,8 @@ SPARES = 4
 """The number of spare peers per side of a skip graph ring, which replace unreachable neighbours."""
 FULL_MESH_PEERS = 32
 """Up to this many peers form a full mesh. The busiest peer of a large mesh has as many links."""
+INTER_CLUSTER_FULL_MESH_PEERS = 20
+"""The limit for the inter-cluster mesh. With 32, a host of six small clusters would send more than a host of ten."""
 REJOIN_SHARE = 0.75
 """A sparse mesh becomes a full mesh only below this share of the bound. So a single peer that joins and leaves
 repeatedly does not change many links."""
@@ -46,9 +48,9 @@ def place(name: PeerName) -> tuple[int, int]:
     return int.from_bytes(digest[:8], "big"), int.from_bytes(digest[8:], "big")
 
 
-def full_mesh_bound(conn_limit: int) -> int:
+def full_mesh_bound(conn_limit: int, most: int = FULL_MESH_PEERS) -> int:
     """Return the maximum size of a full mesh, including this peer, for a given connection limit."""
-    return min(FULL_MESH_PEERS, conn_limit + 1)
+    return min(most, conn_limit + 1)
 
 
 def ring_sides(me: PeerName, names: Collection[PeerName]) -> list[Side]:

@@ -29,6 +29,7 @@ from weave.mesh.dialing.attempts import UNREACHABLE_AFTER, Candidate, DialAttemp
 from weave.mesh.dialing.dial_address import dial_key, gossiped_key, key_host
 from weave.mesh.dialing.discovery import Discovery
 from weave.mesh.dialing.link_table import LinkTable, LiveConnection, Reached
+from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, full_mesh_bound
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -88,6 +89,8 @@ class PlannerConfig:
     default_port: int = 6783
     parallel_dials: int = 16
     """The maximum number of concurrent dials: dead addresses cause little delay, and a small host can cope."""
+    full_mesh_peers: int = FULL_MESH_PEERS
+    """Up to this many peers form a full mesh."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +110,7 @@ class Planner:
         self._rng = rng
         self._config = config
         self._targets: dict[str, UserTarget] = {}
-        self._discovery = Discovery(me, rng, config.conn_limit)
+        self._discovery = Discovery(me, rng, full_mesh_bound(config.conn_limit, config.full_mesh_peers))
         self._links = LinkTable(self._discovery.addresses_of)
         self._dialling: dict[str, UserTarget | Candidate] = {}
         self._surplus = Surplus(rng)

@@ -80,6 +80,11 @@ def test_large_mesh_is_sparse() -> None:
     assert set(one.plan(0.0).dial) == {address(number(peer)) for peer in wanted}
 
 
+def test_the_size_of_a_full_mesh_is_configurable() -> None:
+    assert len(knowing(*range(2, 21), parallel_dials=100, full_mesh_peers=20).plan(0.0).dial) == 19
+    assert len(knowing(*range(2, 22), parallel_dials=100, full_mesh_peers=20).plan(0.0).dial) < 19
+
+
 def test_all_addresses_are_tried_before_the_backoff() -> None:
     one = planner()
     one.peers_known({name(2): ("10.0.0.2:1", "host:1", "[::1]:2")}, 0.0)

@@ -1,0 +1,29 @@
+"""One-sided TCP keep-alive: only the end that dialled a connection sends probes. No I/O.
+
+Linux answers a keep-alive probe, but does not count it as activity, so normally both ends send probes. The end that
+accepted the connection can instead poll the number of received TCP segments, which includes the probes.
+
+Invariant: if the other end's probes are overdue, this end sends its own probes before the host counts as dead. So the
+two ends need no agreement, and a TCP proxy, which forwards no probes, does not break the connection.
+"""
+
+from weave.mesh import limits
+
+
+class ProbeWatch:
+    """Tracks when a connection last received a TCP segment, and decides when this end must send its own probes."""
+
+    def __init__(self) -> None:
+        self.keepalive_idle_s = limits.ONE_SIDED_IDLE_S
+        """The value that `TCP_KEEPIDLE` should have now."""
+        self._segments: int | None = None
+        self._changed_at = 0.0
+
+    def observe(self, segments: int, now: float) -> float:
+        """Record the connection's count of received segments; return the seconds since the count last changed."""
+        if segments != self._segments:
+            self._segments, self._changed_at = segments, now
+        silence_s = now - self._changed_at
+        is_overdue = round(silence_s) >= limits.ONE_SIDED_OVERDUE_S  # polls are a second apart, with some jitter
+        self.keepalive_idle_s = limits.ONE_SIDED_IDLE_S if is_overdue else round(limits.DEAD_AFTER_S)
+        return silence_s
