@@ -136,6 +136,8 @@ def _link(link: LinkDecision, status: PeerStatus | None, tunnel: TunnelQuality |
         reason = f"{SLEEVE_STARTS}; {reason}"
     elif link.mode == MODE_SLEEVE and (status is None or not status.established):
         reason = f"no answer to the sleeve yet, is UDP let through? {reason}"
+    elif status is not None and status.idle:
+        reason = f"idle until the next packet; {reason}"
     elif status is not None and status.helper:
         reason = f"{_why_not_direct(status, helper)}; {reason}"
     measured = status or tunnel

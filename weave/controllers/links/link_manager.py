@@ -301,8 +301,11 @@ class LinkManager:
         """Send the sleeve process its peers and the MACs reachable through each peer."""
         peers = {remote.peer for remote in remotes if remote.vtep is None and remote.peer in self._sleeve_peers}
         macs = {mac_bytes(endpoint.mac): str(endpoint.peer) for endpoint in endpoints if endpoint.peer in peers}
-        idle = (self._standby_peers() & self._sleeve_peers.keys()) - peers
-        desired = [replace(self._sleeve_peers[peer], standby=peer in idle) for peer in sorted(peers | idle)]
+        standby = self._standby_peers() & self._sleeve_peers.keys()
+        on_demand = self._mesh.on_demand - standby
+        desired = [replace(self._sleeve_peers[peer], standby=peer not in peers, on_demand=peer in on_demand,
+                           other_cluster=peer in self._mesh.joined, rendezvous=peer in self._mesh.rendezvous)
+                   for peer in sorted(peers | standby)]
         self._sleeve.configure(desired, macs)
 
     def _standby_peers(self) -> frozenset[PeerName]:

@@ -16,6 +16,10 @@ class LinkedPeers:
     def __init__(self, mesh: MeshService) -> None:
         self.joined: frozenset[PeerName] = frozenset()
         """The known peers of the joined clusters, reachable or not."""
+        self.rendezvous: frozenset[PeerName] = frozenset()
+        """The rendezvous relays of the joined clusters (`weave.features.clusters.rendezvous`)."""
+        self.on_demand: frozenset[PeerName] = frozenset()
+        """The peers to which the sleeve link may become idle."""
         self._mesh = mesh
 
     def peers(self) -> list[PeerView]:

@@ -63,9 +63,9 @@ class Standby:
 
 
 def unreached(by_sleeve: Iterable[PeerName], statuses: Mapping[str, PeerStatus]) -> frozenset[PeerName]:
-    """Return the peers whose sleeve session is down or relayed. Omit peers that are missing from `statuses`."""
-    return frozenset(peer for peer in by_sleeve
-                     if peer in statuses and (not statuses[peer].established or statuses[peer].helper))
+    """Return the peers whose sleeve session is down or relayed. Omit idle links and peers without a status."""
+    return frozenset(peer for peer in by_sleeve if peer in statuses and not statuses[peer].idle
+                     and (not statuses[peer].established or statuses[peer].helper))
 
 
 def _best(able: Collection[PeerName], between: frozenset[PeerName]) -> list[PeerName]:

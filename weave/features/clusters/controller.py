@@ -29,6 +29,7 @@ from weave.features.clusters.exchange import Exporter, Importer, Imports
 from weave.features.clusters.findings import ClusterHealth, unreachable_text
 from weave.features.clusters.gossip import MAX_VERSION, REGISTRY, cluster_in
 from weave.features.clusters.kernel_routes import ClusterRoutes
+from weave.features.clusters.rendezvous import on_demand_peers, rendezvous_relays
 from weave.features.clusters.state import ClusterState
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
@@ -48,6 +49,8 @@ DISCONNECT_DELAY_S = 1.0
 """Connections to a cluster that has left stay open for this time, so that the registry entry reaches that cluster."""
 WARNING_DELAY_S = 30.0
 """A cluster or a host is reported as disconnected after this time, which is longer than the restart of a router."""
+RENDEZVOUS_RESYNC_S = 30.0
+"""The rendezvous relays are selected again at this interval, because connections between other hosts change them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +98,8 @@ class Clusters:
                                       impact="cannot update the list of joined clusters")
         self._cleanup = Reconciler("cluster-cleanup", self._clean_up, debounce_s=DEBOUNCE_S,
                                    impact="cannot close the connections to clusters that have left")
+        self._rendezvous = Reconciler("rendezvous", self._select_rendezvous, debounce_s=DEBOUNCE_S,
+                                      resync_s=RENDEZVOUS_RESYNC_S, impact="cannot select the rendezvous relays")
         self._connect()
 
     def _connect(self) -> None:
@@ -121,7 +126,7 @@ class Clusters:
                     findings=lambda: self._health().findings(), explain=self._explain, resolve=self._resolve,
                     peers_changed=lambda _reachable: self._reconciler.trigger(),
                     tasks=(self._reconciler.run, self.exporter.reconciler.run, self._cleanup.run,
-                           self._host.routes.reconciler.run))
+                           self._rendezvous.run, self._host.routes.reconciler.run))
 
     # --- requests ------------------------------------------------------------------------------------------------
 
@@ -217,6 +222,16 @@ class Clusters:
         self.on_members_changed()
         self._reconciler.trigger()
         self._cleanup.trigger()
+        self._rendezvous.trigger()
+
+    async def _select_rendezvous(self) -> None:
+        """Select the rendezvous relays, and the peers to which the sleeve link may become idle."""
+        linked = self._host.linked
+        relays = rendezvous_relays(self._inter.core.peers(), self.members())
+        on_demand = on_demand_peers(self._host.me, linked.joined, relays)
+        if (relays, on_demand) != (linked.rendezvous, linked.on_demand):
+            linked.rendezvous, linked.on_demand = relays, on_demand
+            self._host.imports.links_changed()
 
     async def _reconcile(self) -> None:
         self._update_targets()

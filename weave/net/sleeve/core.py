@@ -15,7 +15,8 @@ from typing import assert_never
 
 from weave.errors import RemoteError
 from weave.net.sleeve import limits
-from weave.net.sleeve.model import Effect, Notice, PeerConfig, PeerStatus, Resend, SendDatagram
+from weave.net.sleeve.idle import IdleLinks
+from weave.net.sleeve.model import Effect, Notice, PeerConfig, PeerStatus, Resend, SendDatagram, SendQueued
 from weave.net.sleeve.path_quality import FAR
 from weave.net.sleeve.peer import Inbox, Peer
 from weave.net.sleeve.protocol import handshake
@@ -42,7 +43,6 @@ from weave.net.sleeve.protocol.wire import (
     decode_control,
     encode_control,
     relay_of,
-    via,
 )
 from weave.net.sleeve.relaying import Relaying
 from weave.net.sleeve.trials import Trials, direct_addresses
@@ -64,6 +64,7 @@ class SleeveCore:
         self.peers: dict[str, Peer] = {}
         self.relaying = Relaying(Key(static.public), self.peers, self.refused)
         """The relaying state, both for local traffic and for traffic forwarded for other peers."""
+        self.idle = IdleLinks(Key(static.public), self.peers, self.relaying, self.refused, self.send, self.schedule)
         self._timers: list[tuple[float, str]] = []
         self._by_key: dict[Key, Peer] = {}
         self._initiations: dict[int, Peer] = {}
@@ -99,9 +100,11 @@ class SleeveCore:
                 peer.handshake_at = now
             elif peer.config != config:
                 peer.config = config
+                self.idle.wake(peer, now)
                 if peer.needs_handshake(now):
                     peer.attempts, peer.handshake_at = 0, now
             self.schedule(peer, now)
+        self.idle.check_relays(now)
 
     def statuses(self) -> list[PeerStatus]:
         """Return the state of every path, sorted by peer."""
@@ -137,6 +140,7 @@ class SleeveCore:
             # the common case: the next unit, from the known address, with nothing missing
             peer.received_at, peer.unanswered_since = now, None
             return
+        self.idle.wake(peer, now)
         inbox.recovery.arrived(counter, before, now)
         if counter > before + 1:
             self.incomplete[inbox.session.local] = inbox
@@ -158,8 +162,12 @@ class SleeveCore:
 
     def _maintain(self, peer: Peer, now: float) -> None:
         self._expire(peer, now)
+        if peer.is_idle:
+            return
         if peer.needs_handshake(now) and peer.handshake_at <= now:
-            self._initiate(peer, now, self._handshake_addresses(peer))
+            if peer.is_waking and not peer.attempts:
+                self._locate(peer, now)  # the peer's NAT mapping may have changed
+            self._initiate(peer, now, self.relaying.handshake_addresses(peer))
         elif addresses := self._trials.maintain(peer, now):
             self._initiate(peer, now, addresses)
         elif peer.relay is not None and not peer.supports_trials and peer.direct_at <= now:
@@ -167,8 +175,13 @@ class SleeveCore:
             self._initiate(peer, now, direct_addresses(peer))
         if peer.probe_due(now) <= now:
             self._probe(peer, now)
+            self.idle.request(peer, now)
         if peer.is_established:
             self._try_sizes(peer, now)
+        elif not peer.is_queueing:
+            self.idle.drop_queue(peer)
+        if peer.config.rendezvous and not peer.is_direct:
+            self.idle.check_relays(now)
 
     def schedule(self, peer: Peer, now: float) -> None:
         """Schedule a peer's next timer. Call this after any change that may bring the peer's deadline forward."""
@@ -275,13 +288,16 @@ class SleeveCore:
         self.schedule(peer, now)
 
     def _establish(self, peer: Peer, inbox: Inbox, address: Address, now: float) -> None:
-        is_new, yields = not peer.is_established, self._current_wins(inbox, peer.current)
+        is_new = not (peer.is_established or peer.is_idle or peer.is_queueing)
+        yields = self._current_wins(inbox, peer.current)
         self._drop(peer.demote(inbox) if yields else peer.promote(inbox))
         has_moved = peer.note_received(address, now, is_newest=not yields)
         self.relaying.note_address(address, peer)
         peer.direct_at = now + limits.DIRECT_RETRY_S
         if is_new or has_moved:
             self.effects.append(Notice(peer.config.name, "established" if is_new else "moved", address))
+        if batches := self.idle.dequeue(peer):
+            self.effects.append(SendQueued(peer, batches))
         self.schedule(peer, now)
 
     def _current_wins(self, new: Inbox, current: Inbox | None) -> bool:
@@ -327,12 +343,17 @@ class SleeveCore:
         self.schedule(inbox.peer, now)
 
     def _handle_trial(self, inbox: Inbox, message: Probe | Echo, size: int, address: Address, now: float) -> None:
-        """Answer a path-quality probe, or record its reply. The probe does not change the active path."""
-        peer = inbox.peer
+        """Answer a path-quality probe or an idle request, or record its reply. The active path does not change."""
+        peer, is_idle = inbox.peer, message.is_idle and self.idle.accept(inbox, address, now)
+        if is_idle and peer.current is not None:
+            self._drop(peer.demote(peer.current))  # frames in flight are still accepted
+            peer.current = None
+            self._forget_initiations(peer)
+            self._trials.forget(peer)
         if isinstance(message, Echo):
             self._trials.answered(peer, message, now)
         elif inbox not in peer.pending:
-            echo = Echo(size, message.number, None, is_trial=True)
+            echo = Echo(size, message.number, None, is_trial=True, is_idle=is_idle)
             self.send(peer, inbox.session.seal_control(encode_control(echo)), address)
 
     def _handle_message(self, inbox: Inbox, message: Control, size: int, address: Address, now: float) -> None:
@@ -371,7 +392,7 @@ class SleeveCore:
 
     def _hinted(self, key: Key, location: Address, now: float) -> None:
         peer = self._by_key.get(key)
-        if peer is None or not peer.needs_handshake(now):
+        if peer is None or not (peer.is_idle or peer.needs_handshake(now)):
             return
         if location not in peer.hints:
             peer.hints = (location, *peer.hints)[:limits.MAX_HINTS]
@@ -380,9 +401,7 @@ class SleeveCore:
 
     def _locate(self, peer: Peer, now: float) -> None:
         peer.located_at = now
-        relays = [self.peers[name] for name in sorted(self.peers)
-                  if self.peers[name].is_direct and self.peers[name] is not peer]
-        for relay in relays[:limits.MAX_LOCATE_PEERS]:
+        for relay in self.relaying.locators(peer):
             self._send_control(relay, LocateRequest(peer.config.key))
 
     # -- probes -------------------------------------------------------------------------------------------------
@@ -414,16 +433,6 @@ class SleeveCore:
         sending = self.relaying.sending(peer, datagram, address)
         if sending is not None:
             self.effects.append(sending)
-
-    def _handshake_addresses(self, peer: Peer) -> list[Address]:
-        """Return the addresses to which a handshake initiation is sent, including relays."""
-        if peer.address is not None and peer.relay is not None and peer.probes.lost_in_row < limits.PROBES_LOST:
-            return [peer.address]
-        return [*peer.candidates(), *self._relays(peer)]
-
-    def _relays(self, peer: Peer) -> list[Address]:
-        """Return the relayed paths to try for a handshake with a peer; empty until several handshakes have failed."""
-        return [] if peer.attempts < limits.RELAY_AFTER_ATTEMPTS else list(map(via, self.relaying.relays(peer)))
 
     # -- helpers -------------------------------------------------------------------------------------------------
 
@@ -474,5 +483,6 @@ class SleeveCore:
             self.relaying.remove(peer)
         self._forget_initiations(peer)
         self._trials.forget(peer)
+        self.idle.drop_queue(peer)
         for inbox in peer.inboxes():
             self._drop(inbox)

@@ -60,6 +60,16 @@ LOSS_WATCHED = 0.01
 RTT_WEIGHT = 0.125
 """The weight of a new RTT sample, as in TCP (RFC 6298)."""
 
+# --- idle links -------------------------------------------------------------------------------------------------
+IDLE_AFTER_S = 60.0
+"""An on-demand link becomes idle after this long without frames. Waking costs as much as a minute of probes."""
+WAKE_ATTEMPTS = 4
+"""The number of handshakes (about 4 s) for which a waking link queues frames. After that, the link counts as down."""
+WAKE_QUEUE_BATCHES = 64
+"""The maximum number of frame batches that are queued for one waking link."""
+WAKE_QUEUE_BYTES = 8 << 20
+"""The maximum size of the queues of all waking links together; a broadcast wakes every link."""
+
 # --- path selection----------------------------------------------------------------------------------------------
 TRIAL_BUSY_S = 2.0
 """Interval at which the direct and the relayed path are compared while frames are exchanged."""

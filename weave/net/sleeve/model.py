@@ -20,6 +20,12 @@ class PeerConfig:
     """The peer's configured addresses. The source of its newest datagram takes precedence."""
     standby: bool = False
     """The peer only relays, or is only reached through other peers; no bridge frames are sent to the peer."""
+    other_cluster: bool = False
+    """The peer is in another cluster, and gets no IGMP, MLD or router solicitations (see `protocol.cluster_scope`)."""
+    on_demand: bool = False
+    """The link may become idle while it carries no frames (see `idle`)."""
+    rendezvous: bool = False
+    """The peer is a rendezvous relay: all hosts keep their link to it active, so that it can wake idle links."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +48,8 @@ class PeerStatus:
     """Recent quality of the unused direct path; None if it does not answer."""
     through: PathQuality | None = None
     """Quality of the path through the relay, measured simultaneously with the direct path."""
+    idle: bool = False
+    """The link has no session until the next frame. It counts as established, and shows its last measurements."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +71,14 @@ class Resend:
 
 
 @dataclass(frozen=True, slots=True)
+class SendQueued:
+    """Asks the I/O layer to send the frame batches that were queued while an idle link was waking."""
+
+    peer: "Peer"
+    batches: tuple[bytes, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Notice:
     """Log an event, and report it to the router."""
 
@@ -71,4 +87,4 @@ class Notice:
     address: Address | None
 
 
-Effect = SendDatagram | Resend | Notice
+Effect = SendDatagram | Resend | SendQueued | Notice

@@ -3,6 +3,7 @@
     none --initiate--> waiting --response--> current                (local initiator)
     none --initiation--> pending --first datagram--> current        (remote initiator)
     current --rekey--> previous, receive-only until it expires
+    current --no frames--> previous, and no current session         (on-demand links; see `idle`)
 
 Datagrams are encrypted with `current` and decrypted with the current, previous or a pending session, so rekeying loses
 no packets. Several sessions can be pending if the RTT is longer than the handshake retry interval; the first datagram
@@ -94,7 +95,9 @@ class Peer:
         "frames_at",
         "handshake_at",
         "hints",
+        "idle_relay",
         "initiations",
+        "is_waking",
         "located_at",
         "pending",
         "previous",
@@ -148,6 +151,10 @@ class Peer:
         """Whether the peer answers trials; an earlier version would mistake them for ordinary probes."""
         self.trial_at = FAR
         """When to compare the direct and the relayed path next."""
+        self.idle_relay = ""
+        """The rendezvous relay through which the link became idle; empty unless the link is idle."""
+        self.is_waking = False
+        """Whether the link was idle, and has had no session since."""
         self.sent = 0
         self.received = 0
 
@@ -155,6 +162,16 @@ class Peer:
     def is_established(self) -> bool:
         """Return whether the peer has a session for encrypting frames."""
         return self.current is not None and self.address is not None
+
+    @property
+    def is_idle(self) -> bool:
+        """Return whether the link needs no session and no probes until the next frame."""
+        return bool(self.idle_relay)
+
+    @property
+    def is_queueing(self) -> bool:
+        """Return whether frames wait for a handshake, because the link is waking and has not failed yet."""
+        return self.is_waking and self.attempts <= limits.WAKE_ATTEMPTS
 
     @property
     def is_direct(self) -> bool:
@@ -181,8 +198,9 @@ class Peer:
     def needs_handshake(self, now: float) -> bool:
         """Return whether a new session is needed."""
         current = self.current
-        return (current is None or self.probes.lost_in_row >= limits.PROBES_LOST
-                or current.session.needs_rekey(now))
+        if current is None:
+            return not self.is_idle
+        return self.probes.lost_in_row >= limits.PROBES_LOST or current.session.needs_rekey(now)
 
     def next_attempt(self, now: float, jitter: float) -> None:
         """Count a handshake attempt and schedule the retry."""
@@ -220,14 +238,15 @@ class Peer:
 
         Only one receive-only session is kept. Return the evicted one, if any.
         """
-        dropped, self.previous, self.current = self.previous, self.current, inbox
+        dropped = None if self.is_idle or self.is_waking else self.demote(self.current)
+        self.current, self.idle_relay, self.is_waking = inbox, "", False
         self.attempts = 0
         self.unanswered_since = None
         self.probes.reset_losses()
         self.probes.waiting.clear()
         return dropped
 
-    def demote(self, inbox: Inbox) -> Inbox | None:
+    def demote(self, inbox: Inbox | None) -> Inbox | None:
         """Make a session receive-only; return the previous receive-only session, which the caller must close."""
         dropped, self.previous = self.previous, inbox
         return dropped
@@ -271,6 +290,8 @@ class Peer:
 
     def due(self, now: float) -> float:
         """Return the time at which this peer's next timer is due."""
+        if self.is_idle:
+            return min((inbox.session.expired_at for inbox in self.inboxes()), default=FAR)
         due = min(self.probe_due(now), self.sizes.deadline() if self.is_established else FAR)
         if self.is_established:
             due = min(due, self.trial_at)
@@ -283,8 +304,9 @@ class Peer:
 
     def status(self) -> PeerStatus:
         """Return the state of the path to this peer, for the sleeve's status report to the router."""
-        is_up = self.is_established and self.probes.lost_in_row < limits.PROBES_LOST
+        is_idle = self.is_idle or self.is_queueing
+        is_up = is_idle or (self.is_established and self.probes.lost_in_row < limits.PROBES_LOST)
         measured = (self.comparison.quality_of(path) if self.relay is not None else None for path in PathKind)
         return PeerStatus(self.config.name, is_up, None if self.relay is not None else self.address,
                           self.probes.rtt_s, self.probes.loss, self.sizes.size, self.sent, self.received,
-                          self.relay or "", *measured)
+                          self.relay or "", *measured, idle=is_idle)

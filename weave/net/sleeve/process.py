@@ -35,7 +35,7 @@ from weave.net.sleeve.io.fast_path import FastPath
 from weave.net.sleeve.io.receiver import Receiver
 from weave.net.sleeve.io.sender import Sender
 from weave.net.sleeve.io.udp import UdpSockets
-from weave.net.sleeve.model import Notice, PeerConfig, Resend, SendDatagram
+from weave.net.sleeve.model import Notice, PeerConfig, Resend, SendDatagram, SendQueued
 from weave.noise.keys import KeyPair
 
 log = logging.getLogger("weave.sleeve")
@@ -118,7 +118,7 @@ class Process:
                 os.sched_yield()
             self._run_timers(self._core, now)
             if self._core.effects:
-                self._apply_effects(self._core, self._sender)
+                self._apply_effects(self._core, self._sender, now)
         if has_control or self._has_changes:
             self._serve_control(dict(ready), now)
 
@@ -139,7 +139,7 @@ class Process:
             if inbox.reorder_buffer.waiting:
                 receiver.release(inbox, now)
 
-    def _apply_effects(self, core: SleeveCore, sender: Sender) -> None:
+    def _apply_effects(self, core: SleeveCore, sender: Sender, now: float) -> None:
         effects, core.effects = core.effects, []
         for effect in effects:
             match effect:
@@ -147,6 +147,8 @@ class Process:
                     self._sockets.send(datagram, address)
                 case Resend():
                     sender.resend(effect)
+                case SendQueued():
+                    sender.send_queued(effect, now)
                 case Notice(peer, event, address):
                     log.info("path to a peer changed", extra=fields(peer=peer, event=event, address=address))
                     self._has_changes = True

@@ -96,11 +96,43 @@ class Relaying:
         return target.address
 
     def relays(self, peer: Peer) -> list[str]:
-        """Return the candidate relays for a peer, best first."""
+        """Return the candidate relays for a peer, best first.
+
+        A host cannot relay to a peer over an idle link. So for an on-demand peer the rendezvous relays come first, and
+        on-demand peers are the last choice of relay.
+        """
         able = [other for other in self._peers.values() if other is not peer and other.is_direct]
-        able.sort(key=lambda other: (other.probes.loss > LOSSY, other.probes.rtt_s or FAR, other.config.name))
-        return [relay.config.name for relay in able[:limits.MAX_RELAYS]]
+        able.sort(key=lambda other: (other.config.on_demand, other.probes.loss > LOSSY, other.probes.rtt_s or FAR,
+                                     other.config.name))
+        first = [other for other in able if other.config.rendezvous] if peer.config.on_demand else []
+        return list(dict.fromkeys(relay.config.name for relay in (*first, *able[:limits.MAX_RELAYS])))
+
+    def rendezvous(self) -> list[str]:
+        """Return the rendezvous relays that are directly reachable, sorted."""
+        return sorted(name for name, peer in self._peers.items() if peer.config.rendezvous and peer.is_direct)
+
+    def locators(self, peer: Peer) -> list[Peer]:
+        """Return the peers to ask for a peer's address. Hosts whose link to that peer may be idle come last."""
+        able = [other for other in self._peers.values() if other is not peer and other.is_direct]
+        able.sort(key=lambda other: (peer.config.on_demand and not other.config.rendezvous, other.config.on_demand,
+                                     other.config.name))
+        return able[:limits.MAX_LOCATE_PEERS]
+
+    def handshake_addresses(self, peer: Peer) -> list[Address]:
+        """Return the addresses to which a handshake initiation is sent.
+
+        Relays are included after several failed attempts, or immediately for a waking link. Every second attempt of a
+        waking link uses only relays: the peer answers the first copy, and the direct path may work in one direction.
+        """
+        if peer.is_waking:
+            relays = list(map(via, self.relays(peer)))
+            direct = [address for address in peer.candidates() if relay_of(address) is None]
+            return relays if relays and peer.attempts % 2 else [*direct, *relays]
+        if peer.address is not None and peer.relay is not None and peer.probes.lost_in_row < limits.PROBES_LOST:
+            return [peer.address]
+        has_failed = peer.attempts >= limits.RELAY_AFTER_ATTEMPTS
+        return [*peer.candidates(), *map(via, self.relays(peer) if has_failed else ())]
 
     def is_relay(self, peer: Peer) -> bool:
         """Return whether the given peer is in use as a relay for other peers."""
-        return any(other.relay == peer.config.name for other in self._peers.values())
+        return any(other.relay == peer.config.name and not other.is_idle for other in self._peers.values())

@@ -34,6 +34,12 @@ def test_a_report_names_the_relay_and_why_the_direct_path_failed(
     assert rows[1]["Reason"] == f"{says}; a password is set"
 
 
+def test_an_idle_link_is_not_called_silent() -> None:
+    idle = PeerStatus(PEER, True, None, 0.002, 0.0, 1452, 0, 0, HELPER, idle=True)
+    row = link_reports(LINKS, {PEER: idle}, {}, 1450, SegmentMtu(1450, present=1450, floor=576))[1]
+    assert (row["Address"], row["Reason"]) == ("via h2", "idle until the next packet; a password is set")
+
+
 def test_a_link_that_starts_is_not_called_silent() -> None:
     sizes = SegmentMtu(1450, present=1450, floor=576)
     [starts, silent] = link_reports(LINKS, {}, {}, 1450, sizes, {HELPER})

@@ -55,3 +55,7 @@ def test_help_is_needed_towards_those_that_the_sleeve_does_not_find_or_finds_thr
     statuses = {direct: status(established=True), silent: status(established=False),
             relayed: status(established=True, helper=str(direct)), elsewhere: status(established=False)}
     assert unreached([direct, silent, relayed, unknown], statuses) == {silent, relayed}
+
+
+def test_an_idle_link_needs_no_standby_relay() -> None:
+    assert not unreached(PEERS[:1], {PEERS[0]: PeerStatus("", True, None, None, 0.0, 0, 0, 0, "relay", idle=True)})

@@ -1,6 +1,7 @@
 """Routers of several clusters on loopback ports, with real handshakes, gossip, names and endpoints, but no kernel."""
 
 import random
+import socket
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from ipaddress import ip_address, ip_interface, ip_network
@@ -120,6 +121,17 @@ async def test_clusters_share_endpoints_and_names_but_a_router_without_a_name_re
         assert not old.core.refused
         assert w2.clusters.endpoints() == [{"cluster": "east", "addresses": ["10.40.0.1"], "labels": {}, "host": False,
                                             "kubernetes_labels": {}}]
+
+
+async def test_the_cluster_peer_is_the_rendezvous_relay_and_sends_no_tcp_keepalives() -> None:
+    def keepalive_idle_s(host: Host) -> list[object]:
+        return [link.stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) for link in host.inter._links.values()]
+
+    w1 = Host("w1", WEST)
+    e1 = Host("e1", EAST, w1)
+    async with started(w1, e1):
+        await until(lambda: e1.linked.rendezvous == {w1.me} and not e1.linked.on_demand)
+        await until(lambda: (keepalive_idle_s(e1), keepalive_idle_s(w1)) == ([4], [60]))
 
 
 async def test_addresses_outside_the_clusters_range_and_names_of_isolated_networks_are_not_shared() -> None:

@@ -22,7 +22,7 @@ from weave.net.sleeve.io.fast_path import FastPath
 from weave.net.sleeve.io.receiver import Receiver
 from weave.net.sleeve.io.sender import Sender
 from weave.net.sleeve.io.udp import UdpSockets
-from weave.net.sleeve.model import PeerConfig, Resend, SendDatagram
+from weave.net.sleeve.model import PeerConfig, Resend, SendDatagram, SendQueued
 from weave.net.sleeve.protocol.wire import Address, Key
 
 FRAME_MOST = 70_000
@@ -91,6 +91,8 @@ class End:
                 self.sockets.send(effect.datagram, effect.address)
             elif isinstance(effect, Resend):
                 self.sender.resend(effect)
+            elif isinstance(effect, SendQueued):
+                self.sender.send_queued(effect, now)
         while True:
             try:
                 self.frames.append(self.bridge.recv(FRAME_MOST))

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from weave.net.sleeve.core import SleeveCore
-from weave.net.sleeve.model import Effect, Notice, PeerConfig, Resend, SendDatagram
+from weave.net.sleeve.model import Effect, Notice, PeerConfig, Resend, SendDatagram, SendQueued
 from weave.net.sleeve.peer import Inbox, Peer
 from weave.net.sleeve.protocol.keys import sleeve_psk
 from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, Address, Key, Kind, SleeveError
@@ -55,6 +55,8 @@ class Host:
     def unit(self, peer: str, plain: bytes, now: float) -> list[tuple[bytes, Address]]:
         """Seal a unit and return its datagrams."""
         there = self.core.peers[peer]
+        if there.current is None and self.core.idle.enqueue(there, plain, now):
+            return []
         assert there.current is not None
         assert there.address is not None
         session = there.current.session
@@ -167,6 +169,9 @@ class Net:
         match effect:
             case SendDatagram(datagram, address):
                 self.send(host, datagram, address)
+            case SendQueued(peer, batches):
+                for batch in batches:
+                    self.unit(host.name, peer.config.name, batch)
             case Notice():
                 host.notices.append(effect)
             case Resend(peer, receiver, units, address):

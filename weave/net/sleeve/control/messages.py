@@ -169,7 +169,8 @@ def _plain(message: Message) -> dict[str, Plain]:
         case Peers(peers, is_all):
             return {"t": "peers", "all": is_all, "peers": [
                 {"name": peer.name, "key": peer.key, "at": [[host, port] for host, port in peer.addresses],
-                 "standby": peer.standby}
+                 "standby": peer.standby, "other_cluster": peer.other_cluster, "on_demand": peer.on_demand,
+                 "rendezvous": peer.rendezvous}
                 for peer in peers]}
         case Macs(macs, is_fresh):
             return {"t": "macs", "fresh": is_fresh, "macs": [[mac, name] for mac, name in macs]}
@@ -183,7 +184,7 @@ def _plain(message: Message) -> dict[str, Plain]:
                  "rtt": -1 if peer.rtt_s is None else round(peer.rtt_s * _MICRO),
                  "loss": round(peer.loss * _MICRO), "size": peer.size, "out": peer.sent, "in": peer.received,
                  "via": peer.helper, "direct": _path_quality_row(peer.direct),
-                 "through": _path_quality_row(peer.through)}
+                 "through": _path_quality_row(peer.through), "idle": peer.idle}
                 for peer in peers]}
 
 
@@ -192,7 +193,7 @@ def _peer(row: object) -> PeerConfig:
     addresses = expect_list(values.get("at"), "addresses", most=64)
     return PeerConfig(expect_str(values.get("name"), "a name"),
                       Key(expect_bytes(values.get("key"), "a key", size=KEY_BYTES)), tuple(map(_address, addresses)),
-                      values.get("standby") is True)
+                      *(values.get(flag) is True for flag in ("standby", "other_cluster", "on_demand", "rendezvous")))
 
 
 def _address(row: object) -> Address:
@@ -214,7 +215,7 @@ def _status(row: object) -> PeerStatus:
         expect_int(values.get("loss"), "a loss") / _MICRO, expect_int(values.get("size"), "a size"),
         expect_int(values.get("out"), "bytes"), expect_int(values.get("in"), "bytes"),
         expect_str(values.get("via"), "a name"), _read_path_quality(values.get("direct")),
-        _read_path_quality(values.get("through")))
+        _read_path_quality(values.get("through")), values.get("idle") is True)
 
 
 def _path_quality_row(measured: PathQuality | None) -> Plain:

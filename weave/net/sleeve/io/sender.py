@@ -16,8 +16,9 @@ from weave.net.sleeve import limits
 from weave.net.sleeve.core import SleeveCore
 from weave.net.sleeve.io.buffers import RelaySend, Slot
 from weave.net.sleeve.io.udp import Destination, UdpSockets
-from weave.net.sleeve.model import Resend
+from weave.net.sleeve.model import Resend, SendQueued
 from weave.net.sleeve.peer import Peer
+from weave.net.sleeve.protocol.cluster_scope import stays_in_cluster
 from weave.net.sleeve.protocol.session import DATA, NONCE, SleeveSession
 from weave.net.sleeve.protocol.wire import (
     HEADER,
@@ -109,6 +110,11 @@ class Sender:
         if filled:
             self._dispatch(target, plain[:filled], now)
 
+    def send_queued(self, queued: SendQueued, now: float) -> None:
+        """Send the frame batches that were queued while an idle link was waking."""
+        for batch in queued.batches:
+            self._send(queued.peer, memoryview(batch), now)
+
     def resend(self, desired: Resend) -> None:
         """Retransmit the frame batches that a peer's NACK requests, if they are still buffered.
 
@@ -156,14 +162,16 @@ class Sender:
         if target is not ALL_PEERS:
             self._send(target, plain, now)
             return
+        is_local = stays_in_cluster(plain)
         for peer in list(self._peers.values()):
-            if not peer.config.standby:
+            if not peer.config.standby and not (is_local and peer.config.other_cluster):
                 self._send(peer, plain, now)
 
     def _send(self, peer: Peer, plain: memoryview, now: float) -> None:
         inbox, address = peer.current, peer.address
         if inbox is None or address is None:
-            self.counters["frames for peers without a session"] += 1
+            if not self._core.idle.enqueue(peer, plain, now):
+                self.counters["frames for peers without a session"] += 1
             return
         head, destination = b"", self._destinations.get(address)
         if destination is None:

@@ -73,7 +73,7 @@ RESPONSE_BYTES = RESPONSE_HEAD.size + NOISE_2_BYTES + TAG_BYTES
 _record_length = RECORD_LENGTH.unpack_from
 _PROBE = Struct("<BBHIQ")
 _ECHO = Struct("<BBHI16sH")
-_SUPPORTS_TRIALS, _TRIAL = 1, 2
+_SUPPORTS_TRIALS, _TRIAL, _IDLE = 1, 2, 4
 """Flags of probes and echoes."""
 _NACK_ITEM = Struct("<QB")
 _HINT = Struct("<B32s16sH")
@@ -124,6 +124,8 @@ class Probe:
     """Marks a path-quality probe: the echo returns on the same path, and the active path does not change."""
     supports_trials: bool = True
     """Whether the sender supports trials."""
+    is_idle: bool = False
+    """Marks a trial as a request to let the link become idle."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,6 +137,8 @@ class Echo:
     seen_at: Address | None
     is_trial: bool = False
     supports_trials: bool = True
+    is_idle: bool = False
+    """Confirms a request to let the link become idle."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,11 +197,12 @@ def decode_control(body: bytes) -> Control | None:
         match body[0]:
             case ControlType.PROBE:
                 _, flags, size, number, sent = _PROBE.unpack_from(body)
-                return Probe(size, number, sent, bool(flags & _TRIAL), bool(flags & _SUPPORTS_TRIALS))
+                return Probe(size, number, sent, bool(flags & _TRIAL), bool(flags & _SUPPORTS_TRIALS),
+                             bool(flags & _IDLE))
             case ControlType.ECHO:
                 _, flags, size, number, packed, port = _ECHO.unpack_from(body)
                 return Echo(size, number, _unpack_address(packed, port), bool(flags & _TRIAL),
-                            bool(flags & _SUPPORTS_TRIALS))
+                            bool(flags & _SUPPORTS_TRIALS), bool(flags & _IDLE))
             case ControlType.NACK:
                 return Nack(tuple(_unpack_missing_units(body)))
             case ControlType.LOCATE:
@@ -258,7 +263,7 @@ def missing_unit_bytes(unit: MissingUnit) -> int:
 
 
 def _flags(message: Probe | Echo) -> int:
-    return (_TRIAL if message.is_trial else 0) | (_SUPPORTS_TRIALS if message.supports_trials else 0)
+    return _TRIAL * message.is_trial | _SUPPORTS_TRIALS * message.supports_trials | _IDLE * message.is_idle
 
 
 def _pack_address(address: Address | None) -> tuple[bytes, int]:

@@ -1,0 +1,32 @@
+"""Select the rendezvous relays: the hosts through which idle sleeve links between clusters are woken. No I/O.
+
+Every host keeps its sleeve link to a rendezvous relay active, so the relay can reach that host also behind NAT. The
+selection depends only on the topology of the inter-cluster mesh, so all hosts select the same relays. While two hosts
+disagree, the link between them stays active (`weave.net.sleeve.idle`).
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+
+from weave.clusters import Cluster
+from weave.mesh.views import PeerView
+from weave.names import PeerName
+
+RENDEZVOUS_RELAYS = 2
+"""The number of rendezvous relays, so that one may fail."""
+
+
+def rendezvous_relays(peers: Iterable[PeerView], members: Mapping[PeerName, Cluster]) -> frozenset[PeerName]:
+    """Return the reachable hosts that have accepted the most connections from other clusters.
+
+    These are usually the `--cluster-peer` hosts. `members` maps the hosts of all joined clusters to their cluster.
+    """
+    accepted = Counter(peer.name for peer in peers if peer.reachable and peer.name in members for link in peer.links
+                       if link.established and not link.outbound
+                       and members.get(link.peer) not in (None, members[peer.name]))
+    return frozenset(sorted(accepted, key=lambda name: (-accepted[name], name))[:RENDEZVOUS_RELAYS])
+
+
+def on_demand_peers(me: PeerName, joined: frozenset[PeerName], relays: frozenset[PeerName]) -> frozenset[PeerName]:
+    """Return the hosts of other clusters (`joined`) to which the link may become idle: neither end is a relay."""
+    return frozenset() if me in relays else joined - relays

@@ -1,0 +1,107 @@
+"""Close the session of an on-demand link that carries no frames, and wake the link for the next frame. No I/O.
+
+    active -> idle     both peers agree, through a rendezvous relay
+    idle   -> waking   a frame is sent or received, the peer's configuration changes, or the relay is lost
+    waking -> active   a handshake succeeds, directly or through a relay; the queued frames are sent
+    idle   -> active   the peer initiates a handshake
+
+An idle link sends nothing, so its NAT mappings expire, and a failure of its path is not detected.
+
+Invariant: a link is idle only while both peers have a probed, direct path to the same rendezvous relay. The idle
+request and its confirmation prove that path, because they travel through the relay. So either peer can always wake the
+link. The peer with the lower static key sends the request. An earlier version never confirms it.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+
+from weave.net.sleeve import limits
+from weave.net.sleeve.peer import Inbox, Peer
+from weave.net.sleeve.protocol.wire import Address, Key, Probe, encode_control, relay_of, via
+from weave.net.sleeve.relaying import Relaying
+
+QUEUE_FULL = "frames dropped: the queue of a waking link is full"
+WAKE_FAILED = "frames dropped: an idle link did not wake"
+
+
+class IdleLinks:
+    """Decides when on-demand links are idle, and queues the frames for links that are waking."""
+
+    def __init__(self, own_key: Key, peers: Mapping[str, Peer], relaying: Relaying, refused: Counter[str],
+                 send: Callable[[Peer, bytes, Address], None], schedule: Callable[[Peer, float], None]) -> None:
+        self._own_key = own_key
+        self._peers = peers
+        self._relaying = relaying
+        self._refused = refused
+        self._send = send
+        self._schedule = schedule
+        self._queues: dict[Peer, list[bytes]] = {}
+        self._queued_bytes = 0
+
+    # -- becoming idle --------------------------------------------------------------------------------------------
+
+    def request(self, peer: Peer, now: float) -> None:
+        """Ask a peer to let the link become idle, if the link is unused. Successive requests rotate the relays."""
+        if self._own_key > peer.config.key or not self._is_unused(peer, now):
+            return
+        assert peer.current is not None, "an unused link is established"
+        if relays := self._relaying.rendezvous():
+            request = peer.current.session.seal_control(encode_control(Probe(0, 0, 0, is_trial=True, is_idle=True)))
+            self._send(peer, request, via(relays[peer.probe_number % len(relays)]))
+
+    def accept(self, inbox: Inbox, address: Address, now: float) -> bool:
+        """Handle an idle request or its confirmation from `address`; return whether the link is now idle."""
+        peer, relay = inbox.peer, relay_of(address)
+        if relay is None or relay not in self._relaying.rendezvous():
+            return False
+        if not peer.is_idle and not (inbox is peer.current and self._is_unused(peer, now)):
+            return False
+        peer.idle_relay = relay
+        return True
+
+    def _is_unused(self, peer: Peer, now: float) -> bool:
+        """Return whether an on-demand link is healthy, and carries neither recent frames nor another link."""
+        return (peer.config.on_demand and peer.is_established and now - peer.frames_at >= limits.IDLE_AFTER_S
+                and peer.probes.rtt_s is not None and not peer.probes.lost_in_row
+                and peer.probes.loss <= limits.LOSS_WATCHED and not self._relaying.is_relay(peer))
+
+    # -- waking ---------------------------------------------------------------------------------------------------
+
+    def wake(self, peer: Peer, now: float) -> None:
+        """Start the handshake of an idle link; do nothing if the link is not idle."""
+        if peer.is_idle:
+            peer.idle_relay, peer.is_waking = "", True
+            peer.attempts, peer.handshake_at = 0, now
+            self._schedule(peer, now)
+
+    def check_relays(self, now: float) -> None:
+        """Wake the idle links whose rendezvous relay is lost."""
+        relays = self._relaying.rendezvous()
+        for peer in self._peers.values():
+            if peer.idle_relay not in relays:
+                self.wake(peer, now)
+
+    def enqueue(self, peer: Peer, batch: memoryview | bytes, now: float) -> bool:
+        """Wake an idle link, and queue a frame batch until the handshake ends; return False if the link is down."""
+        self.wake(peer, now)
+        if not peer.is_queueing:
+            return False
+        peer.frames_at = now
+        queue = self._queues.setdefault(peer, [])
+        if len(queue) >= limits.WAKE_QUEUE_BATCHES or self._queued_bytes + len(batch) > limits.WAKE_QUEUE_BYTES:
+            self._refused[QUEUE_FULL] += 1
+        else:
+            queue.append(bytes(batch))
+            self._queued_bytes += len(batch)
+        return True
+
+    def dequeue(self, peer: Peer) -> tuple[bytes, ...]:
+        """Remove and return the frame batches that are queued for a peer."""
+        batches = tuple(self._queues.pop(peer, ()))
+        self._queued_bytes -= sum(map(len, batches))
+        return batches
+
+    def drop_queue(self, peer: Peer) -> None:
+        """Drop and count the frame batches that are queued for a peer."""
+        if batches := self.dequeue(peer):
+            self._refused[WAKE_FAILED] += len(batches)
