@@ -49,18 +49,19 @@ def measure(given: argparse.Namespace) -> Result:
         with servers([namespace(lab.name, "h2", "p2"), namespace(lab.name, "h3", "p3")]):
             direct, relayed = zip(*([path.bits_per_second(given.seconds) / GIGA for path in paths]
                                     for _ in range(given.rounds)), strict=True)
-    unnamed, alone, joined = idle_traffic(CLUSTERS, given.hosts)
+    unnamed, alone, joined, relay = idle_traffic(CLUSTERS, given.hosts)
     return Result(NAME, [
         Row.of("direct, encrypted", direct, "Gb/s"), Row.of("through the relay", relayed, "Gb/s"),
         *(Row(f"idle host {what}", idle.total, "B/s", note=str(idle)) for what, idle in (
             ("without --cluster-name", unnamed), ("of one named cluster", alone),
             (f"with {CLUSTERS} clusters of {given.hosts} hosts", joined))),
+        Row("idle rendezvous relay, sleeve alone", relay, "B/s"),
         Row("idle growth of the mesh messages alone", joined.messages / alone.messages),
         Row("idle traffic of a named cluster ÷ an unnamed cluster", alone.total / unnamed.total),
     ], [Verdict("relayed_over_direct", paired_ratio(relayed, direct), 0.4),
         Verdict("outage", outage_s, 6, AT_MOST, "s"),
         Verdict("idle_growth", joined.total / alone.total, 1.5, AT_MOST)],
-        ["idle bytes are IPv4 packets sent: mesh messages are simulated; TCP and the sleeve's probes are calculated"])
+        ["idle bytes are IPv4 packets sent: mesh messages and the sleeve are simulated; TCP is calculated"])
 
 
 def _join(lab: Lab) -> dict[str, str]:

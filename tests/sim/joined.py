@@ -34,7 +34,7 @@ from weave.controllers.lww import Versioned
 from weave.features.clusters.exchange import Importer, Imports
 from weave.features.clusters.gossip import REGISTRY, cluster_in
 from weave.features.clusters.state import ClusterState
-from weave.mesh.dialing.neighbours import FULL_MESH_PEERS
+from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, INTER_CLUSTER_FULL_MESH_PEERS
 from weave.mesh.inter_cluster import REGISTRY_CHANNEL, SHARED_CHANNELS
 from weave.mesh.peers import MeshConfig
 from weave.mesh.routing.network import Memo
@@ -57,7 +57,7 @@ MIN_CLUSTERS, MAX_CLUSTERS = 3, 20
 """`--peers 100` simulates 20 clusters of 5 hosts, and `--peers 1000` simulates 20 clusters of 50 hosts."""
 OWN_CONFIG = replace(CONFIG, conn_limit=DEFAULT_CONNECTION_LIMIT)
 INTER_CONFIG = MeshConfig(channels=(REGISTRY_CHANNEL, *SHARED_CHANNELS), durable=frozenset({REGISTRY_CHANNEL}),
-                          conn_limit=DEFAULT_CONNECTION_LIMIT)
+                          conn_limit=DEFAULT_CONNECTION_LIMIT, full_mesh_peers=INTER_CLUSTER_FULL_MESH_PEERS)
 HOSTS_PER_EVENT = 16
 """For each 16 hosts of a cluster, one container starts or stops per second, and the partition cuts off one host."""
 SETTLE_S = 120.0
@@ -145,6 +145,13 @@ class Site:
     @property
     def observer(self) -> InterClusterApp:
         return cast("InterClusterApp", cast("Node", self.hosts[0].inter).app)
+
+    def dial_own_neighbours(self) -> None:
+        """Mirror the outbound connections of the own mesh in the inter-cluster mesh, as the cluster controller does."""
+        for host in self.hosts:
+            if host.inter is not None:
+                targets = [view.address for view in host.core.connections() if view.outbound]
+                host.inter._run(host.inter.core.add_targets(targets, host.world.now))
 
     def imported(self) -> list[int]:
         return sorted(int(item.ip) for endpoint in self.observer.endpoints.endpoints() for item in endpoint.addresses)
