@@ -306,7 +306,7 @@ class Peer:
         """Return the state of the path to this peer, for the sleeve's status report to the router."""
         is_idle = self.is_idle or self.is_queueing
         is_up = is_idle or (self.is_established and self.probes.lost_in_row < limits.PROBES_LOST)
-        measured = (self.comparison.quality_of(path) if self.relay is not None else None for path in PathKind)
+        direct, through = (self.comparison.quality_of(path) if self.relay is not None else None for path in PathKind)
         return PeerStatus(self.config.name, is_up, None if self.relay is not None else self.address,
                           self.probes.rtt_s, self.probes.loss, self.sizes.size, self.sent, self.received,
-                          self.relay or "", *measured, idle=is_idle)
+                          self.relay or "", direct, through, is_idle)
