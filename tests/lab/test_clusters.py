@@ -40,13 +40,13 @@ OPTIONS = {
 MASQUERADE = """table ip nat { chain leaving {
   type nat hook postrouting priority 100; oifname "eth0" masquerade fully-random; }; }"""
 SHOW_CLIENT = """
-import socket
+import contextlib, socket
 server = socket.create_server(("", 7000))
 print("up", flush=True)
 while True:
     connection, (client, _) = server.accept()
-    connection.sendall(client.encode())
-    connection.close()
+    with connection, contextlib.suppress(ConnectionError):  # a probe resets its connection
+        connection.sendall(client.encode())
 """
 ASK = "import socket, sys; print(socket.create_connection((sys.argv[1], 7000), 5).recv(99).decode())"
 EXPORT = """
@@ -151,6 +151,9 @@ def check_joined(net: World, web: list[str], db: list[str]) -> None:
         assert server.stdout is not None
         assert server.stdout.readline() == "up\n"
         assert net.python("web", ASK, "db.east.weave.local").strip() == web[0]
+        # `weave check` probes the ports that web has used, so the server must still run.
+        net.until(lambda: net.lab.execute("h2", "weave", "check", "web", "db.east").stdout,
+                  lambda seen: f"web reaches db.east ({db[0]})" in seen, "`weave check` does not reach db.east", 60)
     net.until(lambda: net.weave("h4", "flows"), lambda seen: "web.west" in seen, "flows do not name the cluster")
     assert [net.weave("h2", "dns-lookup", name).split()[0] for name in ("web", "web.east")] == [web[0], db[0]]
     assert net.reaches("h2", db[0])
@@ -158,8 +161,6 @@ def check_joined(net: World, web: list[str], db: list[str]) -> None:
     assert cluster_routes(net, "new") == {"10.48.0.0/13", "fd00:32:0:1::/64"}
     assert "reserved for other clusters" in net.refused("h2", "expose", "10.48.9.9/11")
     assert "west (local), east (connected), hub (connected)" in net.weave("h2", "status")
-    net.until(lambda: net.lab.execute("h2", "weave", "check", "web", "db.east").stdout,
-              lambda seen: f"web reaches db.east ({db[0]})" in seen, "`weave check` does not reach db.east", 60)
     net.until(lambda: net.lab.execute("h4", "weave", "check").stdout,
               lambda seen: "west (connected)" in seen and "BROKEN" not in seen, "east is not healthy", 60)
     report = net.report("h2")
