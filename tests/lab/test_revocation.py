@@ -79,7 +79,7 @@ def test_a_revoked_host_gets_no_connection_and_no_packet_through(net: World) -> 
             net.weave("h1", "revoke", "h3", "--yes")
             assert " 0% packet loss" in ping.communicate(timeout=60)[0]
         assert packets_from_c3(net, addresses) == [0, 0]
-    assert_refused(net, Reason.REVOKED)
+    assert_refused(net, Reason.REVOKED_HERE)
     assert net.lab.client("h2").value("GET", "invite") == []
     assert "IPs taken over from h3" in net.weave("h1", "rmpeer", "h3")
 

@@ -35,9 +35,11 @@ class Reason(Enum):
     MALFORMED = 11, "the other end sent an invalid handshake", True
     TAMPERED = 12, "the handshake was altered in transit, or the other end is faulty", True
     IDENTITY_MISMATCH = 13, "the other end has the identity of another host", True
-    REVOKED = 14, "the host was revoked; to use it again, delete its state directory and join it as a new host", True
+    REVOKED = 14, "the other end was revoked; stop its router, and remove its address from all peer lists", True
     PASSWORD_REPLACED = 15, ("`weave revoke` has replaced the password; run `weave password` on a remaining host, and "
                              "restart the refused router with that password"), True
+    REVOKED_HERE = 16, ("this host was revoked; to use it again, run `weave reset --force`, which detaches its "
+                        "containers, and join it as a new host"), True
     OTHER_CLUSTER = 20, "the two ends are in different clusters; specify such a host with --cluster-peer", True
     NO_CLUSTER = 21, "the dialled router has no --cluster-name; upgrade that router and name its cluster", True
     CLUSTER_CONFLICT = 22, "the clusters cannot be joined", True
@@ -66,6 +68,8 @@ _BY_CODE = {reason.code: reason for reason in Reason}
 _MIRRORED = {
     Reason.PASSWORD_MISSING_HERE: Reason.PASSWORD_MISSING_THERE,
     Reason.PASSWORD_MISSING_THERE: Reason.PASSWORD_MISSING_HERE,
+    Reason.REVOKED: Reason.REVOKED_HERE,
+    Reason.REVOKED_HERE: Reason.REVOKED,
 }
 
 

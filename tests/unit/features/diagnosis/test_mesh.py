@@ -7,6 +7,7 @@ import pytest
 from tests.unit.api.fake import YOU, report
 from weave.api.report import BEHIND_NAT, MODE_SLEEVE, NOT_DIRECT, SLEEVE_STARTS, VXLAN_FAILED, ConnectionReport, Report
 from weave.features.diagnosis.findings.mesh import mesh_findings
+from weave.mesh.handshake.reasons import Reason
 
 DROPPED = "check that the host is up and that no firewall drops TCP 6783"
 
@@ -196,3 +197,22 @@ def test_a_link_to_an_unreachable_host_is_not_reported_twice() -> None:
     reported["Links"][0]["Peer"] = "unknown"
     assert found(reported) == []
     assert YOU
+
+
+@pytest.mark.parametrize(("reason", "outbound", "state"), [
+    (Reason.REVOKED, False, "doubt"), (Reason.REVOKED, True, "doubt"), (Reason.WRONG_PASSWORD, False, "doubt"),
+    (Reason.REVOKED_HERE, True, "broken"), (Reason.WRONG_PASSWORD, True, "broken")])
+def test_a_single_host_is_not_isolated_by_refusing_another_host(reason: Reason, outbound: bool, state: str) -> None:
+    reported = healthy()
+    router = reported["Router"]
+    router["Peers"] = [peer for peer in router["Peers"] if peer["Name"] != YOU]
+    router["Connections"] = [{**failure("10.0.0.9:6783", reason.sentence), "Outbound": outbound}]
+    assert [item["State"] for item in mesh_findings(reported)] == [state]
+
+
+def test_a_revoked_host_is_not_the_cause_of_isolation() -> None:
+    reported = healthy()
+    alone(reported)
+    reported["Router"]["Connections"] = [{**failure("10.0.0.9:40000", Reason.REVOKED.sentence), "Outbound": False}]
+    assert found(reported) == ["broken mesh: this host cannot reach any peer; check that the other routers are running "
+                               "and that TCP 6783 is open"]

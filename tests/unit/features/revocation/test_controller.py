@@ -131,7 +131,8 @@ async def test_after_a_restart_with_the_old_password_only_the_new_password_admit
         for host in (new_identity, invited, revoked):
             host.dial(restarted)
         await new_identity.refused(Reason.PASSWORD_REPLACED)
-        await revoked.refused(Reason.REVOKED)
+        await revoked.refused(Reason.REVOKED_HERE)
+        await until(lambda: restarted.mesh.handshake_failures["revoked"])
         await until(lambda: restarted.known() == "az" and invited.removals)
         assert (restarted.tunnel_psks, restarted.removals) == ((stretch(a.password),), 0)
 

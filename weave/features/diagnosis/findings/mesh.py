@@ -39,6 +39,7 @@ _ADVICE = {
 }
 CLONED, SAME_IDENTITY = "another machine runs with the key of this peer", "two machines have the same identity"
 """Fragments of the errors that a router reports after its state was copied to another machine."""
+REVOKED = "the other end was revoked"
 LOSS_FIX = "check the NICs, switch ports and load between the hosts"
 _FAILING = frozenset({"failed", "retrying"})
 TAKEN_OVER = 100
@@ -90,9 +91,9 @@ def _router(report: Report) -> Iterator[FindingReport]:
 # -- peers and links --------------------------------------------------------------------------------------------------
 
 def is_isolated(report: Report) -> bool:
-    """Return whether this host has peers but can reach none of them."""
+    """Return whether this host has peers but can reach none of them. A refused client or revoked host is no peer."""
     others = [peer for peer in known_peers(report) if peer["Name"] != report["Router"]["Name"]]
-    expected = others or _failing(report)
+    expected = others or [item for item in _failing(report) if item["Outbound"] and REVOKED not in item["Info"]]
     return bool(expected) and not any(peer["Reachable"] for peer in others)
 
 
@@ -127,8 +128,8 @@ def _peers(report: Report) -> Iterator[FindingReport]:
     router, failing = report["Router"], _failing(report)
     port = router["Port"]
     if is_isolated(report):
-        why = _reason(failing[0], port) if failing else ("", "check that the other routers are running and that TCP "
-                                                         f"{port} is open", "")
+        why = next((_reason(item, port) for item in failing if REVOKED not in item["Info"]),
+                   ("", f"check that the other routers are running and that TCP {port} is open", ""))
         yield _found(BROKEN, "mesh", ": ".join(filter(None, ("this host cannot reach any peer", why[0]))),
                      *why[1:], other=next(iter(unreachable_hosts(report)), ""))
         return
@@ -160,11 +161,9 @@ def _same_names(report: Report) -> Iterator[FindingReport]:
 
 def _failing(report: Report) -> list[ConnectionReport]:
     """Return the failing mesh connections, except those to hosts that already have a working connection."""
-    reachable = {peer["Name"] for peer in report["Router"]["Peers"] if peer["Reachable"]}
     connected = {host_of(item["Address"]) for item in report["Router"]["Connections"] if item["State"] == "established"}
-    connected |= {host_of(link["Address"]) for link in report["Links"] if link["Peer"] in reachable}
-    known = {peer["Name"] for peer in known_peers(report)}
-    connected |= {host_of(link["Address"]) for link in report["Links"] if link["Peer"] not in known}
+    down = {peer["Name"] for peer in known_peers(report) if not peer["Reachable"]}
+    connected |= {host_of(link["Address"]) for link in report["Links"] if link["Peer"] not in down}
     connected.discard(None)
     peers = {peer["Name"] for peer in report["Router"]["Peers"]}
     return [item for item in report["Router"]["Connections"]
