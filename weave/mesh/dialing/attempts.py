@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
     from weave.names import PeerName
 
-LONGEST_REASON = 200
-"""The maximum length of a dial failure reason, which may come from the remote peer and is shown on one line."""
+LONGEST_REASON = 400
+"""The maximum length of a dial failure reason, which may come from the remote peer. Every handshake refusal fits."""
 UNREACHABLE_AFTER = 2
 """A neighbour is replaced by another peer after this many failed rounds through all of its addresses."""
 NO_ADDRESS_TIMEOUT_S = 10.0

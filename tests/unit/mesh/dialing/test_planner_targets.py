@@ -13,6 +13,7 @@ from weave.mesh.dialing import planner as planner_module
 from weave.mesh.dialing.attempts import YIELD_S
 from weave.mesh.dialing.backoff import LONGEST_RETRY_S
 from weave.mesh.dialing.planner import DIAL_LIMIT_S, Planner, PlannerConfig, PlanStep
+from weave.mesh.handshake.reasons import MAX_DETAIL_CHARACTERS, HandshakeRefused, Reason
 
 HOST = "10.0.0.2"
 KEY = "10.0.0.2:6783"
@@ -237,7 +238,16 @@ def test_reason_is_kept_short() -> None:
     one = with_target()
     one.plan(0.0)
     one.failed(KEY, "x" * 10_000, True, 0.0)
-    assert len(one.targets()[0].info) <= 200
+    assert len(one.targets()[0].info) <= 400
+
+
+def test_no_handshake_refusal_is_truncated() -> None:
+    longest = max(Reason, key=lambda reason: len(reason.sentence))
+    text = str(HandshakeRefused(longest, f"reported by the other end: {'x' * MAX_DETAIL_CHARACTERS}"))
+    one = with_target()
+    one.plan(0.0)
+    one.failed(KEY, text, True, 0.0)
+    assert one.targets()[0].info == text
 
 
 @pytest.mark.slow
