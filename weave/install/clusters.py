@@ -15,7 +15,7 @@ from weave.install import joining
 from weave.install.layout import password_text
 from weave.mesh.handshake.hello import Hello
 from weave.mesh.handshake.reasons import Reason
-from weave.mesh.invitations import JoinSettings
+from weave.mesh.invitations import JOINING_PEER, JoinSettings
 from weave.system.text_files import replace_file
 
 __all__ = ["JoinRequest", "JoinSettings", "cluster_options", "join_request", "option_warnings", "redeem",
@@ -36,6 +36,8 @@ class JoinRequest:
     version: int = 0
     """The version of the cluster's registry entry, if the cluster has been in a network before."""
     has_password: bool = False
+    peer: str = ""
+    """The peer name of the local router; empty if the router is not running."""
 
 
 def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, report: Report | None) -> JoinRequest:
@@ -61,7 +63,8 @@ def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, rep
                          "`weave reset` on all its hosts, which detaches their containers")
     cluster = Cluster(check_cluster_name(name), used)
     return JoinRequest(cluster, parse_cluster_peers(",".join(hosts), cluster, DEFAULT_CONTROL_PORT),
-                       0 if local is None else local["Version"], report is not None and report["Router"]["Encryption"])
+                       0 if local is None else local["Version"], report is not None and report["Router"]["Encryption"],
+                       "" if report is None else report["Router"]["Name"])
 
 
 def redeem(request: JoinRequest, token: str) -> JoinSettings:
@@ -69,8 +72,8 @@ def redeem(request: JoinRequest, token: str) -> JoinSettings:
 
     If either host refuses the handshake, the token stays valid.
     """
-    network = joining.fetch_settings(
-        request.hosts[0], token, {CLUSTER: str(request.cluster), JOIN_VERSION: request.version}, _require_cluster)
+    network = joining.fetch_settings(request.hosts[0], token, {
+        CLUSTER: str(request.cluster), JOIN_VERSION: request.version, JOINING_PEER: request.peer}, _require_cluster)
     if request.has_password and not network.password:
         raise LocalError(f"the network of {request.hosts[0]} has no password, so joining would turn off this cluster's "
                          f"encryption; set a password there, run `weave cluster leave {request.cluster.name}` there, "

@@ -21,12 +21,12 @@ from weave.mesh.handshake.hello import MAX_NICKNAME_CHARACTERS
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.handshake.reasons import Reason
 from weave.mesh.identity import SEED_BYTES, Identity
-from weave.mesh.invitations import MAX_SETTINGS_BYTES, JoinSettings, find_token, token_psk
+from weave.mesh.invitations import JOINING_PEER, MAX_SETTINGS_BYTES, JoinSettings, find_token, token_psk
 from weave.mesh.link import LinkClosed, run_handshake
 from weave.mesh.sockets import connect
 from weave.wire import Plain
 
-__all__ = ["check_host", "fetch_settings", "find_token"]
+__all__ = ["JOINING_PEER", "check_host", "fetch_settings", "find_token"]
 
 RESPONSE_TIMEOUT_S = 10.0
 _UNKNOWN_TOKEN = frozenset({Reason.WRONG_PASSWORD, Reason.PASSWORD_MISSING_HERE, Reason.PASSWORD_MISSING_THERE})

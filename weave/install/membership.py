@@ -21,6 +21,8 @@ class Membership:
 
     peers: frozenset[str]
     """The peer names of the network's known hosts."""
+    me: str = ""
+    """The peer name of the local router; empty if the router is not running."""
 
     def require_peer(self, peer: str, host: str) -> None:
         """Raise `LocalError` unless `peer`, the router at the address `host`, belongs to this host's network."""
@@ -44,7 +46,7 @@ def find_membership(router: Client | None, database: Path) -> Membership | None:
     owners = {owner["Peer"] for ring in (report["IPAM"], report["IPAM6"]) if ring for owner in ring["Owners"]}
     peers = {peer["Name"] for peer in report["Router"]["Peers"]}
     if len(peers) > 1:
-        return Membership(frozenset(peers | owners))
+        return Membership(frozenset(peers | owners), report["Router"]["Name"])
     if owners:
         raise LocalError("cannot join: this host has already allocated addresses on its own, which may conflict with "
                          f"those of other hosts; {_FIX}")

@@ -32,6 +32,9 @@ MAX_FAILED_ATTEMPTS = 1000
 MAX_SETTINGS_BYTES = 8192
 MAX_JOIN_PEERS = 8
 """The maximum number of peers that a new host receives; it discovers the others through them."""
+JOINING_PEER = "joining_peer"
+"""The hello key for the peer name of the joining host's running router. The join handshake itself uses a temporary
+identity. The name is not authenticated; it lets the inviting router refuse a revoked host before the token is used."""
 _CONTEXT = b"weave invitation 1\0"
 _TOKEN = re.compile(r"(?<![a-z0-9])[a-z2-7]{32}(?![a-z0-9])", re.IGNORECASE)
 _PEER = re.compile(r"[0-9A-Za-z.:_\[\]-]{1,260}")

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from tests.unit.api.fake import FakeControl
+from tests.unit.api.fake import ME, FakeControl
 from tests.unit.cli.conftest import Run
 from weave.cli.app import weave
 from weave.config.settings import parse_settings
@@ -45,7 +45,7 @@ def test_join_keeps_the_range_and_still_accepts_the_previous_password(
         file.write("WEAVE_OPTIONS=--password-file=/etc/weave/password --ipalloc-range 10.32.0.0/12 --no-flows\n")
     done = join("--name=east", "--root", tmp_path)
     assert done.exit_code == 0, done.output
-    assert hellos == [{"cluster": "east 10.32.0.0/12", "cluster_version": 0}]
+    assert hellos == [{"cluster": "east 10.32.0.0/12", "cluster_version": 0, "joining_peer": ME}]
     assert "the other cluster uses --dns-domain west.example." in done.stderr
     settings = parse_settings([word.replace("/etc/weave", str(etc)) for word in files.router_words(tmp_path)], {})
     assert (str(settings.cluster), settings.cluster_peer, settings.peers, settings.no_flows) == (

@@ -94,7 +94,8 @@ def _join(host: str, peers: Sequence[str], root: Path) -> None:
     if root == Path("/"):
         files.check_host(package)
     membership = find_membership(Client() if root == Path("/") else None, files.database(root))
-    network = joining.fetch_settings(host, read_token(host))
+    network = joining.fetch_settings(host, read_token(host),
+                                     {joining.JOINING_PEER: "" if membership is None else membership.me})
     if membership is not None:
         membership.require_peer(network.inviter, host)
     click.echo("\n".join(files.install(package, root, [*all_peers, *network.peers], network,

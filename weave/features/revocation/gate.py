@@ -20,6 +20,7 @@ from weave.logs import fields
 from weave.mesh.gate import Gate
 from weave.mesh.handshake.exchange import Established, HandshakeRefused, Hello
 from weave.mesh.handshake.reasons import Reason
+from weave.mesh.invitations import JOINING_PEER
 from weave.mesh.link import Link
 from weave.mesh.messages import Delta, Message, Unicast
 from weave.mesh.service import MeshService
@@ -83,8 +84,10 @@ class RevocationGate(Gate):
         """Return the reason to refuse a peer's connection, or None.
 
         A peer is refused if it is revoked, or if it uses a retired key and the revocation record does not list it as a
-        member.
+        member. A join request is refused if the router of the joining host is revoked.
         """
+        if isinstance(joining := remote.features.get(JOINING_PEER), str) and joining in self.keyring.revoked:
+            return Reason.REVOKED
         return self.keyring.refusal(remote.identity.name, remote.identity.encode(), psk)
 
     def opened(self, link: Link, established: Established, /) -> None:

@@ -42,7 +42,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
     """Have a router that knows one token; return who was asked, with which."""
     asked: list[tuple[str, str]] = []
 
-    def ask(host: str, token: str) -> JoinSettings:
+    def ask(host: str, token: str, _features: object) -> JoinSettings:
         asked.append((host, token))
         if token != TOKEN:
             raise LocalError("unknown token")
@@ -136,6 +136,7 @@ def test_without_a_router_a_named_peer_waits_for_the_next_start(
 def test_a_member_of_another_network_does_not_join(router: FakeControl) -> None:
     membership = find_membership(Client(), Path("/nonexistent"))
     assert membership is not None
+    assert membership.me == router.the_report["Router"]["Name"]
     membership.require_peer(router.the_report["Router"]["Peers"][1]["Name"], "h2")
     with pytest.raises(LocalError, match=r"belongs to another network than h9.*weave reset"):
         membership.require_peer(INVITER, "h9")

@@ -14,11 +14,14 @@ from tests.unit.mesh.loopback import address_of, connected_to, make_service, unt
 from weave.api.errors import Conflict, NotFound
 from weave.controllers.disk import Disk
 from weave.controllers.part import Parts
+from weave.errors import LocalError
 from weave.features.revocation import controller
 from weave.features.revocation.controller import PENDING_KEY, RECORD_KEY, TABLE, Revocations, Tunnels
+from weave.install.joining import _fetch
 from weave.mesh.handshake.reasons import Reason
 from weave.mesh.identity import Identity
 from weave.mesh.inter_cluster import InterClusterService
+from weave.mesh.invitations import JOINING_PEER, JoinSettings
 
 OLD = "old"
 
@@ -135,6 +138,17 @@ async def test_after_a_restart_with_the_old_password_only_the_new_password_admit
         await until(lambda: restarted.mesh.handshake_failures["revoked"])
         await until(lambda: restarted.known() == "az" and invited.removals)
         assert (restarted.tunnel_psks, restarted.removals) == ((stretch(a.password),), 0)
+
+
+async def test_a_revoked_host_cannot_redeem_a_token_until_it_has_a_new_identity() -> None:
+    a, x = map(Host, "ax")
+    a.mesh.join_settings, token = lambda: JoinSettings(a.password, (), {}).encode(), "t" * 32
+    async with network((x, a)):
+        await a.revocations.revoke({x.name})
+        a.mesh.invitations.open(token, trio.current_time())
+        with pytest.raises(LocalError, match="this host was revoked; to use it again, run `weave reset --force`"):
+            await _fetch(address_of(a.mesh), token, {JOINING_PEER: x.name})
+        assert (await _fetch(address_of(a.mesh), token, {JOINING_PEER: Host("x").name})).password == a.password
 
 
 @pytest.mark.parametrize("dials", ["updated", "interrupted"])
