@@ -102,6 +102,8 @@ class RouterReport(TypedDict):
     MetricsAddress: str
     """Where status, metrics and the web page are served; empty if they are off."""
     Connections: list[ConnectionReport]
+    ClusterConnections: NotRequired[list[ConnectionReport]]
+    """The connections to other clusters, and the `--cluster-peer` addresses that are not connected."""
     Peers: list[PeerReport]
     UnicastRoutes: list[UnicastRouteReport]
     BroadcastRoutes: list[BroadcastRouteReport]

@@ -24,6 +24,7 @@ from weave.api.report import (
     RouterReport,
 )
 from weave.api.text.hosts import is_encrypted
+from weave.clusters import CLUSTER
 from weave.config.settings import Settings
 from weave.controllers.links.link_manager import LinkManager
 from weave.controllers.links.underlay import LinkDecision
@@ -53,6 +54,7 @@ def router_report(settings: Settings, mesh: MeshService, link_manager: LinkManag
         "TerminationCount": mesh.terminations, "ConnLimit": settings.conn_limit,
         "MetricsAddress": "" if settings.metrics_addr is None else join_host_port(*settings.metrics_addr),
         "Connections": _connections(settings, mesh, link_manager, mtu, now),
+        "ClusterConnections": cluster_connections(settings, mesh, link_manager.shown_links(), mtu, now),
         "Peers": _peers(mesh),
         "UnicastRoutes": [{"Dest": route.destination, "Via": route.via} for route in core.unicast_routes()],
         "BroadcastRoutes": [{"Source": route.source, "Via": list(route.via)} for route in core.broadcast_routes()],
@@ -77,6 +79,21 @@ def _connections(settings: Settings, mesh: MeshService, link_manager: LinkManage
             rows.append({"Address": refusal.address, "Outbound": False, "State": "failed", "Info": refusal.reason,
                          "Name": None, "NickName": None, "Attrs": {}})
     return rows
+
+
+def cluster_connections(settings: Settings, mesh: MeshService, links: Iterable[LinkDecision], mtu: int,
+                        now: float) -> list[ConnectionReport]:
+    """Return the rows for open connections to other clusters, and for unconnected `--cluster-peer` addresses."""
+    if mesh.inter_cluster is None:
+        return []
+    core, by_peer = mesh.inter_cluster.core, {link.peer: link for link in links}
+    rows: list[ConnectionReport] = []
+    for view in core.connections():
+        if (cluster := view.features.get(CLUSTER)) != mesh.hello_features.get(CLUSTER):
+            row = _live(settings, view, by_peer.get(view.peer), mtu)
+            rows.append({**row, "Attrs": {**row["Attrs"], "cluster": str(cluster).partition(" ")[0]}})
+    return rows + [_waiting(target, now) for target in core.targets()
+                   if target.state != "connected" and target.address in settings.cluster_peer]
 
 
 def _live(settings: Settings, view: ConnectionView, link: LinkDecision | None, mtu: int) -> ConnectionReport:

@@ -128,8 +128,13 @@ def _targets(report: Report) -> Iterable[str]:
     return sorted(report["Router"]["Targets"], key=_natural)
 
 
+def all_connections(report: Report) -> list[ConnectionReport]:
+    """Return the control connections within the local cluster, followed by the connections to other clusters."""
+    return [*report["Router"]["Connections"], *report["Router"].get("ClusterConnections", ())]
+
+
 def _connections(report: Report) -> Iterable[str]:
-    connections = sorted(report["Router"]["Connections"], key=_connection_order)
+    connections = sorted(all_connections(report), key=_connection_order)
     width = _width((connection["Address"] for connection in connections), ADDRESS_WIDTH)
     for connection in connections:
         direction = "->" if connection["Outbound"] else "<-"
@@ -307,7 +312,7 @@ def _services(report: Report) -> list[str]:
 
 PARTS = {
     "targets": Part(_targets, lambda report: report["Router"]["Targets"], "targets"),
-    "connections": Part(_connections, lambda report: report["Router"]["Connections"], "connections"),
+    "connections": Part(_connections, all_connections, "connections"),
     "peers": Part(_peers, lambda report: report["Router"]["Peers"], "peers"),
     "dns": Part(_dns_lines, lambda report: report["DNS"], "a name service (--no-dns)"),
     "ipam": Part(_ipam_lines, lambda report: report["IPAM"], "address allocation (--ipalloc-range none)"),

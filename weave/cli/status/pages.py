@@ -12,7 +12,7 @@ from weave.api.clusters import summarise_clusters
 from weave.api.report import MODE_NONE, ConnectionReport, LinkReport, Report
 from weave.api.text.hosts import EXPOSE, HostRow, host_rows, is_encrypted, quality
 from weave.api.text.ids import short_id
-from weave.api.text.status import flow_cache_state, routes_lines
+from weave.api.text.status import all_connections, flow_cache_state, routes_lines
 from weave.cli.service_tables import service_tables
 from weave.cli.tables import Cell, Screen, Value
 from weave.features.diagnosis.findings.mesh import mesh_findings
@@ -149,15 +149,16 @@ def _targets(report: Report, screen: Screen) -> Iterable[str]:
 
 
 def _connections(report: Report, screen: Screen) -> Iterable[str]:
-    rows = sorted(report["Router"]["Connections"], key=lambda item: (item["NickName"] is None, item["NickName"] or "",
-                                                                     item["Address"]))
+    rows = sorted(all_connections(report), key=lambda item: (item["NickName"] is None, item["NickName"] or "",
+                                                             item["Address"]))
     yield from screen.table(("HOST", "ADDRESS", "STATE", "BY", "PATH", "RTT"), [_connection(row) for row in rows])
     yield from _notes(((row["NickName"] or row["Address"], row["Info"]) for row in rows), screen)
 
 
 def _connection(row: ConnectionReport) -> Sequence[Value]:
-    rtt = row["Attrs"].get("rtt_ms")
-    return (row["NickName"] or "?", row["Address"], Cell(row["State"], _STATES.get(row["State"], "bad")),
+    rtt, cluster = row["Attrs"].get("rtt_ms"), row["Attrs"].get("cluster")
+    host = (row["NickName"] or "?") + ("" if cluster is None else f" ({cluster})")
+    return (host, row["Address"], Cell(row["State"], _STATES.get(row["State"], "bad")),
             "this host" if row["Outbound"] else "that host", str(row["Attrs"].get("mode", "")),
             "" if rtt is None else f"{rtt} ms")
 

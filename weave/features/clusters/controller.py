@@ -283,7 +283,7 @@ class Clusters:
     def _health(self) -> ClusterHealth:
         core = self._inter.core
         return ClusterHealth(self.state, core.nicknames(), core.reachable(), self._host.dead_links(),
-                             self._route_conflicts)
+                             self._route_conflicts, tuple(self._failed_peers()))
 
     def _explain(self, client: EndpointReport | None, destination: IPAddress) -> Iterator[StepReport]:
         if client is not None:
@@ -317,6 +317,10 @@ class Clusters:
                    f"cluster leave {cluster.name}`")
         yield from self._route_conflicts.values()
         yield from (text for text, since in self._problems.items() if trio.current_time() >= since + WARNING_DELAY_S)
+        if (failed := list(self._failed_peers())) and not self._health().is_connected:
+            yield from failed
+
+    def _failed_peers(self) -> Iterator[str]:
         for target in self._inter.core.targets():
             is_failing = target.state in ("failed", "retrying") and Reason.SELF_CONNECTION.sentence not in target.info
             if target.user and target.address in self._cluster_peers and is_failing:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.api.check import THIS_HOST, FindingReport, finding, read_finding
-from weave.api.clusters import CONNECTED, UNREACHABLE, summarise_clusters
+from weave.api.clusters import CONNECTED, LOCAL, UNREACHABLE, summarise_clusters
 from weave.api.flows import first_names
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.features.clusters.state import ClusterState
@@ -21,8 +21,8 @@ MAX_HOSTS_SHOWN = 3
 
 def unreachable_text(name: str) -> str:
     """Return the cause and the fix for a cluster without a reachable host."""
-    return (f"no host of the cluster {name} is reachable; check its routers and their --cluster-peer, or remove the "
-            f"cluster with `weave cluster leave {name}`")
+    return (f"no host of the cluster {name} is reachable; check `weave status connections` in both clusters. Only if "
+            f"{name} no longer exists, remove it with `weave cluster leave {name}`")
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +36,17 @@ class ClusterHealth:
     """The peers to which container traffic does not pass."""
     unrouted: Mapping[IPNetwork, str]
     """The ranges to which this host has no route, each with the cause and the fix."""
+    failed_peers: Sequence[str] = ()
+    """For each `--cluster-peer` address that this host cannot connect to, the cause and the fix."""
+
+    @property
+    def is_connected(self) -> bool:
+        """Return whether this host has joined other clusters, and reaches a host of each."""
+        states = {row["State"] for row in self.state.reports(self.reachable)}
+        return CONNECTED in states and UNREACHABLE not in states
 
     def findings(self) -> Iterator[FindingReport]:
-        """Yield the faults of the joined clusters, and a note that lists the clusters."""
+        """Yield the faults of the joined clusters, and a note that lists the working clusters."""
         rows, peers = self.state.reports(self.reachable), self.state.joined_peers()
         for row in rows:
             if row["State"] == UNREACHABLE:  # equal to the router's delayed warning, so that `weave check` shows one
@@ -46,9 +54,11 @@ class ClusterHealth:
             elif row["State"] == CONNECTED:
                 hosts = [peer for peer, cluster in peers.items() if cluster.name == row["Name"]]
                 yield from self._host_findings(row["Name"], hosts)
-        if len(rows) > 1:
-            yield finding("note", SUBJECT, "", summarise_clusters(rows), "to check another cluster, run `weave check` "
-                          "on one of its hosts")
+        if self.is_connected:  # otherwise the router reports these failures as errors
+            yield from (read_finding(WARNING, SUBJECT, THIS_HOST, text) for text in self.failed_peers)
+        if len(working := [row for row in rows if row["State"] in (LOCAL, CONNECTED)]) > 1:
+            yield finding("note", SUBJECT, "", summarise_clusters(working), "to check another cluster, run `weave "
+                          "check` on one of its hosts")
 
     def explain(self, destination: IPAddress, owner: PeerName | None) -> Iterator[StepReport]:
         """Yield why an address of another cluster does not answer. `owner` is the host that announces the address."""

@@ -6,6 +6,7 @@ import pytest
 
 from tests.unit.api.fake import report
 from weave.api.report import Report
+from weave.api.text.status import render_part
 from weave.cli.status.pages import PAGES, render_page
 from weave.cli.tables import Cell, Screen
 from weave.net.crypt.capability import _outcome
@@ -111,3 +112,11 @@ def test_the_overview_explains_missing_kernel_modules_in_one_line() -> None:
     assert [line for line in lines if "module" in line or "kernel" in line] == [
         "Faster encryption needs a kernel module that this host lacks: wireguard or esp4"]
     assert "cannot be loaded" in " ".join(render_page(state, "links", PLAIN).split())
+
+
+def test_connections_to_other_clusters_are_listed_with_their_cluster() -> None:
+    state = mesh()
+    state["Router"]["ClusterConnections"] = [{**state["Router"]["Connections"][0], "NickName": "e1",
+                                              "Attrs": {"cluster": "east"}}]
+    assert "e1 (east)" in render_page(state, "connections", PLAIN)
+    assert "(e1) cluster=east" in render_part(state, "connections")

@@ -4,6 +4,7 @@ import random
 import socket
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from ipaddress import ip_address, ip_interface, ip_network
 
 import pytest
@@ -15,6 +16,7 @@ from tests.unit.mesh.loopback import address_of, connected_to, make_service, run
 from weave.addresses import IPNetwork
 from weave.api.errors import Conflict, NotFound
 from weave.clusters import CLUSTER, JOIN_VERSION
+from weave.config.settings import parse_settings
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import encode_endpoint
 from weave.controllers.disk import Persister
@@ -35,6 +37,7 @@ from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_C
 from weave.mesh.invitations import JoinSettings, make_token
 from weave.mesh.peers import MeshConfig
 from weave.net import Endpoint, ForeignRoute
+from weave.router.report import cluster_connections
 
 pytestmark = pytest.mark.slow
 WEST, EAST = "west 10.32.0.0/13", "east 10.40.0.0/13"
@@ -167,6 +170,27 @@ async def test_weave_check_resolves_qualified_names_and_reports_an_unreachable_c
         for name in ("db.north", "bad name..east"):
             with pytest.raises(NotFound):
                 destinations(name)
+
+
+async def test_a_failed_cluster_peer_is_listed_and_is_an_error_only_if_a_cluster_is_unreachable() -> None:
+    w1, down = Host("w1", WEST), Host("w2", WEST)
+    e1, e2 = Host("e1", EAST, w1, down), Host("e2", EAST)
+    settings = replace(parse_settings([], {}), cluster_peer=(address_of(w1.mesh), address_of(down.mesh)))
+
+    def findings() -> list[str]:
+        return [item["State"] for item in e1.clusters.part.findings() if "--cluster-peer" in item["Cause"]]
+
+    async with started(e1, e2):
+        e1.mesh.connect([address_of(e2.mesh)])
+        await until(lambda: e1.warnings().count("cannot connect to --cluster-peer") == 2)
+        assert findings() == []
+        async with started(w1):
+            await until(lambda: e1.states().get("west") == "connected" and len(e1.inter.core.connections()) == 2
+                        and len(findings()) == 1)
+            assert (e1.warnings(), findings()) == ("", ["doubt"])
+            assert [(row["NickName"], row["Attrs"].get("cluster"), "refused" in row["Info"])
+                    for row in cluster_connections(settings, e1.mesh, (), 1400, trio.current_time())] == [
+                ("w1", "west", False), (None, None, True)]
 
 
 async def test_an_overlapping_cluster_is_refused_and_reports_a_free_range() -> None:

@@ -29,9 +29,9 @@ def faults(health: ClusterHealth) -> list[tuple[str, str]]:
     return [(item["State"], item["Cause"]) for item in health.findings() if item["State"] != "note"]
 
 
-def test_a_note_lists_the_clusters() -> None:
+def test_a_note_lists_the_working_clusters() -> None:
     [note] = healthy().findings()
-    assert (note["State"], note["Cause"]) == ("note", "west (local), east (connected), twin (conflict)")
+    assert (note["State"], note["Cause"]) == ("note", "west (local), east (connected)")
 
 
 def test_a_cluster_that_has_joined_no_other_cluster_has_no_finding() -> None:
@@ -45,8 +45,12 @@ def test_faults_of_a_cluster_and_of_its_hosts() -> None:
 
 
 def test_the_finding_and_the_warning_about_an_unreachable_cluster_are_shown_once() -> None:
-    found, _note = replace(healthy(), reachable={W1}).findings()
+    [found] = replace(healthy(), reachable={W1}).findings()
     assert len(in_order([found, read_finding("broken", "router", found["Host"], unreachable_text("east"))])) == 1
+
+
+def test_the_command_for_an_unreachable_cluster_changes_nothing() -> None:
+    assert [item["Command"] for item in replace(healthy(), reachable={W1}).findings()] == ["weave status connections"]
 
 
 @pytest.mark.parametrize(("health", "address", "owner", "reason"), [
