@@ -90,8 +90,11 @@ def _check_destination(password_file: Path | None, root: Path, *, is_running: bo
     from weave.install import files
 
     if password_file is not None:
-        if os.path.lexists(password_file) or not os.access(password_file.absolute().parent, os.W_OK):
-            raise LocalError(f"cannot create {password_file}; specify a new file in a writable directory")
+        if os.path.lexists(password_file):
+            raise LocalError(f"cannot create {password_file}: the file exists; specify a new file")
+        if not os.access(password_file.absolute().parent, os.W_OK):
+            raise LocalError(f"cannot create {password_file}: its directory is missing or not writable; specify "
+                             "another directory")
     elif not files.can_change_service(root, is_running=is_running):
         raise LocalError("cannot change the options of this router: it does not use the options and password files of "
                          "`weave install`, or these files are not writable; run as root, or add --save-password FILE "

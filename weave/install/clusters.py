@@ -12,7 +12,6 @@ from weave.config.options import DEFAULT_CONTROL_PORT, DEFAULT_DNS_DOMAIN, DEFAU
 from weave.config.settings import parse_settings
 from weave.errors import EnvironmentFailure, LocalError
 from weave.install import joining
-from weave.install.layout import password_text
 from weave.mesh.handshake.hello import Hello
 from weave.mesh.handshake.reasons import Reason
 from weave.mesh.invitations import JOINING_PEER, JoinSettings
@@ -21,6 +20,7 @@ from weave.system.text_files import replace_file
 __all__ = ["JoinRequest", "JoinSettings", "cluster_options", "join_request", "option_warnings", "redeem",
            "save_password"]
 
+_PASSWORD_COMMENT = "# Made by `weave cluster join`. The first line is the password."  # noqa: S105 - no secret
 _SAME_IN_ALL_CLUSTERS = {"--dns-domain": (DEFAULT_DNS_DOMAIN, "names do not resolve between the clusters"),
                          "--vxlan-port": (str(DEFAULT_VXLAN_PORT), "traffic between the clusters uses the sleeve")}
 """For each option: its default, and the consequence of different values."""
@@ -106,6 +106,6 @@ def option_warnings(own: Mapping[str, str], network: JoinSettings) -> list[str]:
 def save_password(path: Path, password: str) -> None:
     """Write a password file that only its owner can read."""
     try:
-        replace_file(path, [password_text(password)], 0o600)
+        replace_file(path, [f"{password}\n{_PASSWORD_COMMENT}\n"], 0o600)
     except OSError as exc:
         raise EnvironmentFailure(f"cannot write the password to {path}: {exc.strerror}") from exc

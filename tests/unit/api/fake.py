@@ -225,6 +225,7 @@ class FakeNetworks:
 class FakeRevocations:
     passwords: tuple[str, ...] = ("staple",)
     confirms: bool = True
+    offline: tuple[str, ...] = ()
     calls: list[object] = field(default_factory=list)
 
     def resolve(self, word: str) -> str:
@@ -232,7 +233,8 @@ class FakeRevocations:
 
     def plan(self, peers: set[str], _keep: set[str] | None) -> RevocationReport:
         return {"Revoked": [{"Name": peer, "NickName": ""} for peer in peers],
-                "Remaining": [{"Name": ME, "NickName": "h1"}], "Offline": [], "Unconfirmed": []}
+                "Remaining": [{"Name": ME, "NickName": "h1"}], "Unconfirmed": [],
+                "Offline": [{"Name": peer, "NickName": ""} for peer in self.offline]}
 
     async def revoke(self, peers: set[str], keep: set[str] | None) -> RevocationReport:
         self.calls.append((peers, keep))

@@ -59,6 +59,7 @@ def test_join_prints_the_options_of_a_new_cluster(hellos: list[object], tmp_path
     settings = parse_settings(done.stdout.split(), {})
     assert (str(settings.cluster), settings.passwords) == ("east 10.40.0.0/13", ("shared secret",))
     assert (tmp_path / "secret").stat().st_mode & 0o777 == 0o600
+    assert "Made by `weave cluster join`" in (tmp_path / "secret").read_text()
 
 
 @pytest.mark.parametrize(("words", "message"), [
@@ -66,7 +67,8 @@ def test_join_prints_the_options_of_a_new_cluster(hellos: list[object], tmp_path
     (("--name=East",), "not a valid cluster name"),
     (("--name=east", "--ipalloc-range=10.40.0.0/13"), "this cluster uses the range 10.32.0.0/12"),
     (("--name=east",), "add --save-password FILE"),
-    (("--name=east", "--save-password", __file__), "specify a new file"),
+    (("--name=east", "--save-password", __file__), "the file exists; specify a new file"),
+    (("--name=east", "--save-password", "/nonexistent/secret"), "its directory is missing"),
     (("--name=east", TOKEN), "run `weave cluster invite` again"),
 ])
 def test_join_fails_before_it_uses_the_token(router: FakeControl, hellos: list[object], tmp_path: Path,

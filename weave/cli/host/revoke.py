@@ -54,8 +54,9 @@ def revoke(peers: Sequence[str], cluster: str | None, keep: Sequence[str], dry_r
                                  "the revocation gets the new password when it reconnects")
     if not dry_run and not as_json:
         click.echo("The password was replaced. `weave password` prints the new password; write it to your password "
-                   "files or to the Kubernetes Secret, for new and offline hosts. `weave rmpeer` reclaims the "
-                   "addresses of the revoked hosts.")
+                   "files or to the Kubernetes Secret, for new and offline hosts.")
+        if peers:
+            click.echo("To reclaim the addresses of a revoked host, run `weave rmpeer` in that host's cluster.")
 
 
 def _request(body: Mapping[str, list[str] | str | bool]) -> "RevocationReport":

@@ -147,6 +147,10 @@ class Clusters:
         """Return the known peers of a cluster, reachable or not, sorted."""
         return sorted(peer for peer, cluster in self.state.peers.items() if cluster.name == name)
 
+    def departed_hosts(self) -> set[PeerName]:
+        """Return the known peers of the other clusters that have left."""
+        return self.state.departed_peers()
+
     def members(self) -> dict[PeerName, Cluster]:
         """Map each known peer of the local and joined clusters to its cluster. Omit peers that announce no cluster."""
         own = self._host.mesh.core.nicknames()

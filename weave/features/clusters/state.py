@@ -64,6 +64,10 @@ class ClusterState:
         joined = set(self.joined)
         return {peer: cluster for peer, cluster in self.peers.items() if cluster in joined}
 
+    def departed_peers(self) -> set[PeerName]:
+        """Return the known peers of the other clusters that have left."""
+        return {peer for peer, cluster in self.peers.items() if cluster != self.local and self.has_left(cluster)}
+
     def named(self, name: str) -> Cluster | None:
         """Return the cluster with this name, if any. If several have the name, prefer one rejected for a conflict."""
         found = (cluster for cluster in (*self.conflicts, *self.registered(), self.local) if cluster.name == name)
@@ -102,8 +106,8 @@ class ClusterState:
         """
         others = self.registered()
         if remote in others:
-            return Reason.CLUSTER_CONFLICT, (f"cluster {remote.name} has joined already; add hosts with `weave "
-                                             f"invite`, or first run `weave cluster leave {remote.name}`")
+            return Reason.CLUSTER_CONFLICT, ("this cluster has joined already; add hosts with its own `weave invite`, "
+                                             f"or run `weave cluster leave {remote.name}` on the inviting host")
         return self._conflict(remote, others)
 
     def _conflict(self, cluster: Cluster, others: Iterable[Cluster]) -> Refusal | None:
@@ -118,8 +122,10 @@ class ClusterState:
             if owner is not None or not is_within(range_, network):
                 cause = f"is outside {network}" if owner is None else f"overlaps cluster {owner.name}"
                 free = free_range(range_, network, [taken for each in known for taken in each.ranges])
-                fix = "--network-range is full; enlarge it" if free is None else f"use --ipalloc-range {free}"
-                return Reason.CLUSTER_CONFLICT, f"{range_} {cause}; {fix}"
+                ranges = ",".join(str(free if each == range_ else each) for each in cluster.ranges)
+                fix = "--network-range is full; enlarge it" if free is None else f"use --ipalloc-range {ranges}"
+                subject = range_ if len(cluster.ranges) == 1 else f"the IPv{range_.version} range"  # fits a refusal
+                return Reason.CLUSTER_CONFLICT, f"{subject} {cause}; {fix}"
         if any(each.name == cluster.name for each in known):
             return Reason.CLUSTER_CONFLICT, f"another cluster is called {cluster.name}; choose another name"
         return None

@@ -29,6 +29,9 @@ class JoinedClusters(Protocol):
     def hosts(self, name: str) -> list[PeerName]:
         """Return the known peers of a cluster."""
 
+    def departed_hosts(self) -> set[PeerName]:
+        """Return the known peers of the other clusters that have left."""
+
     async def leave(self, name: str | None) -> list[str]:
         """Remove a cluster from the network."""
 
@@ -56,12 +59,14 @@ async def _revoke(controller: "Revocations | None", clusters: JoinedClusters | N
         peers.update(_cluster_hosts(clusters, cluster))
     elif not peers:
         raise LocalError("specify the peers or the cluster to revoke")
+    departed = set() if clusters is None else clusters.departed_hosts()  # before the revocation evicts them
     if call.flag("dry_run"):
         report = controller.plan(peers, keep)
     else:
         report = await controller.revoke(peers, keep)
         if clusters is not None and any(row["Name"] == cluster and row["State"] != LEFT for row in clusters.reports()):
             await clusters.leave(cluster)
+    report["Offline"] = [host for host in report["Offline"] if host["Name"] not in departed]
     return ApiReply(render_revocation(report), report)
 
 

@@ -1,9 +1,14 @@
 """`weave revoke`, `weave password` and `weave invitations`."""
 
 import json
+from types import SimpleNamespace
 
-from tests.unit.api.fake import ME, YOU, FakeControl
+import pytest
+
+from tests.unit.api.fake import ME, YOU, FakeControl, FakeRevocations
 from tests.unit.cli.conftest import Run
+from weave.cli.host import revoke
+from weave.features.revocation.routes import _revoke
 
 
 def test_revoke_changes_nothing_without_confirmation(router: FakeControl, run: Run) -> None:
@@ -37,3 +42,15 @@ def test_invitations_are_listed_and_revoked(router: FakeControl, run: Run) -> No
     assert (run("invitations", "rm", first).exit_code, listed()) == (0, others)
     assert (run("invitations", "rm", first).exit_code, run("invitations", "rm").exit_code) == (1, 2)
     assert (run("invitations", "rm", "--all").exit_code, listed()) == (0, [])
+
+
+def test_rmpeer_is_suggested_only_for_revoked_hosts(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(revoke, "_request", lambda _body: FakeRevocations().plan({YOU}, None))
+    assert ["rmpeer" in run("revoke", word, "--yes").stdout for word in ("h2", "--cluster=east")] == [True, False]
+
+
+async def test_hosts_of_a_cluster_that_has_left_are_not_listed_as_offline() -> None:
+    revocations = FakeRevocations(offline=("down", "departed"))
+    call = SimpleNamespace(texts={"peer": ["h2"], "keep": []}.get, text=lambda _name: None, flag=lambda _name: True)
+    reply = await _revoke(revocations, SimpleNamespace(departed_hosts=lambda: {"departed"}), call)  # type: ignore[arg-type]
+    assert ("down" in reply.text, "departed" in reply.text) == (True, False)

@@ -43,6 +43,23 @@ def test_the_suggested_range_fits_into_a_refusal() -> None:
     assert len(refusal[1]) <= MAX_DETAIL_CHARACTERS
 
 
+def test_the_suggestion_for_a_dual_stack_cluster_keeps_its_other_range() -> None:
+    state = ClusterState(decode_cluster(f"{WEST} fd00::/64"), [ip_network("10.32.0.0/11"), ip_network("fd00::/16")])
+    assert state.check_invited(decode_cluster(f"{EAST} fd00::/64")) == (Reason.CLUSTER_CONFLICT, (
+        "the IPv6 range overlaps cluster west; use --ipalloc-range 10.40.0.0/13,fd00:0:0:1::/64"))
+
+
+def test_the_refusal_of_a_second_join_names_the_host_for_the_fix_and_is_not_truncated() -> None:
+    longest = Cluster("a" * 32, EAST.ranges)
+    refusal = west(longest).check_invited(longest)
+    assert refusal is not None
+    assert refusal[1][:MAX_DETAIL_CHARACTERS].endswith("on the inviting host")
+
+
+def test_only_hosts_of_other_clusters_that_have_left_are_departed() -> None:
+    assert [state.departed_peers() for state in (west(EAST), west(left=(EAST, WEST)))] == [set(), {H2}]
+
+
 def test_only_named_peers_of_other_clusters_are_kept_out_of_the_own_mesh() -> None:
     state = west(EAST)
     assert state.check_member(None) is state.check_member(WEST) is None
