@@ -136,6 +136,8 @@ class Invitation:
     valid_s: int
     has_password: bool
     """Whether the mesh has a password. Without a password, any host may join without a token."""
+    id: str
+    """The ID that `weave invitations ls` shows."""
 
 
 class Allocator(Protocol):

@@ -37,7 +37,7 @@ def invite(as_json: bool) -> None:
         print_json(found)
     else:
         click.echo(f"On a host of the other cluster, run `weave cluster join {found['host']} --name NAME` and enter "
-                   f"this token within {found['valid_s'] // 60} minutes: {found['token']}")
+                   f"this token (ID {found['id']}) within {found['valid_s'] // 60} minutes: {found['token']}")
     if not found["has_password"]:
         click.echo("weave: this network has no password: any machine that can connect to a host can join", err=True)
 

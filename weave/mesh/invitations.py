@@ -59,8 +59,8 @@ def token_psk(token: str) -> bytes:
     return hashlib.sha256(_CONTEXT + token.encode()).digest()
 
 
-def _invitation_id(key: bytes) -> str:
-    """Return the ID of an invitation, which does not reveal the token."""
+def key_id(key: bytes) -> str:
+    """Return the ID of the invitation with this pre-shared key. The ID does not reveal the token."""
     return hashlib.sha256(key).hexdigest()[:ID_CHARACTERS]
 
 
@@ -94,11 +94,11 @@ class Invitations:
 
     def remaining_s(self, now: float) -> dict[str, float]:
         """Return the remaining lifetime of each open invitation by its ID, the oldest invitation first."""
-        return {_invitation_id(key): self._ends[key] - now for key in self.keys(now)}
+        return {key_id(key): self._ends[key] - now for key in self.keys(now)}
 
     def revoke(self, invitation_id: str, now: float) -> bool:
         """Revoke an invitation; return False if no open invitation has this ID."""
-        return any(self.redeem(key, now) for key in self.keys(now) if _invitation_id(key) == invitation_id)
+        return any(self.redeem(key, now) for key in self.keys(now) if key_id(key) == invitation_id)
 
     def revoke_all(self) -> None:
         """Revoke all open invitations."""

@@ -6,14 +6,15 @@ from weave.addresses import join_host_port
 from weave.api.control import Invitation
 from weave.config.options import DEFAULT_CONTROL_PORT, DEFAULT_DNS_DOMAIN, DEFAULT_VXLAN_PORT
 from weave.config.settings import Settings
-from weave.mesh.invitations import VALID_S, JoinSettings
+from weave.mesh.invitations import VALID_S, JoinSettings, key_id, token_psk
 from weave.mesh.views import PeerView
 
 
 def invitation(settings: Settings, peers: Iterable[PeerView], token: str) -> Invitation:
     """Return an invitation that contains the token and this host's address, for the new host to connect to."""
     own = next((_address(peer) for peer in peers if peer.is_self and peer.addresses), settings.nickname)
-    return Invitation(token=token, host=own, valid_s=round(VALID_S), has_password=bool(settings.passwords))
+    return Invitation(token=token, host=own, valid_s=round(VALID_S), has_password=bool(settings.passwords),
+                      id=key_id(token_psk(token)))
 
 
 def join_settings(settings: Settings, peers: Iterable[PeerView]) -> JoinSettings:

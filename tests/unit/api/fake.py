@@ -335,7 +335,8 @@ class FakeControl:
         self.the_report["Router"]["Targets"] = [target for target in known if target not in targets]
 
     def invite(self) -> Invitation:
-        return Invitation("a" * 32, "192.0.2.1", 600, has_password=self.the_report["Router"]["Encryption"])
+        return Invitation("a" * 32, "192.0.2.1", 600, has_password=self.the_report["Router"]["Encryption"],
+                          id="5f2c9a01")
 
     async def takeover(self, peer: str) -> int:
         if peer == "crash":

@@ -2,6 +2,7 @@
 
 import pytest
 
+from weave.config.settings import parse_settings
 from weave.errors import LocalError
 from weave.mesh.invitations import (
     MAX_FAILED_ATTEMPTS,
@@ -14,6 +15,7 @@ from weave.mesh.invitations import (
     make_token,
     token_psk,
 )
+from weave.router.invitation import invitation
 from weave.wire import WireError, pack
 
 TOKEN = make_token(bytes(range(TOKEN_BYTES)))
@@ -101,3 +103,7 @@ def test_nothing_gets_into_the_configuration_that_does_not_belong_there(changes:
 def test_what_a_later_version_adds_is_ignored():
     later = {**VALID, "colour": "red", "options": {"--wipe": "yes", "--vxlan-port": "7000"}}
     assert JoinSettings.decode(pack(later)).options == {"--vxlan-port": "7000"}
+
+
+def test_an_invitation_has_the_id_by_which_it_is_listed() -> None:
+    assert list(an_invitation().remaining_s(0)) == [invitation(parse_settings([], {}), (), TOKEN).id]

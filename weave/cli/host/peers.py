@@ -37,7 +37,8 @@ def invite(as_json: bool) -> None:
     if as_json:
         print_json(found)
     else:
-        click.echo(f"On the other host, run `weave install --join {found['host']}` and enter this token within "
+        id_ = f" (ID {found['id']})" if "id" in found else ""  # an older router sends no ID
+        click.echo(f"On the other host, run `weave install --join {found['host']}` and enter this token{id_} within "
                    f"{found['valid_s'] // 60} minutes: {found['token']}")
     if not found["has_password"]:
         click.echo("weave: this network has no password: any machine that can connect to a host can join",
