@@ -38,8 +38,7 @@ class Reason(Enum):
     REVOKED = 14, "the other end was revoked; stop its router, and remove its address from all peer lists", True
     PASSWORD_REPLACED = 15, ("`weave revoke` has replaced the password; run `weave password` on a remaining host, and "
                              "restart the refused router with that password"), True
-    REVOKED_HERE = 16, ("this host was revoked; to use it again, run `weave reset --force`, which detaches its "
-                        "containers, and join it as a new host"), True
+    REVOKED_HERE = 16, 'this host was revoked; to join it as a new host, follow "Revoke a host" in the guide', True
     OTHER_CLUSTER = 20, "the two ends are in different clusters; specify such a host with --cluster-peer", True
     NO_CLUSTER = 21, "the dialled router has no --cluster-name; upgrade that router and name its cluster", True
     CLUSTER_CONFLICT = 22, "the clusters cannot be joined", True

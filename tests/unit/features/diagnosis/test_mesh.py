@@ -205,7 +205,7 @@ def test_a_link_to_an_unreachable_host_is_not_reported_twice() -> None:
 def test_a_single_host_is_not_isolated_by_refusing_another_host(reason: Reason, outbound: bool, state: str) -> None:
     reported = healthy()
     router = reported["Router"]
-    router["Peers"] = [peer for peer in router["Peers"] if peer["Name"] != YOU]
+    reported["Links"], router["Peers"] = [], [peer for peer in router["Peers"] if peer["Name"] != YOU]
     router["Connections"] = [{**failure("10.0.0.9:6783", reason.sentence), "Outbound": outbound}]
     assert [item["State"] for item in mesh_findings(reported)] == [state]
 

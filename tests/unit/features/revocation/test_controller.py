@@ -146,7 +146,7 @@ async def test_a_revoked_host_cannot_redeem_a_token_until_it_has_a_new_identity(
     async with network((x, a)):
         await a.revocations.revoke({x.name})
         a.mesh.invitations.open(token, trio.current_time())
-        with pytest.raises(LocalError, match="this host was revoked; to use it again, run `weave reset --force`"):
+        with pytest.raises(LocalError, match="this host was revoked; to join it as a new host"):
             await _fetch(address_of(a.mesh), token, {JOINING_PEER: x.name})
         assert (await _fetch(address_of(a.mesh), token, {JOINING_PEER: Host("x").name})).password == a.password
 

@@ -93,7 +93,7 @@ def _router(report: Report) -> Iterator[FindingReport]:
 def is_isolated(report: Report) -> bool:
     """Return whether this host has peers but can reach none of them. A refused client or revoked host is no peer."""
     others = [peer for peer in known_peers(report) if peer["Name"] != report["Router"]["Name"]]
-    expected = others or [item for item in _failing(report) if item["Outbound"] and REVOKED not in item["Info"]]
+    expected = others or any(item["Outbound"] and REVOKED not in item["Info"] for item in _failing(report))
     return bool(expected) and not any(peer["Reachable"] for peer in others)
 
 
