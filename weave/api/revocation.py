@@ -37,7 +37,8 @@ def render_revocation(report: RevocationReport) -> str:
     effects = [*((host, "revoked") for host in report["Revoked"]),
                *((host, "has not confirmed" if host in report["Unconfirmed"] else "gets the new password")
                  for host in report["Remaining"]),
-               *((host, "offline: is refused until you give it the new password") for host in report["Offline"])]
+               *((host, "offline or behind a revoked host: is refused until you give it the new password")
+                 for host in report["Offline"])]
     rows = [("HOST", "PEER", "EFFECT"), *((host["NickName"] or "-", host["Name"], text) for host, text in effects)]
     return "\n".join([*aligned(rows), ""])
 

@@ -42,7 +42,8 @@ class Reason(Enum):
     OTHER_CLUSTER = 20, "the two ends are in different clusters; specify such a host with --cluster-peer", True
     NO_CLUSTER = 21, "the dialled router has no --cluster-name; upgrade that router and name its cluster", True
     CLUSTER_CONFLICT = 22, "the clusters cannot be joined", True
-    CLUSTER_LEFT = 23, "the cluster has left the network; to join again, run `weave cluster join`", True
+    CLUSTER_LEFT = 23, ("the cluster has left the network; remove its hosts from --cluster-peer in the other clusters, "
+                        "or join it again with a new token"), True
 
     def __init__(self, code: int, sentence: str, retry: bool) -> None:
         self.code = code

@@ -235,6 +235,16 @@ async def test_leaving_removes_routes_names_and_endpoints_until_a_new_invitation
         await until(lambda: w1.containers() == {"db"} and e1.containers() == {"web"})
 
 
+async def test_a_cluster_peer_whose_cluster_has_left_must_be_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(controller, "DISCONNECT_DELAY_S", 0.0)
+    w1 = Host("w1", WEST)
+    e1 = Host("e1", EAST, w1)
+    async with started(w1, e1):
+        await until(lambda: e1.states().get("west") == "connected")
+        await e1.clusters.leave("west")
+        await until(lambda: "remove its hosts from --cluster-peer" in e1.warnings())
+
+
 async def test_a_refused_join_keeps_the_token_and_an_accepted_join_reserves_the_range() -> None:
     w1 = Host("w1", WEST)
     async with started(w1):

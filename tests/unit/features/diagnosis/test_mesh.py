@@ -216,3 +216,9 @@ def test_a_revoked_host_is_not_the_cause_of_isolation() -> None:
     reported["Router"]["Connections"] = [{**failure("10.0.0.9:40000", Reason.REVOKED.sentence), "Outbound": False}]
     assert found(reported) == ["broken mesh: this host cannot reach any peer; check that the other routers are running "
                                "and that TCP 6783 is open"]
+
+
+def test_a_peer_list_may_include_the_local_host() -> None:
+    reported = healthy()
+    reported["Router"]["Connections"].append(failure("10.0.0.1", Reason.SELF_CONNECTION.sentence))
+    assert found(reported) == []

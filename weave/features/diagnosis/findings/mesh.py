@@ -39,7 +39,7 @@ _ADVICE = {
 }
 CLONED, SAME_IDENTITY = "another machine runs with the key of this peer", "two machines have the same identity"
 """Fragments of the errors that a router reports after its state was copied to another machine."""
-REVOKED = "the other end was revoked"
+REVOKED, SELF_CONNECTION = "the other end was revoked", "cannot connect to ourself"
 LOSS_FIX = "check the NICs, switch ports and load between the hosts"
 _FAILING = frozenset({"failed", "retrying"})
 TAKEN_OVER = 100
@@ -168,6 +168,7 @@ def _failing(report: Report) -> list[ConnectionReport]:
     peers = {peer["Name"] for peer in report["Router"]["Peers"]}
     return [item for item in report["Router"]["Connections"]
             if item["State"] in _FAILING and item["Info"] and host_of(item["Address"]) not in connected
+            and SELF_CONNECTION not in item["Info"]  # a peer list may include the local host
             and item["Attrs"].get("peer", next(iter(peers), "")) in peers]  # ignore removed peers
 
 
