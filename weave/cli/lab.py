@@ -177,11 +177,12 @@ def kill(host: str) -> None:
     _enter().kill(host)
 
 
-@lab.command()
+@lab.command(context_settings={"ignore_unknown_options": True})
 @_host_argument
-def start(host: str) -> None:
-    """Start the stopped router of HOST."""
-    _enter().start(host)
+@click.argument("options", nargs=-1, type=click.UNPROCESSED)
+def start(host: str, options: tuple[str, ...]) -> None:
+    """Start the stopped router of HOST. OPTIONS, if given, replace all options of the router."""
+    _enter().start(host, options=options or None)
 
 
 @lab.command()

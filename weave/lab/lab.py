@@ -329,7 +329,7 @@ class Lab:
         host = state.hosts[name]
         if host.router is not None and host.router.alive:
             raise LocalError(f"the router of {name} is already running (pid {host.router.pid})")
-        others = [str(underlay_address(other.number)) for key, other in sorted(state.hosts.items()) if key != name]
+        others = [str(underlay_address(other.number)) for other in state.peers_of(name)]
         options, secret = hide_password(host.options)
         words = [sys.executable, "-m", "weave.router", "--nickname", name, "--state-dir", str(self.state_dir(name)),
                  "--docker=off", "--socket", str(self.socket(name)), *options, *others]

@@ -10,7 +10,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
-from itertools import count
+from itertools import count, pairwise
 from pathlib import Path
 
 from weave.errors import EnvironmentFailure, LocalError
@@ -52,6 +52,12 @@ class HostState:
     policy_dir: str | None = None
     """The directory that the host's policy controller reads; None if the lab started no controller."""
 
+    @property
+    def cluster(self) -> str:
+        """Return the router's `--cluster-name`; empty if it has none."""
+        words = [word for option in self.options for word in option.split("=", 1)]
+        return dict(pairwise(words)).get("--cluster-name", "")
+
 
 @dataclass(slots=True)
 class LabState:
@@ -60,6 +66,12 @@ class LabState:
     name: str
     hosts: dict[str, HostState] = field(default_factory=dict)
     cuts: list[tuple[str, str]] = field(default_factory=list)
+
+    def peers_of(self, name: str) -> list[HostState]:
+        """Return the hosts in a router's peer list: all other hosts, except those with another `--cluster-name`."""
+        own = self.hosts[name].cluster
+        return [other for key, other in sorted(self.hosts.items())
+                if key != name and (not own or other.cluster in ("", own))]
 
 
 def start_time(pid: int) -> int | None:

@@ -3,11 +3,13 @@
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from weave.cli.app import weave
 from weave.errors import EnvironmentFailure, LocalError
 from weave.lab.lab import Lab
 from weave.lab.programs import DEMO_PROGRAMS, require_programs
-from weave.lab.state import HostState, LabProcess, locked
+from weave.lab.state import HostState, LabProcess, LabState, locked
 
 
 @pytest.fixture
@@ -74,3 +76,18 @@ def test_advice_names_the_lab_that_is_meant(lab: Lab) -> None:
         lab.kill("h1")
     with pytest.raises(LocalError, match="`weave lab --lab other ls`"):
         Lab("other").command("h1", ["true"])
+
+
+def test_hosts_of_different_clusters_are_not_peers() -> None:
+    options = (["--cluster-name", "west"], ["--cluster-name=west"], ["--mtu=1400", "--cluster-name=east"], [])
+    state = LabState("lab", {f"h{number}": HostState(number, words) for number, words in enumerate(options, 1)})
+    assert [[peer.number for peer in state.peers_of(name)] for name in state.hosts] == [[2, 4], [1, 4], [4], [1, 2, 3]]
+
+
+def test_start_replaces_the_options_only_if_any_are_given(monkeypatch: pytest.MonkeyPatch) -> None:
+    started: list[object] = []
+    monkeypatch.setattr("weave.lab.userns.is_privileged", lambda: True)
+    monkeypatch.setattr(Lab, "start", lambda _self, _host, options: started.append(options))
+    for words in ([], ["--mtu", "1400"]):
+        CliRunner().invoke(weave, ["lab", "start", "h1", *words], catch_exceptions=False)
+    assert started == [None, ("--mtu", "1400")]
