@@ -53,4 +53,4 @@ async def test_hosts_of_a_cluster_that_has_left_are_not_listed_as_offline() -> N
     revocations = FakeRevocations(offline=("down", "departed"))
     call = SimpleNamespace(texts={"peer": ["h2"], "keep": []}.get, text=lambda _name: None, flag=lambda _name: True)
     reply = await _revoke(revocations, SimpleNamespace(departed_hosts=lambda: {"departed"}), call)  # type: ignore[arg-type]
-    assert ("down  offline or behind a revoked host" in reply.text, "departed" in reply.text) == (True, False)
+    assert (reply.text.count("offline or behind a revoked host"), "departed" in reply.text) == (1, False)
