@@ -3,7 +3,9 @@
 from collections.abc import Mapping, Sequence
 from typing import TypedDict
 
+from weave.addresses import IPAddress, ip_network
 from weave.api.flows import aligned
+from weave.api.trace import WARNING, StepReport, step
 
 LOCAL, CONNECTED, UNREACHABLE, CONFLICT, LEFT = "local", "connected", "unreachable", "conflict", "left"
 """The states of a cluster."""
@@ -44,6 +46,25 @@ class JoinedEndpointReport(TypedDict):
     """The interface is a host's bridge."""
     kubernetes_labels: Mapping[str, Mapping[str, str]]
     """The labels of the interface's `pod` and of the pod's `namespace`. A key is missing if its labels are unknown."""
+
+
+def joined_clusters(clusters: Sequence[ClusterReport]) -> list[ClusterReport]:
+    """Return the other clusters that this host routes to, reachable or not."""
+    return [row for row in clusters if row["State"] in (CONNECTED, UNREACHABLE)]
+
+
+def joined_cluster_at(clusters: Sequence[ClusterReport], address: IPAddress) -> str:
+    """Return the name of the other cluster whose range contains an address; empty if there is none."""
+    return next((row["Name"] for row in joined_clusters(clusters)
+                 if any(address in ip_network(text) for text in row["Ranges"])), "")
+
+
+def joined_step(clusters: Sequence[ClusterReport], address: IPAddress) -> StepReport | None:
+    """Return the trace step for a destination in another cluster; None if the address is in no joined cluster."""
+    if not (name := joined_cluster_at(clusters, address)):
+        return None
+    return step("address", WARNING, f"{address} is in the cluster {name}, whose hosts and policies are not traced",
+                f"to see whether a policy denies the connection, run on a host of {name}", "weave flows --denied")
 
 
 def render_clusters(clusters: Sequence[ClusterReport]) -> str:

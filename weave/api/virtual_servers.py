@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, IPNetwork
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,8 +28,14 @@ class VirtualServer:
     """One client uses only some of the backends, as with session affinity."""
     is_restricted: bool = False
     """Only certain source ranges may connect."""
+    is_imported: bool = False
+    """The address is a ClusterSet IP. Other clusters' policies may deny any client, so it is probed only on request."""
 
     def target(self, protocol: str, port: int) -> int | None:
         """Return the backend port to which a port of this virtual server is DNATed; None if it is not forwarded."""
         is_in_range = any(protocol == name and port in ports for name, ports in self.ranges)
         return port if is_in_range else self.ports.get((protocol, port))
+
+    def backends_for(self, client: IPAddress, subnet: IPNetwork | None) -> list[IPAddress]:
+        """Return the backends that a client in `subnet` can probe directly. The client itself is omitted."""
+        return [item for item in self.backends if item != client and (self.is_imported or item in (subnet or ()))]

@@ -121,6 +121,10 @@ class Parts:
         """Return the service IPs and VIPs of all components."""
         return [item for part in self.parts for item in part.virtual_servers()]
 
+    def imported_at(self, address: IPAddress) -> VirtualServer | None:
+        """Return the imported service that has this ClusterSet IP, if any. The status report lists no such services."""
+        return next((item for item in self.virtual_servers() if item.is_imported and item.address == address), None)
+
     def explain(self, client: EndpointReport | None, destination: IPAddress) -> list[StepReport]:
         """Ask each component why a client cannot reach `destination`, and return all their explanations."""
         return [item for part in self.parts for item in part.explain(client, destination)]

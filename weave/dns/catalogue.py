@@ -103,6 +103,8 @@ class Catalogue:
         """Returns the name of an address's network. Call `networks_changed` when its results change."""
         self.joined = JoinedNames(self.domain)
         """The names of the joined clusters. Call `joined_changed` after a change."""
+        self.is_syncing: Callable[[], bool] = lambda: False
+        """Returns whether a restarted router is still waiting for the names of the joined clusters."""
         self._qualified_apex: Labels = (cluster_name.encode(), *self.apex)
         """The suffix of the local cluster's qualified names. Without a cluster name, no name has this suffix."""
         self._me = me
@@ -241,13 +243,18 @@ class Catalogue:
         if name[-1:] == LOCALHOST:
             return _localhost(qtype)
         found = self._in_kubernetes(name, qtype)
-        if found.outcome is not LookupOutcome.FOREIGN:
-            return found
-        if name[-len(self.apex) :] == self.apex:
-            return self._at(name, self.apex, qtype)
-        if name[-1:] == (b"arpa",):
+        if found.outcome is LookupOutcome.FOREIGN and name[-len(self.apex) :] == self.apex:
+            found = self._at(name, self.apex, qtype)
+        elif found.outcome is LookupOutcome.FOREIGN and name[-1:] == (b"arpa",):
             return self._reverse(name, qtype)
-        return FOREIGN
+        is_premature = self.is_syncing() and self._may_be_imported(name, found)
+        return LookupResult(LookupOutcome.SERVFAIL) if is_premature else found
+
+    def _may_be_imported(self, name: Labels, found: LookupResult) -> bool:
+        """Return whether a lookup found no record of any type, in a zone that has names of the joined clusters."""
+        if self.clusterset is not None and found.zone == self.clusterset.apex:
+            return found.outcome is LookupOutcome.NXDOMAIN
+        return found.zone == self.apex and not found.rdatas and not self._sets(name, self.apex)
 
     def _in_kubernetes(self, name: Labels, qtype: int) -> LookupResult:
         """Look up a name in the cluster domain, then in `clusterset.local`."""

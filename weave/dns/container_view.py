@@ -41,7 +41,7 @@ class ContainerView:
             return self._reverse(query, name)
         clusterset = self._catalogue.clusterset
         if clusterset is not None and COMMON in networks and name[-len(clusterset.apex):] == clusterset.apex:
-            return self._exported(query, clusterset.lookup(name, query.qtype))
+            return self._exported(query, self._catalogue.lookup(name, query.qtype))
         apex = self._catalogue.apex
         is_weave = name[-len(apex):] == apex
         found = self._catalogue.in_networks(name if is_weave else name + apex, networks, None if is_weave else networks)
@@ -62,18 +62,16 @@ class ContainerView:
         return self._encode(query, Reply(is_authoritative=True, answers=answers) if answers else self._nothing())
 
     def _of_domain(self, query: Query, name: Labels) -> bytes:
-        """Answer a query that matches no container: the zone's own records, NODATA or NXDOMAIN."""
+        """Answer a query that matches no container: the zone's own records, or a negative reply."""
         found = self._catalogue.lookup(name, query.qtype)
         if name in (self._catalogue.apex, self._catalogue.name_server) and found.outcome is LookupOutcome.RECORDS:
             return self._encode(query, self._records(found))
-        return self._encode(query, self._nothing(
-            rtypes.NXDOMAIN if found.outcome is LookupOutcome.NXDOMAIN else rtypes.NOERROR))
+        return self._encode(query, self._nothing(found.outcome))
 
     def _exported(self, query: Query, found: LookupResult) -> bytes:
         """Answer a query in `clusterset.local`, with the records rotated round-robin."""
         if found.outcome is not LookupOutcome.RECORDS:
-            rcode = rtypes.NXDOMAIN if found.outcome is LookupOutcome.NXDOMAIN else rtypes.NOERROR
-            return self._encode(query, self._nothing(rcode, found.zone))
+            return self._encode(query, self._nothing(found.outcome, found.zone))
         turn = next(self._turns) % len(found.rdatas)
         return self._encode(query, self._records(replace(found, rdatas=found.rdatas[turn:] + found.rdatas[:turn])))
 
@@ -86,7 +84,10 @@ class ContainerView:
         return Reply(is_authoritative=True, answers=[
             record(OWNER_IS_QUESTION, found.rtype, self._catalogue.ttl, rdata) for rdata in found.rdatas])
 
-    def _nothing(self, rcode: int = rtypes.NOERROR, zone: Labels = ()) -> Reply:
+    def _nothing(self, outcome: LookupOutcome = LookupOutcome.NODATA, zone: Labels = ()) -> Reply:
+        if outcome is LookupOutcome.SERVFAIL:
+            return Reply(rtypes.SERVFAIL)
+        rcode = rtypes.NXDOMAIN if outcome is LookupOutcome.NXDOMAIN else rtypes.NOERROR
         soa = record(wire_of(zone or self._catalogue.apex), rtypes.SOA, self._catalogue.ttl, self._catalogue.soa())
         return Reply(rcode, is_authoritative=True, authority=(soa,))
 

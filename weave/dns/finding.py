@@ -13,6 +13,8 @@ class LookupOutcome(Enum):
     NODATA = auto()
     """The name, or a name below it, exists, but has no records of this type."""
     NXDOMAIN = auto()
+    SERVFAIL = auto()
+    """The name has no address, but the router has just started and may not have received the name yet."""
     FOREIGN = auto()
     """The name is not in a local zone. The query is forwarded upstream."""
 

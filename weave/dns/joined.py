@@ -1,9 +1,10 @@
 """The DNS names of containers in joined clusters.
 
 `db.east.weave.local` is the name `db` of the cluster `east`. `db.weave.local` resolves to the containers of all joined
-clusters, but only if the local cluster has no such name; `Catalogue` decides that. Names of unreachable hosts have no
-addresses. An imported weave service resolves to the IP that the local cluster has allocated for it, and hides the
-containers of the same name.
+clusters, but only if the local cluster has no such name; `Catalogue` decides that. Answers omit unreachable hosts,
+unless a name has only hosts that were reachable a moment ago: their router or the relay is probably restarting. An
+imported weave service resolves to the IP that the local cluster has allocated for it, and hides the containers of the
+same name.
 """
 
 from collections import Counter
@@ -26,6 +27,8 @@ class JoinedNames:
 
     def __init__(self, domain: str) -> None:
         self.reachable: frozenset[PeerName] = frozenset()
+        self.recently_reachable: frozenset[PeerName] = frozenset()
+        """The peers whose records are used for a name that has no record on a reachable peer."""
         self._domain = domain
         self._entries: dict[_EntryKey, tuple[Labels, ...]] = {}
         """The names under which each entry is indexed."""
@@ -71,8 +74,10 @@ class JoinedNames:
         return name in self._nodes or name in self._below
 
     def addresses(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
-        """Resolve `db.weave.local` or `db.east.weave.local` to (peer, address) pairs. Skip unreachable peers."""
-        found = [(owner, entry) for (owner, _), entry in self._nodes.get(name, {}).items() if owner in self.reachable]
+        """Resolve `db.weave.local` or `db.east.weave.local` to (peer, address) pairs. Prefer reachable peers."""
+        entries = [(owner, entry) for (owner, _), entry in self._nodes.get(name, {}).items()]
+        found = [item for item in entries if item[0] in self.reachable] or [
+            item for item in entries if item[0] in self.recently_reachable]
         services = {entry.fqdn for _, entry in found if entry.container == SERVICE}
         return [(owner, entry.address) for owner, entry in found
                 if entry.container == SERVICE or entry.fqdn not in services]

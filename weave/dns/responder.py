@@ -164,6 +164,8 @@ class Responder:
         finding = self._find(query)
         if finding.outcome is LookupOutcome.FOREIGN:
             return AskUpstream(query, limit)
+        if finding.outcome is LookupOutcome.SERVFAIL:
+            return self._counted(query, Reply(rtypes.SERVFAIL), limit)
         if finding.rtype == rtypes.CNAME:
             return self._follow(Alias(query, limit, finding.rdatas[0], self._catalogue.ttl))
         if is_datagram and self._is_keepable(query, data):
@@ -203,6 +205,8 @@ class Responder:
             target = self._find(alias.question)
         if target is not None and target.outcome is LookupOutcome.FOREIGN:
             return AskUpstream(alias.question, MAX_TCP_BYTES, alias)
+        if target is not None and target.outcome is LookupOutcome.SERVFAIL:
+            return self._counted(alias.query, Reply(rtypes.SERVFAIL), alias.limit)
         answers = alias.records
         if target is not None and target.outcome is LookupOutcome.RECORDS:
             answers += [record(alias.target, target.rtype, alias.ttl, rdata) for rdata in target.rdatas]

@@ -4,11 +4,14 @@ from ipaddress import ip_address
 
 import pytest
 
-from tests.unit.dns.support import GONE, ME, OTHER, register
+from tests.unit.dns.support import GONE, ME, OTHER, make_query, rcode, read, register
 from weave.dns import Catalogue, NameEntry, rtypes
 from weave.dns.catalogue import COMMON
+from weave.dns.cluster.zone import ClusterZone
+from weave.dns.container_view import ContainerView
 from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of, reverse_of, wire_of
+from weave.dns.responder import Responder
 
 
 def west() -> Catalogue:
@@ -52,3 +55,24 @@ def test_the_reverse_name_is_qualified() -> None:
 def test_isolated_networks_and_dockers_own_names_do_not_resolve_to_other_clusters() -> None:
     catalogue, name = west(), labels_of("db.weave.local.")
     assert catalogue.in_networks(name, ("shop_back",)) == catalogue.in_networks(name, (COMMON,), (COMMON,)) == []
+
+
+@pytest.mark.parametrize(("name", "rtype", "expected"), [
+    ("api.weave.local", "A", "SERVFAIL"), ("e4.east.weave.local", "AAAA", "SERVFAIL"),
+    ("down.weave.local", "A", "SERVFAIL"), ("web.shop.svc.clusterset.local", "A", "SERVFAIL"),
+    ("web.weave.local", "A", "NOERROR"), ("web.weave.local", "AAAA", "NOERROR"), ("weave.local", "A", "NOERROR")])
+def test_a_name_without_addresses_gets_servfail_until_the_router_has_synced(name: str, rtype: str,
+                                                                            expected: str) -> None:
+    catalogue, query = west(), make_query(name, rtype)
+    catalogue.clusterset = ClusterZone("clusterset.local", (), is_clusterset=True)
+    responder = Responder(catalogue)
+
+    def rcodes() -> set[str]:
+        replies = responder.datagram(query.to_wire(), "127.0.0.1"), ContainerView(catalogue).reply(
+            query.to_wire(), [COMMON])
+        return {rcode(read(reply, query)) for reply in replies}
+
+    catalogue.is_syncing = lambda: True
+    assert rcodes() == {expected}
+    catalogue.is_syncing = lambda: False
+    assert "SERVFAIL" not in rcodes()

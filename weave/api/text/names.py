@@ -10,6 +10,7 @@ from difflib import get_close_matches
 from typing import TYPE_CHECKING
 
 from weave.addresses import parse_address
+from weave.api.clusters import joined_clusters
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
@@ -50,12 +51,40 @@ def diagnose_name(report: "Report", word: str, addresses: Sequence[str] = ()) ->
     if addresses and report.get("Clusters") and all(entry["Hostname"] != name for entry in dns["Entries"]):
         full = name if name.endswith(f".{dns['Domain']}") else name + dns["Domain"]  # the domain is optional
         return NameDiagnosis(True, (_found(full, addresses), *_servers(dns)))
+    if cluster := joined_cluster_of(report, word):
+        return NameDiagnosis(False, (f"No reachable host of the cluster {cluster} has registered {word}; `weave "
+                                     "cluster ls` shows whether that cluster is connected.",))
     if not f".{name}".endswith(f".{dns['Domain']}"):
         upstream = _join(dns["Upstream"])
         return NameDiagnosis(bool(upstream), (
             f"{name} is not in {dns['Domain']}, so this router asks {upstream}." if upstream else
             f"{name} is not in {dns['Domain']}, and this router has no other DNS server to ask.",))
     return _diagnose_own(report, dns, name)
+
+
+def why_no_endpoint(report: "Report", dns: "DnsReport", word: str) -> str:
+    """Return why a dotted name is not an endpoint that `weave trace` and `weave check` can inspect."""
+    if is_in_cluster(dns, full_name(dns, word)):
+        return f"{word} is a Kubernetes service; specify one of its pods (NAMESPACE/POD) instead"
+    if cluster := joined_cluster_of(report, word):
+        return (f"cannot inspect {word}: the name belongs to the cluster {cluster}; run the command on a host of that "
+                "cluster")
+    return f"no address is known for {word}. {' '.join(diagnose_name(report, word).sentences[:2])}"
+
+
+def joined_cluster_of(report: "Report", word: str) -> str:
+    """Return the other cluster that qualifies a name, such as `east` for `db.east.weave.local`; empty if none does.
+
+    The weave domain is optional. A name that is registered in the local cluster belongs to no other cluster.
+    """
+    dns = report["DNS"]
+    if dns is None:
+        return ""
+    short = full_name(dns, word).removesuffix(f".{dns['Domain']}").rstrip(".")
+    if any(entry["Hostname"] == f"{short}.{dns['Domain']}" for entry in dns["Entries"]):
+        return ""
+    return next((row["Name"] for row in joined_clusters(report.get("Clusters", ()))
+                 if short.endswith(f".{row['Name']}")), "")
 
 
 def full_name(dns: "DnsReport", word: str) -> str:

@@ -134,6 +134,7 @@ class Checker:
             if isinstance(resolved, dict):
                 return resolved
             pairs = [resolved]
+        pairs = [(src, replace(dst, server=dst.server or self._parts.imported_at(dst.address))) for src, dst in pairs]
         if flow.is_chosen and pairs[0][1].server is not None:  # services with different ports can share a VIP
             pairs = [(src, dst) for src, dst in pairs
                      if dst.server and dst.server.target(flow.protocol, flow.port)] or pairs[:1]
@@ -201,7 +202,7 @@ class Checker:
         targets = [replace(item, port=port, resolves=False)
                    for item in sorted(flows, key=lambda item: item.title not in failed)
                    if (port := server.target(item.protocol, item.port))][:MAX_SERVICES]
-        backends = [item for item in server.backends if item != src.address and item in (src.network or ())]
+        backends = server.backends_for(src.address, src.network)
         tried = [*targets, PING] if is_thorough else targets
         found = await gather(lambda item: self._paths.check(src, named_end(report, item), tried, targets),
                              backends[:MAX_BACKENDS])

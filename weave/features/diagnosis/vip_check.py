@@ -81,7 +81,7 @@ def _egress_paths(report: Report) -> Iterator[tuple[End, End, str]]:
 
 def _server_paths(report: Report, servers: Sequence[VirtualServer]) -> Iterator[tuple[End, End, str]]:
     """Yield the paths from the LAN to each VIP, and from this host's bridge to each service IP in its subnet."""
-    for server in sorted(servers, key=lambda item: not item.is_external):
+    for server in sorted((item for item in servers if not item.is_imported), key=lambda item: not item.is_external):
         dst = End(str(server.address), server.address, None, server)
         bridge = bridge_of(report, report["Router"]["NickName"], dst)
         if server.backends and server.is_external and not server.is_restricted:

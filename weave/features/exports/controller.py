@@ -16,6 +16,9 @@ import trio
 from store import Store
 from weave.addresses import IPAddress, IPNetwork
 from weave.api.exports import CLUSTERSET_DOMAIN, MAX_SERVICES, ImportReport
+from weave.api.report import EndpointReport
+from weave.api.trace import StepReport
+from weave.api.virtual_servers import VirtualServer
 from weave.clusters import Cluster
 from weave.controllers.lww import PeerTable
 from weave.controllers.names.name_servers import RecentPeers
@@ -25,7 +28,7 @@ from weave.controllers.synced import CATCH_UP_S, SYNC_TIMEOUT_S
 from weave.dns import Catalogue
 from weave.dns.cluster.zone import ClusterZone
 from weave.features.balancing.pools import Pools
-from weave.features.exports import state
+from weave.features.exports import findings, state
 from weave.features.exports.addresses import ALLOCATES, ClusterSetIps
 from weave.features.exports.gossip import CLUSTERSET_IPS, EXPORTS, Export, is_kubernetes
 from weave.features.exports.publisher import LocalServices, Publisher
@@ -83,6 +86,7 @@ class Exports:
         addresses.on_changed = self._services_changed
         if host.catalogue is not None:
             host.catalogue.clusterset = self._zone
+            host.catalogue.is_syncing = lambda: not self.is_synced and bool(host.joined())
 
     @property
     def part(self) -> Part:
@@ -91,6 +95,7 @@ class Exports:
         return Part(name="exported services", recover=self.publisher.recover,
                     tasks=(self.publisher.reconciler.run, self._reconciler.run, self._run_allocation),
                     channels={CLUSTERSET_IPS.channel: replica.receive}, warnings=self._warnings,
+                    virtual_servers=self._virtual_servers, explain=self._explain,
                     features={ALLOCATES: True} if self._addresses.can_allocate else {},
                     peers_changed=lambda _reachable: self.hosts_changed(),
                     refused=lambda: +Counter({"malformed export": self.table.refused + replica.refused}))
@@ -126,6 +131,9 @@ class Exports:
         if hosts != self._hosts:
             self._hosts = hosts
             keys.update(self._entries.all_keys())
+            if (catalogue := self._host.catalogue) is not None:
+                catalogue.joined.recently_reachable = hosts.reachable | hosts.recent
+                catalogue.joined_changed()
         if hosts.is_connected:
             self._is_connected.set()
         self._over_limit = set()
@@ -187,6 +195,18 @@ class Exports:
             await self._addresses.replica.compact()
         needed = {key for key, service in self._imports.items() if not service.settings.is_headless}
         await self._addresses.reconcile(needed, may_release=self._hosts.is_connected)
+
+    # --- status --------------------------------------------------------------------------------------------------
+
+    def _virtual_servers(self) -> Iterator[VirtualServer]:
+        for key, service in sorted(self._imports.items()):
+            for address in self._addresses_of(key, service):
+                yield findings.virtual_server(key, address, state.pools(service, [address], self._hosts))
+
+    def _explain(self, _client: EndpointReport | None, destination: IPAddress) -> Iterator[StepReport]:
+        for key, service in self._imports.items():
+            if destination in self._addresses_of(key, service):
+                yield from findings.explain(key, service.clusters, state.pools(service, [destination], self._hosts))
 
     def _warnings(self) -> Iterator[str]:
         for key, reason in sorted(self.publisher.refused.items()):

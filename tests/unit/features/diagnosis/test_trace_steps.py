@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from tests.unit.api.fake import ME, report
+from weave.api.errors import NotFound
 from weave.api.report import QualityReport, Report
 from weave.features.diagnosis.facts import (
     BridgePort,
@@ -399,3 +400,22 @@ def test_a_server_must_listen_on_the_chosen_port(sockets: list[tuple[str, int]],
     assert step[0] == state
     assert text in step[1]
     assert "service" not in found(kernel, flow=Flow(is_back=True))
+
+
+def joined() -> Report:
+    reported = network()
+    reported["Clusters"] = [{"Name": "east", "Ranges": ["10.48.0.0/13"], "Local": False, "State": "connected",
+                             "Hosts": 1, "ReachableHosts": 1, "Version": 1}]
+    return reported
+
+
+def test_an_address_of_another_cluster_points_to_the_policies_of_that_cluster() -> None:
+    _, text = found(KERNEL, destination="10.48.0.1", reported=joined())["address"]
+    assert text.startswith("10.48.0.1 is in the cluster east")
+    assert "weave flows --denied" in text
+
+
+@pytest.mark.parametrize("name", ["e3.east", "E3.east.weave.local."])
+def test_a_name_of_another_cluster_is_refused_with_the_name_of_that_cluster(name: str) -> None:
+    with pytest.raises(NotFound, match="belongs to the cluster east; run the command on a host of that cluster"):
+        find_ends(joined(), name, "c2")

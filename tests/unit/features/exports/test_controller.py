@@ -11,6 +11,7 @@ from tests.unit.features.exports.sites import NAME, Router, running
 from tests.unit.mesh.loopback import address_of, until
 from weave.api.exports import render_imports
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec
+from weave.api.virtual_servers import VirtualServer
 from weave.dns.container_view import ContainerView
 from weave.features.balancing.pools import Frontend, Pool, Target
 from weave.features.exports import addresses, controller
@@ -50,6 +51,10 @@ async def test_a_weave_service_resolves_to_a_local_ip_in_other_clusters_and_hide
         assert render_imports(west.exports.reports()).splitlines()[1].split()[:3] == [
             "db.east", str(ip), "5432/tcp,70-72/udp"]
         assert east.exports.reports() == []
+        assert west.parts.imported_at(ip) == VirtualServer(
+            "db.east", ip, {("tcp", 5432): 6432, ("udp", 70): 70}, (("udp", range(70, 73)),), (BACKEND,),
+            is_pinned=True, is_imported=True)
+        assert west.parts.explain(None, ip) == []
         east.services = {}
         east.exports.publisher.reconciler.trigger()
         await until(lambda: west.resolve("db.east.weave.local") == {str(BACKEND)})
@@ -85,6 +90,31 @@ async def test_docker_containers_resolve_exported_services_unless_their_network_
         assert {item.address for item in read(view.reply(query.to_wire(), [""]), query).answer[0]} == west.resolve()
         assert rcode(read(view.reply(missing.to_wire(), [""]), missing)) == "NXDOMAIN"
         assert view.reply(query.to_wire(), ["shop_back"]) is None
+
+
+async def test_dns_waits_for_the_initial_sync_only_if_a_cluster_has_joined(monkeypatch):
+    monkeypatch.setattr(controller, "CATCH_UP_S", 60)
+    west = Router("w1", WEST)
+    async with running(west):
+        assert not west.catalogue.is_syncing()
+        async with running(Router("e1", EAST, west)):
+            await until(west.catalogue.is_syncing)
+            west.exports._is_synced.set()
+            assert not west.catalogue.is_syncing()
+
+
+async def test_the_names_of_a_cluster_outlive_a_short_outage(monkeypatch):
+    west = Router("w1", WEST)
+    east = Router("e1", EAST, west)
+    async with running(west, east):
+        east.run_container("db", str(BACKEND))
+        await until(lambda: west.resolve("db.east.weave.local"))
+        east.scope.cancel()
+        await until(lambda: east.me in west.exports._hosts.recent)
+        assert west.resolve("db.east.weave.local") == {str(BACKEND)}
+        monkeypatch.setattr("weave.controllers.names.name_servers.RESTART_S", 0.0)
+        west.exports.hosts_changed()
+        await until(lambda: not west.resolve("db.east.weave.local"))
 
 
 async def test_imports_over_the_limit_are_reported_and_take_the_place_of_removed_imports(monkeypatch):

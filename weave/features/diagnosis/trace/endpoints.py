@@ -16,7 +16,7 @@ from weave.api.egress import EgressReport
 from weave.api.errors import NotFound
 from weave.api.report import EndpointReport, Report
 from weave.api.services import ServiceReport, find_service
-from weave.api.text.names import diagnose_name, full_name, is_in_cluster
+from weave.api.text.names import is_in_cluster, why_no_endpoint
 from weave.api.trace import TraceEndReport
 from weave.api.virtual_servers import VirtualServer
 from weave.controllers.containers.addresses import EXPOSE_IDENT
@@ -198,9 +198,7 @@ def _find(report: Report, arg: str) -> list[End]:
     if any(arg in (peer["Name"], peer["NickName"]) for peer in report["Router"]["Peers"]):
         raise NotFound(f"the host {arg} has no address on the weave network; run `weave expose` on that host")
     if "." in arg and report["DNS"] is not None:
-        if is_in_cluster(report["DNS"], full_name(report["DNS"], arg)):
-            raise NotFound(f"{arg} is a Kubernetes service; specify one of its pods (NAMESPACE/POD) instead")
-        raise NotFound(f"no address is known for {arg}. {' '.join(diagnose_name(report, arg).sentences[:2])}")
+        raise NotFound(why_no_endpoint(report, report["DNS"], arg))
     raise NotFound(f"{arg!r} is not an address, host, pod, container or name on this network; to list them, run `weave "
                    "status endpoints` or `weave status dns`")
 

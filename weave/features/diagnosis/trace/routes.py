@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from weave.addresses import host_of, ip_interface
+from weave.api.clusters import joined_step
 from weave.api.egress import EgressReport
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.features.diagnosis.facts import HostNetwork, RouteLookup
@@ -96,8 +97,8 @@ def address_step(path: TracePath) -> StepReport:
     """Return the trace step for a destination address that is not assigned to any endpoint."""
     address = path.other.address
     if is_external(path.report, path.other):
-        return step("address", "ok",
-                    f"{address} is outside the weave network; the path beyond the gateway is not traced")
+        return joined_step(path.report.get("Clusters", ()), address) or step(
+            "address", "ok", f"{address} is outside the weave network; the path beyond the gateway is not traced")
     rows = [row for ipam in (path.report["IPAM"], path.report["IPAM6"]) if ipam is not None for row in ipam["Entries"]]
     owner = next((f", which is in the range that {row['Nickname'] or row['Peer']} allocates from" for row in rows
                   if 0 <= int(address) - int(ip_interface(row["Token"]).ip) < row["Size"]), "")

@@ -1,0 +1,29 @@
+"""Imported services in `weave check`."""
+
+from dataclasses import replace
+from ipaddress import ip_address, ip_network
+
+from tests.unit.features.diagnosis.test_trace_steps import network
+from weave.features.balancing.pools import Frontend, Pool, Target
+from weave.features.diagnosis.vip_check import _server_paths
+from weave.features.exports.findings import explain, virtual_server
+
+IP, FIRST, SECOND = map(ip_address, ("10.32.0.3", "10.48.0.1", "10.48.0.2"))
+HTTP = Frontend(IP, "tcp", 80)
+SERVER = virtual_server("shop/web", IP, {HTTP: Pool((Target(FIRST, 8080), Target(SECOND, 9090)))})
+
+
+def test_backends_in_other_clusters_are_probed_only_on_their_own_target_port() -> None:
+    assert SERVER.target("tcp", 80) == 8080
+    assert SERVER.backends_for(ip_address("10.32.0.9"), ip_network("10.32.0.0/12")) == [FIRST]
+
+
+def test_weave_check_without_arguments_probes_no_imported_service() -> None:
+    assert not list(_server_paths(network(), [SERVER]))
+    assert list(_server_paths(network(), [replace(SERVER, is_imported=False)]))
+
+
+def test_a_service_without_backends_is_broken() -> None:
+    [step] = explain("shop/web", ["east"], {HTTP: Pool(())})
+    assert (step["State"], step["Cause"]) == (
+        "broken", "the imported service shop/web has no ready backend that this host can use")

@@ -1,0 +1,32 @@
+"""Describe imported services for `weave check`: their ClusterSet IPs, and why connections to them fail. No I/O."""
+
+from collections.abc import Iterator, Sequence
+
+from weave.addresses import IPAddress
+from weave.api.trace import BROKEN, StepReport, step
+from weave.api.virtual_servers import VirtualServer
+from weave.features.balancing.pools import Pools, Target
+
+
+def virtual_server(key: str, address: IPAddress, pools: Pools) -> VirtualServer:
+    """Describe one ClusterSet IP of the service `key`. `pools` are the backend pools of that IP.
+
+    `weave check` probes all listed backends on the same ports. So a backend is omitted if its target ports differ from
+    those of the first backend.
+    """
+    ports = {frontend: pool.backends[0].port if pool.backends else frontend.port for frontend, pool in pools.items()}
+    served = [(ports[frontend], set(pool.backends)) for frontend, pool in pools.items() if pool.backends]
+    addresses = sorted({target.address for _, targets in served for target in targets})
+    return VirtualServer(
+        key, address, {(frontend.protocol, frontend.port): port for frontend, port in ports.items()},
+        tuple((frontend.protocol, range(frontend.port, frontend.last + 1)) for frontend in pools if frontend.last),
+        tuple(item for item in addresses if all(Target(item, port) in targets for port, targets in served)),
+        is_pinned=any(pool.is_sticky for pool in pools.values()), is_imported=True)
+
+
+def explain(key: str, clusters: Sequence[str], pools: Pools) -> Iterator[StepReport]:
+    """Yield a failed step if the imported service `key`, which `clusters` export, has no backend in `pools`."""
+    if not any(pool.backends for pool in pools.values()):
+        yield step("service", BROKEN, f"the imported service {key} has no ready backend that this host can use",
+                   f"check the backends in the exporting clusters ({', '.join(clusters)}), and the state of those "
+                   "clusters", "weave cluster ls")
