@@ -7,6 +7,7 @@ from weave.api.client import Refused, Unreachable
 from weave.cli.common import client
 
 if TYPE_CHECKING:
+    from weave.api.exports import ImportsReport
     from weave.api.services import ServiceReport
 
 
@@ -30,6 +31,34 @@ def backend_of(word: str, port: str | None) -> tuple[str, str | None]:
         return backends[0]["Address"], port
     found = find_port(service, "" if protocol is None else protocol.value.lower(), number)
     return backends[0]["Address"], f"{found.protocol}/{found.target}"
+
+
+def joined_address(word: str, *, prefers_ipv6: bool) -> str:
+    """Resolve the name of a container in another cluster to its IP. Return any other argument unchanged.
+
+    Raise `LocalError` if `word` names an imported service, or an unknown container of another cluster.
+    """
+    from weave.addresses import ip_address, is_address
+    from weave.api.clusters import joined_cluster_at
+    from weave.api.text.names import diagnose_name, joined_cluster_of
+    from weave.errors import LocalError
+
+    if is_address(word) or "/" in word or not (clusters := (report := client().report()).get("Clusters")):
+        return word
+    try:
+        addresses = cast("dict[str, list[str]]", client().value("GET", "lookup", word))["addresses"]
+    except Refused as exc:
+        if joined_cluster_of(report, word):
+            raise LocalError(diagnose_name(report, word).sentences[0]) from exc
+        return word
+    address = min(addresses, key=lambda text: (":" in text) != prefers_ipv6)
+    if joined_cluster_at(clusters, ip_address(address)):
+        return address
+    for service in cast("ImportsReport", client().value("GET", "imports"))["Services"]:
+        if address in service["Addresses"]:
+            raise LocalError(f"{word} is the imported service {service['Name']}, and policy applies to its backends; "
+                             "specify the name or the IP of a backend")
+    return word
 
 
 def expand_services(words: Sequence[str]) -> list[str]:

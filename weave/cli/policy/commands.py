@@ -16,7 +16,7 @@ from weave.addresses import ip_address
 from weave.cli import completion
 from weave.cli.common import CommandGroup, extras, print_json, printing, terminal
 from weave.cli.policy.apply import apply
-from weave.cli.policy.backends import backend_of
+from weave.cli.policy.backends import backend_of, joined_address
 from weave.cli.policy.controller import npc_option, query_controller
 from weave.cli.policy.manifests import before_and_after, read_files, warn
 from weave.cli.policy.options import controller_socket, with_cluster
@@ -120,7 +120,7 @@ def _connections(policies: "Policies", source: str, destination: str, port: str 
     selected = None if port is None else parse_port(port)
     try:
         found = find_connections(policies, source, destination, selected, namespace)
-        if not may_query_router or not found[0].destination.domain:
+        if not may_query_router or not (found[0].source.domain or found[0].destination.domain):
             return found
     except UnknownEndError:
         if not may_query_router:
@@ -138,13 +138,19 @@ def _resolve_with_router(policies: "Policies", source: str, destination: str) ->
         sender, receiver = addresses_of(source, destination)
     except Unreachable:
         return source, destination
-    except Refused:
-        try:  # the router cannot resolve an external domain name
-            sender, _ = addresses_of(source, "host")
-        except (Refused, Unreachable):
-            return source, destination
-        return _pod_or_address(policies, sender), destination
+    except Refused:  # the router does not trace from or to an external domain name, or a name of another cluster
+        return _resolve_one(policies, source, destination), _resolve_one(policies, destination, source)
     return _pod_or_address(policies, sender), _pod_or_address(policies, receiver)
+
+
+def _resolve_one(policies: "Policies", word: str, other: str) -> str:
+    """Ask the router to resolve one endpoint of a connection. `other` is the argument for the other endpoint."""
+    from weave.api.client import Refused, Unreachable
+    from weave.cli.diagnosis.trace import addresses_of
+
+    with suppress(Refused, Unreachable):
+        return _pod_or_address(policies, addresses_of(word, "host")[0])
+    return joined_address(word, prefers_ipv6=":" in other)
 
 
 def _pod_or_address(policies: "Policies", address: str) -> str:

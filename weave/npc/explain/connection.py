@@ -10,7 +10,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from weave.npc.policy.evaluator import Decision, PolicyFinding, Stage, StageVerdict, decide, evaluate
-from weave.npc.policy.matching import ConnectionEnd, PodConnection, Policies, rules_of, tier_rules_of
+from weave.npc.policy.matching import (
+    ConnectionEnd,
+    PodConnection,
+    Policies,
+    is_in_other_cluster,
+    rules_of,
+    tier_rules_of,
+)
 from weave.npc.policy.model import (
     AnyPort,
     BlockPeer,
@@ -58,14 +65,27 @@ def trace_text(policies: Policies, connection: PodConnection) -> str:
     verdict = evaluate(policies, connection)
     head = (f"{_end(connection.source)} → {_end(connection.destination)}, {_format_port(connection)}: "
             f"{_allowed(verdict.allowed)}")
-    lines = [head]
+    is_partial = any(_other_cluster(policies, end) for end in (connection.source, connection.destination))
+    lines = [f"{head} by this cluster" if is_partial else head]
     for decision, end in ((verdict.egress, connection.source), (verdict.ingress, connection.destination)):
+        if cluster := _other_cluster(policies, end):
+            lines += ["", f"{decision.direction.value} of {_end(end)}: decided by {cluster}",
+                      "  to evaluate that cluster's policies, run `weave policy trace` on one of its hosts"]
+            continue
         lines += ["", f"{decision.direction.value} of {_end(end)}: {_allowed(decision.allowed)}"]
         lines += [f"  {text}" for text in _decision_lines(policies, decision)]
         lines += [f"  it opens other requests: {text}" for text in _other_requests(policies, connection, decision)]
     if connection.destination.domain and not verdict.allowed:
         lines += ["", "Rules by address are not considered for a name. To include them, trace to an address."]
     return "\n".join(lines)
+
+
+def _other_cluster(policies: Policies, end: ConnectionEnd) -> str:
+    """Describe the other cluster that an endpoint is in; empty if the endpoint is local or external."""
+    if end.pod is not None or not is_in_other_cluster(policies, end):
+        return ""
+    return next((f"the cluster {one.cluster}" for one in policies.cluster.joined_endpoints
+                 if end.address in one.addresses), "another cluster")
 
 
 def _other_requests(policies: Policies, connection: PodConnection, denied: Decision) -> Iterator[str]:

@@ -199,7 +199,7 @@ def matches_peer(policies: Policies, peer: Peer, end: ConnectionEnd, *, own_name
         case OutsidePeer(addresses):
             is_node = any(not peer.matches_mesh_addresses or end.address in node.addresses
                           for node in policies.nodes_at(end.address))
-            is_excluded = is_node or (not peer.matches_other_clusters and _is_in_other_cluster(policies, end))
+            is_excluded = is_node or (not peer.matches_other_clusters and is_in_other_cluster(policies, end))
             return end.pod is None and not is_excluded and matches_peer(policies, addresses, end, own_namespace=None)
         case Invalid():
             return False
@@ -209,11 +209,12 @@ def _is_in_clusters(policies: Policies, peer: ClusterPeer, end: ConnectionEnd) -
     identity = policies.cluster.identity
     if any(matches_peer(policies, one, end, own_namespace=None) for one in local_peers(peer, identity)):
         return True
-    return (may_select_others(peer, identity) and _is_in_other_cluster(policies, end)
+    return (may_select_others(peer, identity) and is_in_other_cluster(policies, end)
             and (end.address in policies.listed(peer)) != peer.is_denied)
 
 
-def _is_in_other_cluster(policies: Policies, end: ConnectionEnd) -> bool:
+def is_in_other_cluster(policies: Policies, end: ConnectionEnd) -> bool:
+    """Return whether an endpoint's address is in the part of `--network-range` that is reserved for other clusters."""
     return end.address is not None and any(
         in_block(block, end.address) for block in policies.cluster.identity.other_ranges)
 

@@ -1,16 +1,29 @@
 """`weave policy`: arguments and output, with policies from a directory and from a running controller."""
 
 import json
+from dataclasses import replace
+from ipaddress import ip_address
 from pathlib import Path
 
+import click
 import pytest
 from click.testing import CliRunner
 
 from tests.unit.api.fake import SERVICE
 from tests.unit.cli.conftest import SHUT
 from tests.unit.cli.controller import PODS, controller
+from tests.unit.features.diagnosis.test_trace_steps import joined
+from tests.unit.npc.random_clusters import WEST
+from tests.unit.npc.test_explain import B
 from weave.api.control import ExtraAttachment
+from weave.api.errors import NotFound
 from weave.cli.app import weave
+from weave.cli.policy.commands import _connections
+from weave.cli.policy.manifests import read_files
+from weave.errors import LocalError
+from weave.npc.explain.connection import trace_text
+from weave.npc.policy.matching import Policies
+from weave.npc.policy.model import JoinedEndpoint, Key
 
 WORLD = """
 {apiVersion: v1, kind: Namespace, metadata: {name: shop}}
@@ -211,3 +224,22 @@ def test_a_directory_with_pods_warns_that_joined_clusters_are_ignored(directory)
     assert "covers only the local cluster" not in run(*words)
     (directory / "policy.yaml").write_text(FROM_EAST)
     assert "covers only the local cluster" in run(*words)
+
+
+def test_trace_resolves_the_names_of_other_clusters_and_names_the_cluster_that_decides(tmp_path, router):
+    async def refuse(*_):
+        raise NotFound("cannot inspect the name")
+
+    router.trace, router.the_report["Clusters"] = refuse, joined()["Clusters"]
+    router.names.append(("web", "web.east.weave.local.", ip_address("10.48.0.1")))
+    east = JoinedEndpoint("east", (ip_address("10.48.0.1"),), {"app": "web"})
+    (tmp_path / "policy.yaml").write_text(FROM_EAST)
+    policies = Policies(replace(read_files([tmp_path], "default"), pods={Key("default", "b"): B}, identity=WEST,
+                                joined_endpoints=(east,)))
+    with click.Context(weave):
+        [connection] = _connections(policies, "web.east", "b", None, "default", may_query_router=True)
+    assert trace_text(policies, connection).startswith(
+        "10.48.0.1 → default/b (10.0.0.2), tcp/80: allowed by this cluster\n\n"
+        "egress of 10.48.0.1: decided by the cluster east\n")
+    with click.Context(weave), pytest.raises(LocalError, match="No reachable host of the cluster east has registered"):
+        _connections(policies, "b", "job.east", None, "default", may_query_router=True)
