@@ -173,6 +173,9 @@ class SleeveCore:
         elif peer.relay is not None and not peer.supports_trials and peer.direct_at <= now:
             peer.direct_at = now + limits.DIRECT_RETRY_S
             self._initiate(peer, now, direct_addresses(peer))
+        if peer.relay in self.peers and now - peer.located_at >= limits.RELOCATE_INTERVAL_S:
+            peer.located_at = now
+            self._send_control(self.peers[peer.relay], LocateRequest(peer.config.key))
         if peer.probe_due(now) <= now:
             self._probe(peer, now)
             self.idle.request(peer, now)
@@ -392,7 +395,7 @@ class SleeveCore:
 
     def _hinted(self, key: Key, location: Address, now: float) -> None:
         peer = self._by_key.get(key)
-        if peer is None or not (peer.is_idle or peer.needs_handshake(now)):
+        if peer is None or not (peer.is_idle or peer.relay is not None or peer.needs_handshake(now)):
             return
         if location not in peer.hints:
             peer.hints = (location, *peer.hints)[:limits.MAX_HINTS]

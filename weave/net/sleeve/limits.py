@@ -34,6 +34,8 @@ SEEN_INITIATIONS = 1024
 """The number of cached initiations; a replayed initiation costs no key exchange."""
 LOCATE_INTERVAL_S = 5.0
 """How often other peers are queried for the address of a peer that does not respond."""
+RELOCATE_INTERVAL_S = 20.0
+"""How often a relay is queried for the address of a relayed peer, whose NAT mapping or public IP may have changed."""
 MAX_LOCATE_PEERS = 3
 
 RELAY_AFTER_ATTEMPTS = 3

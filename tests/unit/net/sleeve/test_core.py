@@ -221,6 +221,22 @@ def test_peers_behind_nat_are_introduced_by_a_third() -> None:
     assert net.established("c", "a")
 
 
+def test_relayed_peers_behind_nat_find_the_direct_path_after_a_public_ip_has_changed() -> None:
+    net, blocked = Net("abc"), {place("a"), place("c")}
+    mappings: set[tuple[object, object]] = set()
+
+    def is_dropped(source: tuple[str, int], to: tuple[str, int], _: bytes) -> bool:
+        mappings.add((source, to))
+        return {source, to} == blocked or (to != place("b") and (to, source) not in mappings)
+
+    net.drop = is_dropped
+    net.run(10.0)
+    assert net.hosts["a"].core.peers["c"].relay == "b"
+    net.hosts["c"].address = moved = ("198.51.100.9", PORT)
+    net.run(90.0)
+    assert net.hosts["a"].core.peers["c"].address == moved
+
+
 def test_datagrams_grow_to_the_path_mtu() -> None:
     net = Net("ab")
     net.drop = lambda _, __, datagram: len(datagram) > 1400
