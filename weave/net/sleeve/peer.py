@@ -291,7 +291,7 @@ class Peer:
     def due(self, now: float) -> float:
         """Return the time at which this peer's next timer is due."""
         if self.is_idle:
-            return min((inbox.session.expired_at for inbox in self.inboxes()), default=FAR)
+            return min((inbox.session.expires_at for inbox in self.inboxes()), default=FAR)
         due = min(self.probe_due(now), self.sizes.deadline() if self.is_established else FAR)
         if self.is_established:
             due = min(due, self.trial_at)

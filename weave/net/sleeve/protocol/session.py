@@ -62,10 +62,10 @@ class SleeveSession:
 
     def is_usable(self, now: float) -> bool:
         """Return whether the session may still encrypt and decrypt."""
-        return now < self.expired_at and self.sent < 2 * limits.REKEY_AFTER_UNITS
+        return now < self.expires_at and self.sent < 2 * limits.REKEY_AFTER_UNITS
 
     @property
-    def expired_at(self) -> float:
+    def expires_at(self) -> float:
         """Return the time from which the session is too old to be used."""
         return self.created_at + limits.REJECT_AFTER_S
 
