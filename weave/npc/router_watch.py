@@ -59,7 +59,7 @@ class RouterWatch:
         if self.error:
             self.error = ""
             self.endpoint_store.restarted(trio.current_time())
-            log.info("watching the router's endpoints", extra=fields(endpoints=len(endpoints)))
+            log.info("connected to the router; watching its container interfaces", extra=fields(count=len(endpoints)))
         if joined_generation != self._joined_generation or self._generation is None:
             self._joined_generation, self.endpoint_store.joined_endpoints = joined_generation, joined or ()
             self.changed()
