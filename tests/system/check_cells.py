@@ -16,7 +16,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from tests.system import prober
-from tests.system.deployment import Deployment
+from tests.system.deployment import CONTAINERS, Deployment
 from tests.system.matrix import (
     BALANCED,
     CONTAINER_TARGETS,
@@ -130,7 +130,7 @@ def _port_states(report: Any) -> dict[str, str]:
 
 def _write_resolvers(site: Deployment) -> None:
     """Point the resolv.conf of the clients to weave DNS, as a container runtime does. The lab removes the files."""
-    for client in (client for client in Client if client.is_container):
+    for client in (client for client in Client if client in CONTAINERS and client in site.agents):
         if not (site.setup.docker and client is Client.C3):
             directory = ETC_NETNS / site.container_netns(client)
             make_directory(directory)
@@ -140,11 +140,12 @@ def _write_resolvers(site: Deployment) -> None:
 def _host(case: Case) -> str:
     """Return the host on which to run the check: for IPv6 h3, which then asks the client's host to send the probes.
 
+    h3 cannot ask a host of another cluster, and may not reach the client's host after a final event.
     A partition does not affect external clients, so their check runs on the backend's side of the partition.
     """
     if case.event is Event.PARTITION and case.cell.client.host is None:
         return case.backend_host or CHECK_HOST
-    is_local = case.cell.family == 4 or case.event in FINAL_EVENTS  # h3 may not reach the client's host
+    is_local = case.cell.family == 4 or case.event in FINAL_EVENTS or case.cell.client is Client.C4
     return (case.cell.client.host if is_local else None) or CHECK_HOST
 
 

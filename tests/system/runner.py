@@ -10,7 +10,7 @@ from functools import partial
 
 from tests.system import busy, check_cells, events, faults, invariants, prober
 from tests.system.deployment import Deployment, deployment
-from tests.system.matrix import HOSTS, Case, Client, Event, Phase, Setup
+from tests.system.matrix import HOSTS, Case, Event, Phase, Setup
 from tests.system.model import RECOVERY_S, is_answered
 from tests.system.plan import Fault, Scenario
 from tests.system.verdict import Result, Verdict, cases, cause, evaluate, evaluate_check, is_predicted, lost, violations
@@ -89,8 +89,7 @@ class Runner:
             self._lost_at_rest = lost(results)
         if not self._only:
             self._check(event, [*self._lost_at_rest, *lost(results)])
-        self._check_cells(event, {case: result for case, result in results.items()
-                                  if case.cell.client is not Client.C4})  # the hosts of west cannot probe from east
+        self._check_cells(event, results)
         prober.broadcast(site, "release")
         events.restore(site, event)
 
