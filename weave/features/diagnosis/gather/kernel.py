@@ -50,12 +50,13 @@ def list_links(netlink: Netlink) -> list[NetworkDevice]:
     return [read_link(item) for item in netlink.dump(messages.dump_links(), "list devices")]
 
 
-def namespace_state(destination: IPAddress, protocol: str, port: int, *, reads_rules: bool) -> NamespaceState:
+def namespace_state(destination: IPAddress, protocol: str, port: int, *, reads_rules: bool,
+                    reads_sockets: bool) -> NamespaceState:
     """Return the state of this network namespace that affects packets to an address and port (0: any port)."""
     with Netlink() as netlink:
         route = route_to(netlink, destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS
                          else None)
-        return NamespaceState(route, ruleset() if reads_rules else ListedRuleset(), listeners(),
+        return NamespaceState(route, ruleset() if reads_rules else ListedRuleset(), listeners() if reads_sockets else (),
                               permanent_neighbours(netlink))
 
 

@@ -62,7 +62,8 @@ class KernelReader:
                 where = str(self.namespace_of(end))
                 inside = await self._datapath.inspect(*_key(end), Path(where))
             netns = await self.inside(end, partial(kernel.namespace_state, other.address, flow.protocol,
-                                                   0 if flow.is_back else flow.port, reads_rules=not flow.is_healthy))
+                                                   0 if flow.is_back else flow.port, reads_rules=not flow.is_healthy,
+                                                   reads_sockets=flow.needs_listener))
             if not end.is_host:
                 facts = await self._container(end, netns)
             if facts is not None and not flow.is_healthy:

@@ -42,6 +42,11 @@ class Flow:
         return f"{self.protocol}/{self.port}" if self.port else self.protocol
 
     @property
+    def needs_listener(self) -> bool:
+        """Return whether the local endpoint of the trace must listen on the port. Listing sockets is slow."""
+        return self.is_back and self.is_chosen and self.port > 0
+
+    @property
     def transport(self) -> str:
         """Return the protocol of the probes. An SCTP path is probed with ICMP."""
         return self.protocol if self.protocol in ("tcp", "udp") else "icmp"

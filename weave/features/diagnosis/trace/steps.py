@@ -40,7 +40,7 @@ def steps(path: TracePath) -> Iterator[StepReport]:
         yield from _forwarding_steps(path, kernel.entries)
     yield from filter_steps(path)
     yield from _loss_causes(path)
-    if kernel.netns is not None and path.flow.is_back and path.flow.is_chosen and path.flow.port:
+    if kernel.netns is not None and path.flow.needs_listener:
         yield _service(path, kernel.netns)
 
 
