@@ -47,6 +47,12 @@ def test_a_silent_udp_port_passes_only_if_the_datagrams_arrived(seen: list[HopRe
     assert evaluate_probes("udp/53", ENDS, ["", "", ""], None, seen, far_host)["State"] == state
 
 
+def test_a_udp_port_fails_if_its_replies_are_lost() -> None:
+    verdict = evaluate_probes("udp/53", ENDS, ["", "", ""], None, hops(4, 2), "h2")
+    assert (verdict["State"], verdict["Cause"]) == (
+        "broken", "udp/53: the replies were lost between the hosts h2 and h1 (3 probes, no reply)")
+
+
 def test_a_service_of_which_some_connections_fail_is_broken() -> None:
     assert evaluate_probes("tcp/80", ENDS, ["answered", ""] * 4, 0.25, [], "", is_served=True)["State"] == "broken"
 

@@ -65,7 +65,7 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
     if errors:
         where, *fix = _rejected(errors.most_common(1)[0][0], ends, hops)
         return _step(BROKEN, f"{flow}: {where}", *fix)
-    if flow.startswith("udp/") and all(hop["There"] for hop in hops[-1:]):
+    if flow.startswith("udp/") and all(hop["There"] for hop in hops[-1:]) and not any(hop["Back"] for hop in hops):
         if hops and hops[-1]["Host"] == far_host:
             return _step("ok", f"{flow}: {sent} datagrams passed {_place(hops[-1])} (UDP requires no reply)")
         return _step(WARNING, f"{flow}: {sent} empty datagrams to {ends[1]} got neither a reply nor an error",
