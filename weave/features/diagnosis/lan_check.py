@@ -63,17 +63,19 @@ class LanPaths:
                 return await self._explain(replace(src, address=sources[0]), src, dst, ingress, backends, flows, {
                     "Trace": untraced(replace(src, address=sources[0]), dst, peer.nickname), "Packets": [*packets],
                     "Names": [], "Services": [flow.title for flow in flows]})
-        return await self._from_bridge([owner] if owner else [*sorted(hosts), report["Router"]["NickName"]], dst, flows)
+        near = [owner] if owner else [*sorted(hosts), report["Router"]["NickName"]]
+        bridge, path = await self._from_bridge(near, dst, flows)
+        return await self._explain(bridge, src, dst, ingress, backends, flows, path)
 
-    async def _from_bridge(self, hosts: Sequence[str], dst: End, flows: Sequence[Flow]) -> PathReport:
-        """Probe `dst` from the bridge of one of `hosts`. Skip hosts with no route to `dst` (possible for a BGP VIP)."""
+    async def _from_bridge(self, hosts: Sequence[str], dst: End, flows: Sequence[Flow]) -> tuple[End, PathReport]:
+        """Probe `dst` from the bridge of the first of `hosts` that has a route to `dst`. Also return that bridge."""
         for local in filter(None, (bridge_of(self._report(), host, dst) for host in hosts[:MAX_SENDERS])):
-            path = await self._paths.check(local, dst, flows, flows)
+            path = await self._paths.probe(local, dst, flows, flows)
             if all(item["Verdict"]["Step"] != NO_ROUTE for item in path["Packets"]):
                 path["Names"].append(step("lan", WARNING, f"the LAN was not tested: no other host can reach "
                                           f"{dst.address} through the LAN, so {local.host} sent the probes itself",
                                           "test from an external machine"))
-                return path
+                return local, path
         raise LocalError(f"no host can send probes to {dst.address}; test from an external machine")
 
     async def _explain(self, sender: End, client: End, dst: End, ingress: End, backends: Sequence[End],
@@ -83,12 +85,13 @@ class LanPaths:
         results = {item["Flow"]: item for item in path["Packets"]}
 
         async def trace(flow: Flow, source: End = client if is_named else sender) -> TraceReport:
-            if source is sender and is_answered(results[flow.title]):
+            if source is sender and flow.title in results and is_answered(results[flow.title]):
                 return path["Trace"]
             found = await self._trace(source, dst, ingress, backends, flow)
             return {**path["Trace"], DIRECTIONS: [path["Trace"][DIRECTIONS][0], *found]}
 
-        for flow in (replace(item, is_healthy=True) for item in flows if is_named):  # only policy matters here
+        # Only policy matters here, so `is_healthy` skips the slow steps of the trace.
+        for flow in (replace(item, is_healthy=True) for item in flows if is_named and item.title in results):
             if is_denied(await trace(flow)):
                 results[flow.title]["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: policy denies {client.title}")
             elif not is_answered(results[flow.title]) and is_denied(await trace(flow, sender)):

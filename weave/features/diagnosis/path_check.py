@@ -74,21 +74,24 @@ class Paths:
 
     async def check(self, src: End, dst: End, flows: Sequence[Flow], served: Sequence[Flow]) -> PathReport:
         """Probe and trace `flows` from `src` to `dst`. `served` are the flows for which `dst` should have a server."""
-        report = self._report()
+        async def trace(flow: Flow) -> TraceReport:
+            return untraced(src, dst, src.host) if dst.server else await self._tracer.between(report, src, dst, flow)
 
+        report = self._report()
+        return await self.explain(src, dst, flows, trace, await self.probe(src, dst, flows, served))
+
+    async def probe(self, src: End, dst: End, flows: Sequence[Flow], served: Sequence[Flow]) -> PathReport:
+        """Probe `flows` from `src` to `dst`, and return the results without a trace."""
         async def send(flow: Flow) -> tuple[list[PacketsReport], list[StepReport]]:
             async with self.slots:
                 return await self._send(report, src, dst, replace(flow, resolves=flow.resolves and flow is flows[0]))
 
-        async def trace(flow: Flow) -> TraceReport:
-            return untraced(src, dst, src.host) if dst.server else await self._tracer.between(report, src, dst, flow)
-
+        report = self._report()
         sent = await gather(send, flows)
         steps = [item for _, found in sent for item in found]
-        return await self.explain(src, dst, flows, trace, {
-            "Trace": untraced(src, dst, src.host), "Packets": [item for packets, _ in sent for item in packets],
-            "Names": [item for number, item in enumerate(steps) if item not in steps[:number]],
-            "Services": [flow.title for flow in served]})
+        return {"Trace": untraced(src, dst, src.host), "Packets": [item for packets, _ in sent for item in packets],
+                "Names": [item for number, item in enumerate(steps) if item not in steps[:number]],
+                "Services": [flow.title for flow in served]}
 
     async def explain(self, src: End, dst: End, flows: Sequence[Flow], trace: Callable[[Flow], Awaitable[TraceReport]],
                       path: PathReport) -> PathReport:
