@@ -57,6 +57,8 @@ class Part:
     `weave check` calls it after a probe has failed, and searches for other causes only if no part has a reason."""
     resolve: Callable[[str], Iterable[IPAddress]] = lambda _fqdn: ()
     """The addresses of a name in the weave domain that the report does not list, as a destination of `weave check`."""
+    locate: Callable[[IPAddress], EndpointReport | None] = lambda _address: None
+    """The endpoint of an address that the report does not list. `weave check` counts its probes on that host."""
     refused: Callable[[], Counter[str]] = Counter
     """Number of refused entries and messages of other peers, by reason."""
 
@@ -128,6 +130,10 @@ class Parts:
     def explain(self, client: EndpointReport | None, destination: IPAddress) -> list[StepReport]:
         """Ask each component why a client cannot reach `destination`, and return all their explanations."""
         return [item for part in self.parts for item in part.explain(client, destination)]
+
+    def locate(self, address: IPAddress) -> EndpointReport | None:
+        """Return the endpoint of an address that the status report does not list; None if no component knows one."""
+        return next(filter(None, (part.locate(address) for part in self.parts)), None)
 
     def with_name(self, report: Report, name: str) -> Report:
         """Return the status report, extended with the addresses to which the router's components resolve `name`.

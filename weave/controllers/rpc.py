@@ -15,6 +15,7 @@ from typing import TypeVar
 
 import trio
 
+from weave.controllers.links.linked_peers import LinkedPeers
 from weave.errors import RemoteError
 from weave.logs import fields
 from weave.mesh.service import MeshService
@@ -26,6 +27,8 @@ log = logging.getLogger("weave.router")
 
 TRACE, CHECK = "trace", "check"
 """The message kinds of `weave trace` and `weave check`."""
+CAPTURE = "capture"
+"""The message kind with which `weave check` counts its probes on a host of a joined cluster."""
 CHECKS_FEATURE = "checks"
 """The feature flag with which a router advertises that it handles `CHECK` requests."""
 LAN_PROBES_FEATURE = "lan-probes"
@@ -65,7 +68,8 @@ async def call_all(hosts: Mapping[str, PeerName], call: Callable[[PeerName, str]
 class RpcChannel:
     """Sends RPC requests to other routers and handles their requests. Each channel has its own message type."""
 
-    def __init__(self, mesh: MeshService, kind: str, handler: Handler, concurrency: int = MAX_CONCURRENT) -> None:
+    def __init__(self, mesh: MeshService | LinkedPeers, kind: str, handler: Handler,
+                 concurrency: int = MAX_CONCURRENT) -> None:
         self.refused: Counter[str] = Counter()
         self._mesh = mesh
         self._kind = kind

@@ -112,7 +112,8 @@ def _controller(router: Controllers, routes: "ClusterRoutes", networks: Networks
         me=router.me, mesh=router.mesh, inter_cluster=router.inter_cluster, store=router.disk,
         persister=router.persister, linked=router.linked, routes=routes, network_of=networks.network_of,
         imports=Imports(links.joined_table, router.catalogue, router.multicast.entries_changed, endpoints_changed),
-        routes_into=router.datapath.routes_into, dead_links=lambda: _dead_links(router)))
+        routes_into=router.datapath.routes_into, dead_links=lambda: _dead_links(router),
+        joined_subnets=() if settings.route_subnets else settings.ipalloc_default_subnet))
     networks.on_changed.append(lambda: controller.exporter.channel_changed(names.CHANNEL))
     router.exposure.on_addresses.append(lambda _addresses: routes.reconciler.trigger())
     return controller

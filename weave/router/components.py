@@ -168,7 +168,7 @@ class RouterComponents(Controllers):
     def _diagnosis_service(self) -> "DiagnosisService":
         from weave.features.diagnosis.service import DiagnosisService
 
-        return DiagnosisService(self.settings, self.mesh, self.datapath, self.containers, self.report,
+        return DiagnosisService(self.settings, self.mesh, self.linked, self.datapath, self.containers, self.report,
                                 lambda: self.exposure.is_gateway, self._flows_now, self.extras.attachments,
                                 self.all_parts)
 

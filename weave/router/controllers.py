@@ -59,6 +59,7 @@ from weave.controllers.links.relays import KIND as STANDBY_KIND
 from weave.controllers.names.name_servers import NameServers
 from weave.controllers.names.service_names import ServiceNames
 from weave.controllers.part import Part, Parts
+from weave.controllers.rpc import CAPTURE
 from weave.controllers.synced import Synced
 from weave.dns import Catalogue
 from weave.dns.cluster.zone import ClusterZone
@@ -317,8 +318,8 @@ class Controllers:
         self.linked.send(peer, KEYS_KIND, payload)
 
     def _inter_cluster_message(self, kind: str, source: PeerName, payload: bytes) -> None:
-        """Deliver another cluster's message only if it is a key exchange or a request to stand by as a relay."""
-        if kind in (KEYS_KIND, STANDBY_KIND) and source in self.linked.joined:
+        """Deliver another cluster's message only if it exchanges keys, requests a standby relay or counts probes."""
+        if kind in (KEYS_KIND, STANDBY_KIND, CAPTURE) and source in self.linked.joined:
             self.all_parts.message(kind, source, payload)
 
     def _send_ipam(self, peer: PeerName, payload: bytes) -> None:

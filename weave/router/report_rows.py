@@ -7,6 +7,7 @@ not modify the lists or their rows.
 from collections.abc import Mapping, Sequence
 
 from weave.api.report import EndpointReport, NameReport
+from weave.controllers.containers.endpoints import endpoint_report
 from weave.dns import Catalogue
 from weave.names import PeerName
 from weave.net import Endpoint
@@ -42,9 +43,7 @@ class EndpointRows:
 
     def _row(self, endpoint: Endpoint) -> EndpointReport:
         peer = endpoint.peer or self._me
-        return {"MAC": endpoint.mac, "Addresses": [str(address) for address in endpoint.addresses],
-                "ContainerID": endpoint.container, "Interface": endpoint.interface, "Peer": peer,
-                "NickName": self._nicknames.get(peer, ""), "Local": peer == self._me, "Labels": dict(endpoint.labels)}
+        return endpoint_report(endpoint, peer, self._nicknames.get(peer, ""), is_local=peer == self._me)
 
 
 class NameRows:

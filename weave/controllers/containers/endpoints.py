@@ -6,6 +6,7 @@ value  map {"a": addresses with prefix length, "c": container, "i": interface, "
 """
 
 from weave.addresses import IPInterface, mac_bytes, parse_interface
+from weave.api.report import EndpointReport
 from weave.errors import LocalError
 from weave.labels import MAX_LABELS, check_labels
 from weave.names import PeerName
@@ -73,3 +74,10 @@ def _address(item: object) -> IPInterface:
         return parse_interface(text)
     except LocalError as exc:
         raise WireError(str(exc)) from exc
+
+
+def endpoint_report(endpoint: Endpoint, peer: PeerName, nickname: str, *, is_local: bool) -> EndpointReport:
+    """Return the status report's row for an endpoint on the host `peer`."""
+    return {"MAC": endpoint.mac, "Addresses": [str(address) for address in endpoint.addresses],
+            "ContainerID": endpoint.container, "Interface": endpoint.interface, "Peer": peer,
+            "NickName": nickname, "Local": is_local, "Labels": dict(endpoint.labels)}

@@ -1,6 +1,7 @@
 """The peers with which this host exchanges container traffic: those of its own cluster and of joined clusters.
 
-This combined view is used only to set up the data plane. All other components see only the local cluster's mesh.
+This combined view is used only to set up the data plane, and to count the probes of `weave check`. All other
+components see only the local cluster's mesh.
 """
 
 from collections.abc import Sequence

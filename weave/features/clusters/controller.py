@@ -19,6 +19,7 @@ from weave.api.report import EndpointReport
 from weave.api.trace import StepReport
 from weave.clusters import CLUSTER, JOIN_VERSION, Cluster
 from weave.controllers.containers.addresses import EXPOSE_IDENT
+from weave.controllers.containers.endpoints import endpoint_report
 from weave.controllers.containers.range_watch import is_inside
 from weave.controllers.disk import Persister
 from weave.controllers.links.linked_peers import LinkedPeers
@@ -26,7 +27,7 @@ from weave.controllers.part import Part
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.errors import WeaveError
 from weave.features.clusters.exchange import Exporter, Importer, Imports
-from weave.features.clusters.findings import ClusterHealth, unreachable_text
+from weave.features.clusters.findings import ClusterHealth, explain_subnet, unreachable_text
 from weave.features.clusters.gossip import MAX_VERSION, REGISTRY, cluster_in
 from weave.features.clusters.kernel_routes import ClusterRoutes
 from weave.features.clusters.rendezvous import on_demand_peers, rendezvous_relays
@@ -71,6 +72,8 @@ class ClusterHost:
     """Returns the host's routes that overlap a range and do not point to the bridge."""
     dead_links: Callable[[], Collection[PeerName]] = tuple
     """Returns the peers to which container traffic does not pass."""
+    joined_subnets: Sequence[IPNetwork] = ()
+    """The only local subnets that reach other clusters; empty if this host routes between subnets."""
 
 
 class Clusters:
@@ -124,7 +127,7 @@ class Clusters:
         """Return the tasks and handlers that the router runs for this feature."""
         return Part(name="clusters", warnings=self._warnings, refused=self._refused,
                     findings=lambda: self._health().findings(), explain=self._explain, resolve=self._resolve,
-                    peers_changed=lambda _reachable: self._reconciler.trigger(),
+                    locate=self._locate, peers_changed=lambda _reachable: self._reconciler.trigger(),
                     tasks=(self._reconciler.run, self.exporter.reconciler.run, self._cleanup.run,
                            self._rendezvous.run, self._host.routes.reconciler.run))
 
@@ -292,7 +295,13 @@ class Clusters:
     def _explain(self, client: EndpointReport | None, destination: IPAddress) -> Iterator[StepReport]:
         if client is not None:
             owners = (endpoint.peer for endpoint in self._host.imports.endpoints.at(destination))
-            yield from self._health().explain(destination, next(owners, None))
+            yield from list(self._health().explain(destination, next(owners, None))) or explain_subnet(
+                client, destination, self.state.joined, self._host.joined_subnets)
+
+    def _locate(self, address: IPAddress) -> EndpointReport | None:
+        nicknames = self._inter.core.nicknames()
+        return next((endpoint_report(one, one.peer, nicknames.get(one.peer, ""), is_local=False)
+                     for one in self._host.imports.endpoints.at(address) if one.peer is not None), None)
 
     def _resolve(self, fqdn: str) -> Sequence[IPAddress]:
         """Resolve a name with weave DNS.

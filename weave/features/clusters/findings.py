@@ -4,14 +4,17 @@
 other clusters.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import product
 
-from weave.addresses import IPAddress, IPNetwork
+from weave.addresses import IPAddress, IPNetwork, ip_interface, is_within
 from weave.api.check import THIS_HOST, FindingReport, finding, read_finding
 from weave.api.clusters import CONNECTED, LOCAL, UNREACHABLE, summarise_clusters
 from weave.api.flows import first_names
+from weave.api.report import EndpointReport
 from weave.api.trace import BROKEN, WARNING, StepReport, step
+from weave.clusters import Cluster
 from weave.features.clusters.state import ClusterState
 from weave.names import PeerName
 
@@ -23,6 +26,17 @@ def unreachable_text(name: str) -> str:
     """Return the cause and the fix for a cluster without a reachable host."""
     return (f"no host of the cluster {name} is reachable; check `weave status connections` in both clusters. Only if "
             f"{name} no longer exists, remove it with `weave cluster leave {name}`")
+
+
+def explain_subnet(client: EndpointReport, destination: IPAddress, joined: Iterable[Cluster],
+                   default_subnets: Collection[IPNetwork]) -> Iterator[StepReport]:
+    """Yield a failed step if `destination` is in a joined cluster, and the client is outside the default subnet."""
+    subnets = [ip_interface(text).network for text in client["Addresses"]]
+    for default, cluster in product(default_subnets, joined):
+        if (default.version == destination.version and any(destination in range_ for range_ in cluster.ranges)
+                and not any(is_within(default, subnet) for subnet in subnets)):
+            yield step(SUBJECT, BROKEN, f"{destination} is in the cluster {cluster.name}, and only the default subnet "
+                       f"{default} reaches other clusters", "attach the client to the default subnet")
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,6 +24,7 @@ from weave.api.flows import FlowQuery, FlowReport
 from weave.api.report import Report
 from weave.api.trace import BROKEN, DIRECTIONS
 from weave.config.settings import Settings
+from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.part import Parts
 from weave.controllers.rpc import CHECK, CHECKS_FEATURE, Body, RpcChannel, call_all
 from weave.errors import LocalError
@@ -69,7 +70,7 @@ from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.system.concurrency import gather
 from weave.system.recent import Recent
-from weave.wire import Plain, WireError
+from weave.wire import Plain
 
 TIMEOUT_S = 6.0
 """The timeout for other hosts. Most hosts respond within two seconds, but an overloaded host needs longer."""
@@ -101,10 +102,10 @@ class Checker:
 
     def __init__(self, settings: Settings, *, mesh: MeshService, reader: KernelReader, tracer: Tracer,
                  report: Recent[Report], host_checker: HostChecker, tunnels: Sequence[str], flows: Flows,
-                 parts: Parts) -> None:
+                 parts: Parts, linked: LinkedPeers) -> None:
         self.calls = RpcChannel(mesh, CHECK, self._respond, 3 * MAX_PROBES)
-        self.captures = Captures(reader, report, tunnels)
-        prober = Prober(mesh, self.calls, reader, self.captures)
+        self.captures = Captures(linked, reader, report, tunnels)
+        prober = Prober(linked, self.calls, reader, self.captures, parts)
         self._paths = Paths(tracer, prober, reader, self.calls, report, parts)
         self._lan = LanPaths(mesh, self.calls, self._paths, prober, tracer, report)
         self._parts = parts
@@ -330,11 +331,7 @@ class Checker:
                 return await self._lan.respond(request)
             case "ports":
                 return await self._paths.ports(request)
-            case "watch":
-                return await self.captures.begin(request)
-            case "count":
-                return await self.captures.end(request)
             case "bundle":
                 return await self.bundles.respond(request)
             case _:
-                raise WireError("invalid diagnosis request: unknown operation")
+                return await self.captures.respond(request)

@@ -10,7 +10,7 @@ import trio
 from weave.api.check import CheckReport
 from weave.api.trace import TraceReport
 from weave.controllers.part import Part
-from weave.controllers.rpc import CHECK, CHECKS_FEATURE, LAN_PROBES_FEATURE, TRACE
+from weave.controllers.rpc import CAPTURE, CHECK, CHECKS_FEATURE, LAN_PROBES_FEATURE, TRACE
 from weave.names import PeerName
 
 if TYPE_CHECKING:
@@ -31,7 +31,8 @@ class Diagnosis:
     def part(self) -> Part:
         """Return the tasks, features and message handlers that the router registers for diagnosis."""
         return Part(name="diagnosis", tasks=(self.run,), features={CHECKS_FEATURE: True, LAN_PROBES_FEATURE: True},
-                    messages={kind: partial(self._message, kind) for kind in (TRACE, CHECK)}, refused=self._refused)
+                    messages={kind: partial(self._message, kind) for kind in (TRACE, CHECK, CAPTURE)},
+                    refused=self._refused)
 
     @property
     def bundles(self) -> "Bundles":

@@ -1,7 +1,8 @@
 """Send probes from a local endpoint or from the LAN interface, and count them along the path on both hosts.
 
 The destination's router gets two requests: `watch` starts a capture before the first probe, and `count` ends it.
-The owner of an egress IP gets the same requests, with the egress IP as the destination.
+The owner of an egress IP gets the same requests, with the egress IP as the destination. Within a cluster, the requests
+have the message kind `check`; between joined clusters, they have the kind `capture`.
 
     operation  message   keys
     watch      request   "f": source IP; "t": destination IP; "p": protocol; "m": probe ids
@@ -21,7 +22,9 @@ from weave.addresses import IPAddress, ip_address, is_address
 from weave.api.check import HopReport, PacketsReport
 from weave.api.report import Report
 from weave.clock import sleep_about
-from weave.controllers.rpc import Body, RpcChannel
+from weave.controllers.links.linked_peers import LinkedPeers
+from weave.controllers.part import Parts
+from weave.controllers.rpc import CAPTURE, Body, RpcChannel
 from weave.features.diagnosis.facts import Quality
 from weave.features.diagnosis.findings.host import EXTERNAL, own_addresses, underlay_addresses
 from weave.features.diagnosis.findings.packets import ANSWERS, evaluate_probes, lan_fault, large_fault
@@ -33,7 +36,6 @@ from weave.features.diagnosis.trace.endpoints import End, at_address, bridge_of,
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import decode_address
 from weave.features.diagnosis.trace.path import Flow
-from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.system.concurrency import gather
 from weave.wire import Plain, WireError, expect_int, expect_list, expect_str
@@ -53,8 +55,10 @@ TRANSPORTS = ("tcp", "udp", "icmp")
 class Captures:
     """Counts probes on this host on behalf of other routers."""
 
-    def __init__(self, reader: KernelReader, report: Callable[[], Report], devices: Sequence[str]) -> None:
+    def __init__(self, peers: LinkedPeers, reader: KernelReader, report: Callable[[], Report],
+                 devices: Sequence[str]) -> None:
         """`devices` are the tunnel interfaces to other hosts."""
+        self.calls = RpcChannel(peers, CAPTURE, self.respond, MAX_CAPTURES)
         self._reader = reader
         self._report = report
         self._devices = devices
@@ -67,7 +71,13 @@ class Captures:
         tunnels = {f"tunnel {device}": device for device in self._devices}
         return {**port, **tunnels} if is_first else {**tunnels, **port}
 
-    async def begin(self, request: Body) -> Mapping[str, Plain]:
+    async def respond(self, request: Body) -> Mapping[str, Plain]:
+        """Start or stop a packet capture; raise `WireError` for any other operation."""
+        if request.get("o") not in ("watch", "count"):
+            raise WireError("invalid diagnosis request: unknown operation")
+        return self._begin(request) if request["o"] == "watch" else self._end(request)
+
+    def _begin(self, request: Body) -> Mapping[str, Plain]:
         """Start a packet capture that counts another router's probes on this host."""
         probe, report = _probe(request), self._report()
         end = at_address(report, probe.destination)
@@ -81,7 +91,7 @@ class Captures:
         self._counters[self._number] = trio.current_time() + CAPTURE_S, counter
         return {"w": self._number, "u": 0 if is_egress else kernel.device_mtus().get(self._reader.port_of(end), 0)}
 
-    async def end(self, request: Body) -> Mapping[str, Plain]:
+    def _end(self, request: Body) -> Mapping[str, Plain]:
         """Stop a packet capture that another router started, and return its probe counts."""
         _, counter = self._counters.pop(expect_int(request.get("w"), "a watch"), (0.0, None))
         if counter is None:
@@ -108,8 +118,9 @@ class Captures:
 class Prober:
     """Sends probes from local containers, for the local API and for other routers."""
 
-    def __init__(self, mesh: MeshService, calls: RpcChannel, reader: KernelReader, captures: Captures) -> None:
-        self._mesh = mesh
+    def __init__(self, peers: LinkedPeers, calls: RpcChannel, reader: KernelReader, captures: Captures,
+                 parts: Parts) -> None:
+        self._peers, self._parts = peers, parts
         self._calls = calls
         self._reader = reader
         self._captures = captures
@@ -117,6 +128,8 @@ class Prober:
     async def probe(self, report: Report, end: End, other: End, flow: Flow) -> tuple[PacketsReport, Quality]:
         """Send probes from a local endpoint. If the user chose ICMP and a reply arrives, also send a probe burst."""
         source = end.address if is_address(end.arg) and other.endpoint is not None else None
+        if other.endpoint is None and other.server is None:  # the address may be in a joined cluster
+            other = replace(other, endpoint=self._parts.locate(other.address))
         places, watched = self._reader.place_of(end), None if other.is_local else other
         if other.endpoint is not None:
             places = places | self._reader.place_of(other) if other.is_local else self._captures.places(
@@ -194,28 +207,29 @@ class Prober:
 
     async def _start_capture(self, other: End, probe: ProbePacket) -> tuple[int | None, int]:
         """Ask `other`'s router to count probes. Return (capture id, `other`'s bridge port MTU); (None, 0) on error."""
-        if other.endpoint is None or not (
-                other.is_local or self._mesh.core.is_reachable(PeerName(other.endpoint["Peer"]))):
+        if other.endpoint is None or not (other.is_local or self._peers.is_reachable(PeerName(other.endpoint["Peer"]))):
             return None, 0
         request: Mapping[str, Plain] = {
             "o": "watch", "f": probe.source.packed, "t": other.address.packed, "p": probe.protocol,
             "m": list(probe.marks)}
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
-            body = await (self._captures.begin(request) if other.is_local
-                          else self._calls.call(PeerName(other.endpoint["Peer"]), request))
+            body = await self._call(other, request)
             return expect_int(body.get("w"), "a watch"), expect_int(body.get("u", 0), "an MTU")
         return None, 0
 
     async def _counted(self, other: End, capture: int) -> list[Count]:
-        assert other.endpoint is not None
-        request: Mapping[str, Plain] = {"o": "count", "w": capture}
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
-            body = await (self._captures.end(request) if other.is_local
-                          else self._calls.call(PeerName(other.endpoint["Peer"]), request))
+            body = await self._call(other, {"o": "count", "w": capture})
             rows = [expect_list(row, "a count", size=3) for row in expect_list(body.get("c"), "hops", most=MAX_PLACES)]
             return [Count(expect_str(place, "a place").replace(f"of {other.address}", f"of {other.title}"),
                           expect_int(probes, "a count"), expect_int(back, "a count")) for place, probes, back in rows]
         return []
+
+    async def _call(self, other: End, request: Mapping[str, Plain]) -> Body:
+        """Send a capture request to the router of the endpoint `other`, which may be this router."""
+        peer = PeerName(other.report()["Peer"])
+        calls = self._captures.calls if peer in self._peers.joined else self._calls
+        return await (self._captures.respond(request) if other.is_local else calls.call(peer, request))
 
 
 def _egress_owner(report: Report, end: End) -> End | None:

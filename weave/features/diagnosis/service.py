@@ -13,8 +13,9 @@ from weave.api.text.completion import refuse_extra
 from weave.api.trace import TraceReport
 from weave.config.settings import Settings
 from weave.controllers.containers.lifecycle import Containers
+from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.part import Parts
-from weave.controllers.rpc import CHECK, TRACE
+from weave.controllers.rpc import CAPTURE, CHECK, TRACE
 from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import LocalError
 from weave.features.diagnosis.checker import Checker, Flows
@@ -33,8 +34,8 @@ from weave.system.recent import Recent
 class DiagnosisService:
     """Owns the checker and the tracer, which query the kernel, weave-npc and other routers."""
 
-    def __init__(self, settings: Settings, mesh: MeshService, datapath: Datapath, containers: Containers,
-                 report: Callable[[], Report], is_gateway: Callable[[], bool], flows: Flows,
+    def __init__(self, settings: Settings, mesh: MeshService, linked: LinkedPeers, datapath: Datapath,
+                 containers: Containers, report: Callable[[], Report], is_gateway: Callable[[], bool], flows: Flows,
                  extras: Callable[[], Iterable[ExtraAttachment]], parts: Parts) -> None:
         self._extras = extras
         self._report = report = Recent(report)
@@ -46,9 +47,9 @@ class DiagnosisService:
         tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnels.values(), DIRECT_DEVICE)
         self.checker = Checker(settings, mesh=mesh, reader=reader, tracer=self.tracer, report=report,
                                host_checker=HostChecker(settings, reader, policy, report, is_gateway), tunnels=tunnels,
-                               flows=flows, parts=parts)
+                               flows=flows, parts=parts, linked=linked)
         self.bundles = self.checker.bundles
-        self.calls = {TRACE: self.tracer.calls, CHECK: self.checker.calls}
+        self.calls = {TRACE: self.tracer.calls, CHECK: self.checker.calls, CAPTURE: self.checker.captures.calls}
 
     def refused(self) -> Counter[str]:
         """Return the number of dropped RPC messages, by reason."""

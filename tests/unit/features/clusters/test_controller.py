@@ -163,6 +163,10 @@ async def test_weave_check_resolves_qualified_names_and_reports_an_unreachable_c
             await until(lambda: w1.catalogue.addresses("db") and w1.catalogue.addresses("c2"))
             assert [destinations(name) for name in ("db.east", "DB.east.weave.local.", "db", "web.west", "c2")] == [
                 ["10.40.0.7"], ["10.40.0.7"], ["10.40.0.7"], ["10.32.0.9"], ["10.40.0.1"]]
+            await until(lambda: parts.locate(ip_address("10.40.0.7")))
+            assert [row and (row["ContainerID"], row["Peer"], row["NickName"], row["Local"]) for row in (
+                parts.locate(ip_address("10.40.0.7")), parts.locate(ip_address("10.40.0.99")))] == [
+                ("db", e1.me, "e1", False), None]
         await until(lambda: w1.states()["east"] == "unreachable")
         assert parts.findings()[0]["Cause"] == "no host of the cluster east is reachable"
         assert destinations("db.east") == ["10.40.0.7"]

@@ -5,9 +5,10 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
+from tests.unit.api.fake import report
 from weave.api.check import read_finding
 from weave.controllers.lww import Versioned
-from weave.features.clusters.findings import ClusterHealth, unreachable_text
+from weave.features.clusters.findings import ClusterHealth, explain_subnet, unreachable_text
 from weave.features.clusters.gossip import decode_cluster
 from weave.features.clusters.state import ClusterState
 from weave.features.diagnosis.findings.verdict import in_order
@@ -68,3 +69,13 @@ def test_the_command_for_an_unreachable_cluster_changes_nothing() -> None:
 ])
 def test_why_an_address_does_not_answer(health: ClusterHealth, address: str, owner: PeerName, reason: str) -> None:
     assert "".join(item["Text"].partition(";")[0] for item in health.explain(ip_address(address), owner)) == reason
+
+
+@pytest.mark.parametrize(("source", "destination", "is_isolated"), [
+    ("10.33.0.1/16", "10.40.0.1", True), ("10.32.0.1/16", "10.40.0.1", False), ("10.32.0.1/13", "10.40.0.1", False),
+    ("10.33.0.1/16", "10.32.0.1", False), ("10.33.0.1/16", "fd00::1", False)])
+def test_only_the_default_subnet_reaches_other_clusters(source: str, destination: str, is_isolated: bool) -> None:
+    client = report()["Endpoints"][0].copy()
+    client["Addresses"] = [source]
+    found = explain_subnet(client, ip_address(destination), [EAST], [ip_network("10.32.0.0/16")])
+    assert [item["Remedy"] for item in found] == ["attach the client to the default subnet"] * is_isolated
