@@ -65,6 +65,8 @@ def test_the_host_reaches_both_subnets_and_does_not_forward_between_them(
     for name in ("blue1", "blue2", "red1", "red2"):
         assert net.reaches("h1", containers[name])
         assert net.reaches(name, containers[name[:-1]])
+    names, counts = net.inside("blue1", "grep", "^Icmp:", "/proc/net/snmp").splitlines()
+    assert counts.split()[names.split().index("InRedirects")] == "0", "a redirect would add a route to the other subnet"
     assert net.reaches("blue1", "198.51.100.2"), "the world is reached as before"
 
 

@@ -41,6 +41,12 @@ def test_host_routes_within_each_subnet_but_not_between_subnets() -> None:
     assert len(rules(guard(ONE), "forward")) == 1, "unless routing between subnets is enabled"
 
 
+def test_host_sends_no_redirects_while_it_isolates_subnets() -> None:
+    assert rules(guard_table([ONE], [SUBNET], bridge="weave", mac=MAC, port=6784), "redirects") == [
+        ("drop", "ICMP redirects"), ("drop", "ICMPv6 redirects")]
+    assert "redirects" not in guard(ONE).structure
+
+
 def test_forwarded_vxlan_is_never_masqueraded() -> None:
     assert [verdict for verdict, _ in rules(guard(ONE), "untracked", "forward")] == [*["accept"] * 3, "notrack", "drop"]
 

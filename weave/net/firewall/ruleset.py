@@ -5,6 +5,7 @@
       chain untracked       (prerouting) VXLAN from neither the bridge nor a VTEP: notrack, so no NAT
       chain forward         VXLAN from the bridge to another device: drop
                             packets that the host routes from one container subnet to another: drop
+      chain redirects       (output) ICMP redirects to containers: drop
 
     table inet weave_nat    set local4, local6: local containers that see the addresses of external clients
       chain keep_source     from a container to a container on another host or in another cluster: no SNAT
@@ -20,7 +21,7 @@ from contextlib import suppress
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.nft.hooks import GUARD, NAT
-from weave.nft.table import IP, MASQUERADE, Table, address_list, address_sets, base_chain, rule
+from weave.nft.table import IP, MASQUERADE, Chain, Table, address_list, address_sets, base_chain, rule
 
 VTEPS, LOCAL = "vteps", "local"
 MASQUERADE_COMMENT = "masquerade"
@@ -41,6 +42,7 @@ def guard_table(vteps: Iterable[IPAddress], subnets: Iterable[IPNetwork] | None 
     WireGuard, ESP, the sleeve and the mesh authenticate by key, so their ports need no such rules.
     """
     not_vxlan = rule(f"th dport != {port} accept", "not VXLAN")  # faster than also comparing the protocol
+    isolated = None if subnets is None else _sorted(subnets)
     vxlan = f"th dport {port} meta l4proto 17"
     return Table(GUARD, address_sets(VTEPS, vteps), [
         base_chain(GUARD, "guard", [
@@ -57,18 +59,29 @@ def guard_table(vteps: Iterable[IPAddress], subnets: Iterable[IPNetwork] | None 
         base_chain(GUARD, "forward", [
             rule(f'{vxlan} iifname "{bridge}" oifname != "{bridge}" counter drop',
                  "VXLAN from containers to other hosts"),
-            *(() if subnets is None else _between_subnets(subnets, bridge, mac))]),
+            *(() if isolated is None else _between_subnets(isolated, bridge, mac))]),
+        *([_drop_redirects(bridge)] if isolated else ()),
     ])
 
 
-def _between_subnets(subnets: Iterable[IPNetwork], bridge: str, mac: str) -> Iterator[str]:
+def _drop_redirects(bridge: str) -> Chain:
+    """Return the chain that drops the host's ICMP redirects to containers.
+
+    The kernel sends a redirect before the forward chain drops the packet. The redirect would give the container an
+    on-link route to the other subnet. IPv6 has no sysctl that turns off sending redirects.
+    """
+    return base_chain(GUARD, "redirects", [rule(f'oifname "{bridge}" icmp type 5 drop', "ICMP redirects"),
+                                           rule(f'oifname "{bridge}" icmpv6 type 137 drop', "ICMPv6 redirects")])
+
+
+def _between_subnets(ordered: Sequence[IPNetwork], bridge: str, mac: str) -> Iterator[str]:
     """Yield the rules that stop the host from routing packets between containers in different subnets.
 
     With br_netfilter, bridged frames traverse the forward chain too. The rules identify routed packets by their
     destination MAC, which is the bridge's MAC. The rules also check the IP addresses, because br_netfilter bridges a
     DNATed packet instead of routing it.
     """
-    for subnet in (ordered := _sorted(subnets)):
+    for subnet in ordered:
         ip = IP[subnet.version]
         yield rule(f"{ip} saddr {subnet} {ip} daddr {subnet} accept", f"within {subnet}")
     yield rule(f'iifname "{bridge}" oifname "{bridge}" ether daddr {mac} drop', "between subnets")
