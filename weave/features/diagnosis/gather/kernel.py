@@ -56,8 +56,8 @@ def namespace_state(destination: IPAddress, protocol: str, port: int, *, reads_r
     with Netlink() as netlink:
         route = route_to(netlink, destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS
                          else None)
-        return NamespaceState(route, ruleset() if reads_rules else ListedRuleset(), listeners() if reads_sockets else (),
-                              permanent_neighbours(netlink))
+        return NamespaceState(route, ruleset() if reads_rules else ListedRuleset(),
+                              listeners() if reads_sockets else (), permanent_neighbours(netlink))
 
 
 def route(destination: IPAddress) -> RouteLookup:

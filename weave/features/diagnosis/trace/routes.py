@@ -5,9 +5,11 @@ from collections.abc import Iterator
 from weave.addresses import host_of, ip_interface
 from weave.api.clusters import joined_step
 from weave.api.egress import EgressReport
+from weave.api.report import Report
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.features.diagnosis.facts import HostNetwork, RouteLookup
 from weave.features.diagnosis.findings.host import route_to_host
+from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.findings.packets import UNREACHABLE
 from weave.features.diagnosis.trace.endpoints import egress_rule, is_external
 from weave.features.diagnosis.trace.path import TracePath, as_step
@@ -66,7 +68,7 @@ def _route(path: TracePath, lookup: RouteLookup) -> StepReport:
 def _egress_steps(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
     """Yield the steps that check IP forwarding from this host to an external address."""
     if (egress := egress_rule(path.report, path.end)) is not None:
-        yield _egress_ip_step(egress)
+        yield _egress_ip_step(egress, path.report)
         return
     version = path.other.address.version
     setting = "ipv4.ip_forward" if version == 4 else "ipv6.conf.all.forwarding"
@@ -85,7 +87,10 @@ def _egress_steps(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
         yield step("forward", "ok", f"this host forwards the packet via {host.egress_route.device}")
 
 
-def _egress_ip_step(rule: EgressReport) -> StepReport:
+def _egress_ip_step(rule: EgressReport, report: Report) -> StepReport:
+    if rule["Holder"] and rule["Holder"] in unreachable_hosts(report):
+        return step("forward", BROKEN, f"the container must use the egress IP {rule['Address']}, but its owner "
+                    f"{rule['Holder']} is unreachable", "to see the reason, run", "weave check")
     if rule["Holder"]:
         return step("forward", "ok", f"the packet is SNATed to the egress IP {rule['Address']} on {rule['Holder']}")
     return step("forward", BROKEN,
