@@ -48,7 +48,7 @@ from weave.features.diagnosis.findings.verdict import in_order, without_harmless
 from weave.features.diagnosis.host_check import HostChecker
 from weave.features.diagnosis.lan_check import LanPaths
 from weave.features.diagnosis.link_quality import is_changing
-from weave.features.diagnosis.path_check import MAX_PROBES, MAX_SERVICES, Paths
+from weave.features.diagnosis.path_check import MAX_PROBES, MAX_SERVICES, Paths, used_ports
 from weave.features.diagnosis.prober import Captures, Prober
 from weave.features.diagnosis.trace.endpoints import (
     LAN,
@@ -252,10 +252,7 @@ class Checker:
         if dst.endpoint is not None and served:
             return served
         with trio.move_on_after(FLOWS_S):
-            query = FlowQuery(source=str(src.address), destination=str(dst.address))
-            used = {(row["Protocol"], row["Port"]) for row in await self._flows(query)
-                    if row["Verdict"] != "denied" and row["Protocol"] == "tcp"}
-            return [Flow(protocol, port, is_chosen=True) for protocol, port in sorted(used)[:MAX_SERVICES]]
+            return used_ports(await self._flows(FlowQuery(source=str(src.address), destination=str(dst.address))))
         return []
 
     async def everywhere(self) -> CheckReport:

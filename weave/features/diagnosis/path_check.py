@@ -7,7 +7,7 @@
                response  "l": the open ports, each as [protocol, port]
 """
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -16,6 +16,7 @@ import trio
 
 from weave.addresses import IPAddress, ip_address, ip_interface, is_address
 from weave.api.check import PacketsReport, PathReport, read_finding
+from weave.api.flows import FlowReport
 from weave.api.report import Report
 from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport, TraceReport, step
 from weave.controllers.part import Parts
@@ -264,6 +265,12 @@ def _services(ports: Sequence[tuple[str, int]]) -> list[Flow]:
     """Return a flow to probe for each open port. Skip UDP if a TCP port is open: UDP servers may ignore probes."""
     found = [Flow(protocol, port, is_chosen=True) for protocol, port in ports]
     return ([flow for flow in found if flow.protocol == "tcp"] or found)[:MAX_SERVICES]
+
+
+def used_ports(connections: Iterable[FlowReport]) -> list[Flow]:
+    """Return a flow to probe for each TCP port of recent, allowed connections. A server is expected on these ports."""
+    return _services(sorted({("tcp", row["Port"]) for row in connections
+                             if row["Verdict"] != "denied" and row["Protocol"] == "tcp"}))
 
 
 def _name_of(report: Report, end: End) -> str:

@@ -1,13 +1,18 @@
 """Where packets were lost, from how many were counted at each point."""
 
+import errno
+import socket
 from ipaddress import ip_address
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from weave.api.check import HopReport, PacketsReport
 from weave.features.diagnosis.findings.packets import NO_ROUTE, evaluate_probes, lan_fault
-from weave.features.diagnosis.gather.frames import ProbePacket, read_mark
+from weave.features.diagnosis.gather.frames import Count, PacketCounter, ProbePacket, read_mark
 from weave.features.diagnosis.gather.probes import echo
+from weave.features.diagnosis.path_check import used_ports
 
 ENDS = ("web", "db")
 PLACES = [("h1", "the veth of web"), ("h1", "tunnel vxlan-6784"), ("h2", "tunnel vxlan-6784"), ("h2", "the veth of db")]
@@ -114,6 +119,14 @@ def test_a_refused_connection_proves_reachability_but_fails_a_served_port() -> N
     assert "the packets are rejected before they leave web" in at_home["Text"]
 
 
+def test_a_recently_used_port_that_refuses_connections_is_broken() -> None:
+    rows: list[Any] = [{"Protocol": protocol, "Port": port, "Verdict": verdict} for protocol, port, verdict in (
+        ("tcp", 5432, "allowed"), ("tcp", 5432, "allowed"), ("tcp", 22, "denied"), ("udp", 53, "allowed"))]
+    [flow] = used_ports(rows)
+    verdict = evaluate_probes(flow.title, ENDS, ["refused"] * 3, 0.25, hops(4, 4), "h2", is_served=flow.is_chosen)
+    assert (verdict["State"], verdict["Cause"]) == ("broken", "tcp/5432: db refuses the connections")
+
+
 A, B = ip_address("10.32.0.1"), ip_address("10.40.0.1")
 
 
@@ -131,6 +144,15 @@ def test_a_frame_is_known_by_its_mark() -> None:
     assert read_mark(frame("10.32.0.1", "10.40.0.7", port + service + bytes(16)), probe) == (4000, False), "DNAT"
     assert read_mark(frame("10.32.0.7", "10.40.0.7", port + service + bytes(16)), probe) is None
     assert read_mark(b"short", probe) is None
+
+
+def test_an_interface_that_is_down_keeps_the_counts_of_earlier_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+    sniffer = Mock(socket.socket)
+    sniffer.recv.side_effect = [frame("10.32.0.1", "10.40.0.1", (4000).to_bytes(2) + bytes(18)),
+                                OSError(errno.ENETDOWN, "Network is down")]
+    monkeypatch.setattr(socket, "socket", lambda *_: sniffer)
+    counter = PacketCounter(ProbePacket("tcp", A, B, (4000,)), {"the tunnel": "sleeve"})
+    assert counter.counts() == [Count("the tunnel", probes=1, replies=0)]
 
 
 def test_an_echo_carries_its_mark_and_a_right_checksum() -> None:

@@ -318,9 +318,12 @@ def test_what_leaves_the_network_is_forwarded_by_the_host(kernel: KernelState, s
 
 
 @pytest.mark.parametrize(("owner", "state", "text"), [
-    ("h2", "ok", "SNATed to the egress IP 192.168.1.60 on h2"), ("", "broken", "no host owns that address")])
+    ("h2", "ok", "SNATed to the egress IP 192.168.1.60 on h2"), ("", "broken", "no host owns that address"),
+    ("h9", "broken", "its owner h9 is unreachable")])
 def test_the_egress_ip_of_a_container_is_reported(owner: str, state: str, text: str) -> None:
     reported = network()
+    peers = reported["Router"]["Peers"]
+    peers.append({**peers[-1], "Name": "02:00:00:00:00:09", "NickName": "h9", "Reachable": False})
     reported["Egress"].append({
         "Address": "192.168.1.60", "From": ["label:app=bank"], "Holder": owner, "Problems": [],
         "Clients": [{"ContainerID": "c0ffee", "Address": "10.32.0.9", "NickName": "h1"}]})
