@@ -97,8 +97,10 @@ class Tracer:
         return [step("router", WARNING, UNRESPONSIVE.format(nickname), UNRESPONSIVE_FIX, "weave check")]
 
     async def _respond(self, request: Body) -> Mapping[str, Plain]:
-        self._report.expire()
-        decoded, report = decode_request(request), self._report()
+        decoded = decode_request(request)
+        if not (decoded.flow.is_healthy and at_address(self._report(), decoded.source).is_local):
+            self._report.expire()  # a stale report must not become a finding
+        report = self._report()
         end = at_address(report, decoded.source, decoded.args[0])
         other = at_address(report, decoded.destination, decoded.args[1])
         if not end.is_local:
