@@ -175,10 +175,9 @@ class Prober:
         for attempt in attempts:
             attempt.leave_by_lan(route.device if is_overlay else "")
         outcomes, hops, _ = await self._run(attempts, flow, End(host, route.source, None),
-                                            None if ingress.is_local else ingress, {"the LAN": ""})
+                                            None if ingress.is_local else ingress, {"the LAN": ""},
+                                            is_reply_filtered=is_overlay)
         hops = [{**hops[0], "Host": host}, *hops[1:][-1:]]
-        if is_overlay and hops[0]["Back"]:  # rp_filter drops a reply from the container range that arrives from the LAN
-            outcomes = [item if item.answer else AttemptOutcome("answered") for item in outcomes]
         packets = _report(flow, (host, other.title), outcomes, hops, ingress.host)
         size = min(item.mss for item in outcomes)
         if fault := lan_fault(packets, other.address, ingress.host if ingress.is_host else "", is_overlay=is_overlay):
@@ -188,10 +187,13 @@ class Prober:
         return packets, route.source
 
     async def _run(self, attempts: Sequence[Attempt], flow: Flow, end: End, watched: End | None,
-                   places: Mapping[str, str]) -> tuple[list[AttemptOutcome], list[HopReport], int]:
+                   places: Mapping[str, str], *,
+                   is_reply_filtered: bool = False) -> tuple[list[AttemptOutcome], list[HopReport], int]:
         """Send probes and close their sockets. Count them on the local interfaces `places` and on `watched`'s host.
 
         Return each probe's outcome, the counts per interface, and the MTU of the endpoint `watched`'s bridge port.
+        With `is_reply_filtered`, a captured reply decides the outcome: rp_filter drops a reply from the container range
+        that arrives from the LAN.
         """
         probe = ProbePacket(flow.transport, end.address, attempts[0].destination,
                             tuple(attempt.mark for attempt in attempts))
@@ -202,6 +204,9 @@ class Prober:
             capture, mtu = await self._start_capture(watched, probe) if watched else (None, 0)
             outcomes = await _send(attempts)
             here = _hops(end.host, counter.counts())
+        if is_reply_filtered:
+            outcomes = [item if item.answer else AttemptOutcome(counter.answers.get(mark, ""))
+                        for mark, item in zip(probe.marks, outcomes, strict=True)]
         far = [] if watched is None or capture is None else _hops(watched.host, await self._counted(watched, capture))
         return outcomes, [*here, *far], mtu
 

@@ -1,10 +1,10 @@
 """Where packets were lost, from how many were counted at each point."""
 
 import errno
-import socket
+import struct
 from ipaddress import ip_address
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import patch
 
 import pytest
 
@@ -128,6 +128,7 @@ def test_a_recently_used_port_that_refuses_connections_is_broken() -> None:
 
 
 A, B = ip_address("10.32.0.1"), ip_address("10.40.0.1")
+SYN, RST, ACK = 0x02, 0x04, 0x10
 
 
 def frame(source: str, destination: str, body: bytes, protocol: int = 6) -> bytes:
@@ -146,13 +147,27 @@ def test_a_frame_is_known_by_its_mark() -> None:
     assert read_mark(b"short", probe) is None
 
 
-def test_an_interface_that_is_down_keeps_the_counts_of_earlier_frames(monkeypatch: pytest.MonkeyPatch) -> None:
-    sniffer = Mock(socket.socket)
-    sniffer.recv.side_effect = [frame("10.32.0.1", "10.40.0.1", (4000).to_bytes(2) + bytes(18)),
-                                OSError(errno.ENETDOWN, "Network is down")]
-    monkeypatch.setattr(socket, "socket", lambda *_: sniffer)
-    counter = PacketCounter(ProbePacket("tcp", A, B, (4000,)), {"the tunnel": "sleeve"})
+def capture(*received: bytes | OSError) -> PacketCounter:
+    """Return a counter of the TCP source ports 4000 to 4002 whose packet socket receives these frames and errors."""
+    with patch("socket.socket") as opened:
+        opened.return_value.recv.side_effect = received
+        return PacketCounter(ProbePacket("tcp", A, B, (4000, 4001, 4002)), {"the tunnel": "sleeve"})
+
+
+def segment(source_port: int, destination_port: int, flags: int) -> bytes:
+    return frame("10.32.0.1", "10.40.0.1", struct.pack("!HH9xB6x", source_port, destination_port, flags))
+
+
+def test_an_interface_that_is_down_keeps_the_counts_of_earlier_frames() -> None:
+    counter = capture(segment(4000, 80, SYN), OSError(errno.ENETDOWN, "Network is down"))
     assert counter.counts() == [Count("the tunnel", probes=1, replies=0)]
+
+
+def test_a_captured_reset_is_a_refusal_unless_it_follows_the_handshake() -> None:
+    counter = capture(segment(80, 4000, SYN | ACK), segment(80, 4000, RST), segment(80, 4001, RST | ACK),
+                      segment(4002, 80, SYN), BlockingIOError())
+    counter.counts()
+    assert counter.answers == {4000: "answered", 4001: "refused"}
 
 
 def test_an_echo_carries_its_mark_and_a_right_checksum() -> None:

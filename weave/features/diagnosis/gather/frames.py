@@ -22,6 +22,7 @@ ETHERNET_BYTES = 14
 MAX_BYTES = 256
 """The snap length: an Ethernet header, the longest IPv4 header, and the start of the payload."""
 _PROTOCOLS = {("icmp", 4): 1, ("icmp", 6): 58, ("tcp", 4): 6, ("tcp", 6): 6, ("udp", 4): 17, ("udp", 6): 17}
+_TCP_FLAGS_AT, _RST = 13, 0x04
 _INSTRUCTION = Struct("=HBBI")
 _LOAD_HALF, _LOAD_BYTE, _JUMP_IF_EQUAL, _RETURN = 0x28, 0x30, 0x15, 0x06
 """Instructions of classic BPF: linux/bpf_common.h."""
@@ -52,6 +53,8 @@ class PacketCounter:
     def __init__(self, probe: ProbePacket, devices: Mapping[str, str]) -> None:
         """Start counting. `devices` maps a description to an interface name; the name "" means all interfaces."""
         self._probe = probe
+        self.answers: dict[int, str] = {}
+        """After `counts`: the outcome of each probe whose reply was captured, by mark. A TCP reset is `refused`."""
         self._sockets: dict[str, socket.socket] = {}
         for place, device in devices.items():
             with suppress(OSError):  # the device has just been removed
@@ -72,7 +75,9 @@ class PacketCounter:
         seen: set[tuple[int, bool] | None] = set()
         with suppress(OSError):  # no more frames, or ENETDOWN: the interface is down, such as an unused sleeve
             while True:
-                seen.add(read_mark(sniffer.recv(MAX_BYTES), self._probe))
+                seen.add(found := read_mark(frame := sniffer.recv(MAX_BYTES), self._probe))
+                if found and found[1]:
+                    self.answers.setdefault(found[0], "refused" if _is_reset(frame, self._probe) else "answered")
         replies = sum(is_reply for _, is_reply in filter(None, seen))
         return len(seen - {None}) - replies, replies
 
@@ -101,6 +106,11 @@ def _filter(probe: ProbePacket) -> Sequence[bytes]:
     for offset, mark in product((4,) if probe.protocol == "icmp" else (0, 2), probe.marks):
         rows += [(_LOAD_HALF, 0, 0, body_at + offset), (_JUMP_IF_EQUAL, 0, 1, mark), (_RETURN, 0, 0, MAX_BYTES)]
     return [_INSTRUCTION.pack(*row) for row in (*rows, (_RETURN, 0, 0, 0))]
+
+
+def _is_reset(frame: bytes, probe: ProbePacket) -> bool:
+    flags_at = ETHERNET_BYTES + (20 if probe.source.version == 4 else 40) + _TCP_FLAGS_AT
+    return probe.protocol == "tcp" and bool(int.from_bytes(frame[flags_at:flags_at + 1]) & _RST)
 
 
 def read_mark(frame: bytes, probe: ProbePacket) -> tuple[int, bool] | None:
