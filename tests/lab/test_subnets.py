@@ -14,7 +14,8 @@ from tests.lab.world import LAB, World, world
 pytestmark = LAB
 BLUE, RED = "10.33.1.0/24", "10.33.2.0/24"
 FROM_AND_TO_H1 = {("blue1", "red1"), ("red1", "blue1"), ("blue1", "red2"), ("red2", "blue1")}
-OPTIONS = ("--ipalloc-default-subnet=10.32.0.0/16",)
+CONNECT = "import socket, sys; s = socket.socket(socket.AF_INET6); s.settimeout(1.5); s.connect_ex((sys.argv[1], 80))"
+OPTIONS = ("--ipalloc-range=10.32.0.0/12,fd00:32::/48", "--ipalloc-default-subnet=10.32.0.0/16,fd00:32::/64")
 
 
 @pytest.fixture(scope="module")
@@ -65,9 +66,17 @@ def test_the_host_reaches_both_subnets_and_does_not_forward_between_them(
     for name in ("blue1", "blue2", "red1", "red2"):
         assert net.reaches("h1", containers[name])
         assert net.reaches(name, containers[name[:-1]])
-    names, counts = net.inside("blue1", "grep", "^Icmp:", "/proc/net/snmp").splitlines()
-    assert counts.split()[names.split().index("InRedirects")] == "0", "a redirect would add a route to the other subnet"
     assert net.reaches("blue1", "198.51.100.2"), "the world is reached as before"
+
+
+def test_the_host_does_not_redirect_a_container_to_another_subnet(net: World) -> None:
+    subnets = ("net:fd00:32:0:1::/64", "net:fd00:32:0:2::/64")
+    net.weave("h1", "expose", *subnets)
+    net.inside("h1", "sysctl", "-qw", "net.ipv6.conf.all.forwarding=1")
+    _, server = (net.container("h1", f"six{number}", "--default-route", subnet)
+                 for number, subnet in enumerate(subnets))
+    net.python("six0", CONNECT, server)  # Linux accepts the redirect for TCP, but not for ping
+    assert " via " in net.inside("six0", "ip", "route", "get", server), "an ICMPv6 redirect has added an on-link route"
 
 
 def test_the_host_forwards_within_a_subnet(net: World, containers: Mapping[str, str]) -> None:
