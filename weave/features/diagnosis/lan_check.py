@@ -15,7 +15,7 @@ import trio
 from weave.addresses import IPAddress
 from weave.api.check import PACKETS, PacketsReport, PathReport
 from weave.api.report import Report
-from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, TraceReport, step
+from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, StepReport, TraceReport, step
 from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
 from weave.errors import LocalError
 from weave.features.diagnosis.conclusion import is_answered
@@ -92,7 +92,9 @@ class LanPaths:
 
         # Only policy matters here, so `is_healthy` skips the slow steps of the trace.
         for flow in (replace(item, is_healthy=True) for item in flows if is_named and item.title in results):
-            if is_denied(await trace(flow)):
+            traced = await trace(flow)
+            path["Names"] += unevaluated(traced, flow, client.title)
+            if is_denied(traced):
                 results[flow.title]["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: policy denies {client.title}")
             elif not is_answered(results[flow.title]) and is_denied(await trace(flow, sender)):
                 results[flow.title]["Verdict"] = step(PACKETS, WARNING, f"{flow.title}: policy allows {client.title}, "
@@ -138,3 +140,11 @@ class LanPaths:
                 return {"v": messages.encode_packets(found[:1]), "x": messages.encode_verdicts(found[:1]),
                         "f": found[1].packed}
         return {}
+
+
+def unevaluated(trace: TraceReport, flow: Flow, client: str) -> list[StepReport]:
+    """Return a warning for each host that gave no policy verdict. Probes from another address cannot replace one."""
+    return [step("router", WARNING, f"{flow.title}: policy was not evaluated for {client}, because the router or "
+                 f"weave-npc on {direction['NickName']} did not respond", "to find the cause, run", "weave check")
+            for direction in trace[DIRECTIONS] if not is_denied(trace) and any(
+                item["Step"] in ("router", "policy") and item["State"] != "ok" for item in direction["Steps"])]

@@ -10,6 +10,8 @@ from weave.api.check import PacketsReport, PathReport
 from weave.api.text.check import tried
 from weave.api.trace import StepReport, step
 from weave.features.diagnosis.conclusion import HOST_DOWN, path_report, tolerate_denials
+from weave.features.diagnosis.lan_check import unevaluated
+from weave.features.diagnosis.trace.path import Flow
 from weave.features.diagnosis.vip_check import first_fault
 
 
@@ -67,6 +69,15 @@ def test_only_denials_by_policy_can_be_tolerated() -> None:
               for cause in (DENIAL, DROP)]
     assert [verdict["State"] for verdict in states] == ["doubt", "broken"]
     assert "does not reach c3 (10.40.0.1) on tcp/9090" in states[0]["Text"]
+
+
+def test_an_answered_probe_is_not_ok_for_an_external_client_whose_policy_was_not_evaluated() -> None:
+    def state(cause: StepReport | None) -> str:
+        warnings = unevaluated(path(cause=cause)["Trace"], Flow("tcp", 5432), "203.0.113.7")
+        return outcome(path(OPEN, names=tuple(warnings)))[0]
+
+    silent = (step("router", "doubt", "no response"), step("policy", "broken", "weave-npc is not running"))
+    assert [state(cause) for cause in (*silent, None, DENIAL)] == ["doubt", "doubt", "ok", "ok"]
 
 
 def test_silent_datagrams_do_not_refute_a_firewall_rule() -> None:
