@@ -8,6 +8,7 @@ import trio
 
 from tests.unit.npc.test_npc_source import pod, policy, upsert
 from weave.errors import EnvironmentFailure
+from weave.nft.hooks import OWN, STEERING
 from weave.npc import controller as controller_module
 from weave.npc.controller import MAX_BACKOFF_S, Controller
 from weave.npc.kernel import enforcer as enforcer_module
@@ -24,6 +25,13 @@ class FakeKernel:
     loads: int = 0
     is_flushed: bool = True
     error: str = ""
+    http_tables: frozenset = frozenset()
+
+    def table(self, name):
+        return name in self.http_tables or None
+
+    async def remove(self, tables, _started):
+        self.http_tables -= {*tables}
 
     def tables(self):
         return (None, None) if self.is_flushed else (self.loads, self.loads)
@@ -47,7 +55,7 @@ def kernel(monkeypatch):
 
     made = FakeKernel()
     monkeypatch.setattr(enforcer_module.nft, "load", made.load)
-    monkeypatch.setattr(enforcer_module, "remove", succeed)
+    monkeypatch.setattr(enforcer_module, "remove", made.remove)
     monkeypatch.setattr(controller_module, "is_possible", succeed)
     monkeypatch.setattr(Enforcer, "_watch", succeed)
     for module in (enforcer_module, controller_module):
@@ -61,6 +69,12 @@ def start(nursery, kernel, path):
     made.endpoint_store.apply([])
     nursery.start_soon(made.run)
     return made
+
+
+async def test_first_load_removes_the_http_tables_of_a_previous_process(kernel, nursery, tmp_path, autojump_clock):
+    kernel.http_tables = frozenset({STEERING, OWN})
+    await start(nursery, kernel, tmp_path).enforced.wait()
+    assert not kernel.http_tables
 
 
 async def test_failed_load_is_reported_and_retried(kernel, nursery, tmp_path, autojump_clock):

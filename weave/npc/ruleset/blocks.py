@@ -1,5 +1,6 @@
 """Convert address blocks with exceptions to ranges. No I/O."""
 
+from functools import lru_cache
 from ipaddress import IPv6Address
 
 from weave.addresses import IPAddress, address_at
@@ -11,6 +12,7 @@ def text_of(address: IPAddress) -> str:
     return str(address if address.version == 4 else IPv6Address(int(address)))
 
 
+@lru_cache(maxsize=1024)  # many policies name the same block
 def ranges_of(peer: BlockPeer) -> tuple[str, ...]:
     """Return the sorted IP ranges that remain after subtracting a CIDR block's exceptions; possibly empty."""
     at = int(peer.block.network_address)
