@@ -189,10 +189,11 @@ def test_containers_use_the_egress_ip_whichever_host_owns_it(net: World, probe: 
             net.until(lambda: owner(net), lambda now: now not in ("", first), "no other host took the address")
             net.until(lambda: (probe.sees("b1"), probe.sees("b2")), lambda seen: seen == (str(FIXED),) * 2,
                       "do not leave by the other host")
-            while last := owner(net):
-                net.lab.client(last).call("DELETE", "expose")
-                net.until(lambda: owner(net), lambda now, last=last: now != last, "keeps the address")  # type: ignore[misc]
-            assert (probe.sees("b1"), probe.sees("b2")) == ("", "")
+            [second] = {*HOSTS} - {first}
+            net.lab.client(second).call("DELETE", "expose")
+            net.until(lambda: owner(net), lambda now: not now, "keeps the address")
+            net.until(lambda: (probe.sees("b1"), probe.sees("b2")), lambda seen: seen == ("", ""),
+                      "the egress IP is still used without an owner")  # the report changes before the kernel does
         finally:
             for host in HOSTS:
                 net.lab.client(host).call("POST", "expose")

@@ -23,6 +23,7 @@ from tests.lab.world import LAB, SECRET, World, fresh, names_of
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, namespace
 from weave.net.sleeve.control.messages import Keys, Reader, Status, frame
+from weave.net.sleeve.limits import PROBE_IDLE_S
 
 pytestmark = LAB
 
@@ -359,7 +360,8 @@ def test_traffic_is_relayed_when_two_hosts_cannot_reach_each_other(net: World) -
 
     net.lab.cut("h1", "h3")
     try:
-        net.wait("h1", lambda seen: path(seen) == "via h2", "does not reach h3 through h2", deadline_s=30.0)
+        net.wait("h1", lambda seen: path(seen) == "via h2", "does not reach h3 through h2",
+                 deadline_s=PROBE_IDLE_S + 25.0)  # without traffic, only the next idle probe detects the cut
         net.until(lambda: net.reaches("c1", addresses["c3"]), bool, "c3 is not reached through h2")
         with probes.background(net.lab, "c3", sys.executable, "-ISc", probes.ECHO, "7000"):
             net.until(lambda: net.lab.execute("c1", sys.executable, "-ISc", TRANSFER, addresses["c3"], MARK),
