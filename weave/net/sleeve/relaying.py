@@ -26,7 +26,7 @@ class Relaying:
         self._refused = refused
         self._by_short: dict[bytes, Peer] = {}
         self._at: dict[Address, Peer] = {}
-        """The peer that last sent from each address. Entries may be stale: compare with `Peer.address` before use."""
+        """The peer that last sent from each address. Entries may be stale: the peer may have moved or been removed."""
 
     def add(self, peer: Peer) -> None:
         """Start relaying datagrams to this peer."""
@@ -83,7 +83,8 @@ class Relaying:
         belong to an authenticated peer. A datagram is forwarded only if its relay header names that peer as the origin.
         """
         sender = self._at.get(address)
-        if len(data) <= RELAY_BYTES or sender is None or sender.address != address or data[RELAY_BYTES] == Kind.RELAYED:
+        if (sender is None or sender.address != address or self._peers.get(sender.config.name) is not sender
+                or len(data) <= RELAY_BYTES or data[RELAY_BYTES] == Kind.RELAYED):
             self._refused["relayed datagrams of strangers"] += count
             return None
         _, hops, to, origin = RELAY_HEAD.unpack_from(data)

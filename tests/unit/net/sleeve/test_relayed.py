@@ -234,6 +234,13 @@ def test_arbitrary_bursts_are_filtered_like_single_datagrams(trio: Trio, clock: 
         check(trio, rng.choice([trio.a, trio.a, trio.c]), datagrams, clock.now)
 
 
+def test_burst_from_a_removed_peer_is_dropped_and_counted(trio: Trio, clock: Clock) -> None:
+    datagrams = sealed(trio, os.urandom(60_000), clock.now)
+    trio.b.meet([trio.c], clock.now)
+    check(trio, trio.a, datagrams, clock.now)
+    assert sum(trio.b.core.refused.values()) == FRAGMENTS
+
+
 def test_burst_from_an_unknown_host_is_dropped_and_counted_in_full(trio: Trio, clock: Clock) -> None:
     datagrams = sealed(trio, os.urandom(60_000), clock.now)
     check(trio, trio.c, datagrams, clock.now)
