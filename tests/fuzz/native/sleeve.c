@@ -7,11 +7,12 @@
  * fuzzer also reaches the code that handles authenticated frames.
  */
 #define recvmsg fake_recvmsg
+#define sendmsg fake_sendmsg
 #define writev fake_writev
 #include "../../../weave/net/sleeve/io/fast_path.c"
 #include "../../../weave/net/sleeve/io/aes_gcm.c"
 
-enum { SOCKET = 3, MOST = 8972, SESSION = 1 };
+enum { SOCKET = 3, MOST = 8972, SESSION = 1, RELAYED = 6 };
 
 static const uint8_t *input, *input_end;
 static volatile uint8_t sink;
@@ -51,6 +52,12 @@ ssize_t fake_recvmsg(int descriptor, struct msghdr *message, int flags)
 	return length;
 }
 
+ssize_t fake_sendmsg(int descriptor, const struct msghdr *message, int flags)
+{
+	touch(message->msg_iov->iov_base, message->msg_iov->iov_len);
+	return message->msg_iov->iov_len % 2 ? -1 : 0;  /* so that the fuzzer reaches both results */
+}
+
 ssize_t fake_writev(int descriptor, const struct iovec *parts, int count)
 {
 	for (int at = 0; at < count; at++)
@@ -74,13 +81,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
 	static struct path *path;
 	static struct counters counters;
-	static const uint8_t key[KEY], name[NAME];
+	static const uint8_t key[KEY], name[NAME], relay_header[RELAY] = { RELAYED, 1 };
 	if (!path) {
 		path = create(-1, -1, MOST, true);
 		evp.update = copy_text;
 		evp.finish = accept_tag;
 		add_socket(path, SOCKET);
-		if (!open_lane(path, 0, &counters, SESSION, SESSION, key, key, SOCKET, name, NAME, LEAST_SIZE))
+		if (!open_lane(path, 0, &counters, SESSION, SESSION, key, key, SOCKET, name, NAME, LEAST_SIZE) ||
+		    !add_route(path, relay_header, name, NAME, SOCKET, name, NAME))
 			abort();
 	}
 	struct inlet *inlet = &path->inlets[0];

@@ -196,12 +196,13 @@ def test_a_mac_that_moved_is_found_at_its_new_peer(clock: Clock) -> None:
         end.close()
 
 
-def test_only_units_that_are_relayed_for_a_peer_pause_the_library(clock: Clock) -> None:
+def test_only_relayed_units_from_a_peer_pause_the_library(clock: Clock) -> None:
     a, b, c = ends = [End(name, is_native=True) for name in "abc"]
     meet(clock, *ends)
     assert b.fast_path is not None
     head = RELAY_HEAD.pack(Kind.RELAYED, 1, b.core.peers["c"].short, b.core.peers["a"].short)
-    unit, probe = (head + bytes([kind]).ljust(100, b"x") for kind in (Kind.DATA, Kind.CONTROL))
+    to_b = RELAY_HEAD.pack(Kind.RELAYED, 0, a.core.peers["b"].short, b.core.peers["c"].short)
+    unit, probe = to_b + bytes([Kind.DATA]).ljust(100, b"x"), head + bytes([Kind.CONTROL]).ljust(100, b"x")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as outsider:
         for sender, datagram in ((outsider, unit), (outsider, unit[:1]), (a.sock, probe)):
             sender.sendto(datagram, b.address)

@@ -3,6 +3,7 @@
  *
  *   TAP device -> send_frames() -> UDP      frames to a MAC that is mapped to a lane
  *   UDP -> receive() -> TAP device          the next unit of a lane's session, with nothing missing
+ *   UDP -> relay() -> UDP                   fragments between two other peers, on a route that Python has approved
  *
  * A lane is one session and the address of its peer. Everything else is passed to the slow path: the functions return
  * what it is (enum left), and fast_path.py handles it with the code that also runs where this library is not built.
@@ -26,7 +27,7 @@
 #include "aes_gcm.h"
 
 /* The format of units, see protocol/wire.py. */
-enum { DATA = 1, RECORD = 4, VIRTIO = 10, MAC = 6 };
+enum { DATA = 1, RECORD = 4, VIRTIO = 10, MAC = 6, RELAY = 20, HOPS_AT = 1 };
 /* A test compares these with limits.py. */
 enum { MAX_UNIT = 66000, MAX_FRAGMENTS = 160, MAX_SEGMENTS = 63, MAX_DATAGRAM = 65507, AGGREGATE = 16000, BURST = 16,
        RESEND_SMALL = 2048, RESEND_RING = 128 };
@@ -36,6 +37,8 @@ enum { LANES = 64, MACS = 1024, INLETS = 2, MAX_FRAME = 65600, NAME = 28, EVENTS
 enum { MAX_SEALED = MAX_UNIT + MAX_FRAGMENTS * HEADER, LEAST_SIZE = 512, BURST_DATAGRAMS = 512 };
 /* The held fragments of a unit, and one read after them. */
 enum { MAX_RECEIVED = MAX_SEALED + UINT16_MAX };
+/* The size of the route cache, and how many fragments in a row may arrive without GRO before Python relays them. */
+enum { ROUTES = 32, UNCOALESCED = 8 };
 /* Batching: after STREAK fast rounds in one direction, sleep PAUSE_NS after each round. */
 enum { STREAK = 16, PAUSE_NS = 50000 };
 static const double NACK_TAIL_S = 0.006, FAST_S = 0.0003, REPORT_S = 0.25, LONGEST_SLEEP_S = 30;
@@ -74,6 +77,13 @@ struct known_mac {
 	uint32_t serial;
 };
 
+/* The next hop of the fragments that have this relay header and this source address. */
+struct route {
+	uint8_t header[RELAY], source[NAME], name[NAME];
+	socklen_t source_length, name_length;
+	int descriptor;
+};
+
 /* A sent unit that is kept for retransmission. */
 struct small { uint32_t length; uint8_t datagram[]; };
 struct large {
@@ -90,6 +100,7 @@ struct inlet {
 	double held_until;
 	uint32_t length, part;    /* the last read, after the held fragments: total and per-datagram length */
 	uint32_t opened;          /* bytes of joined units before it that were opened; then nothing is held */
+	uint32_t uncoalesced;     /* relayed fragments since the last GRO batch, without the last one of each unit */
 	uint8_t name[NAME];
 	uint8_t *datagrams;       /* MAX_RECEIVED bytes */
 };
@@ -117,6 +128,8 @@ struct path {
 	uint32_t numbers[LANES];
 	struct lane lanes[LANES];
 	struct known_mac macs[MACS];
+	uint32_t route_count;
+	struct route routes[ROUTES];
 	uint8_t *smalls;
 	struct large *larges;
 	struct inlet inlets[INLETS];
@@ -203,7 +216,8 @@ static bool send_small(struct path *path, struct lane *lane, uint64_t counter, u
 }
 
 /* Send datagrams of `size` bytes, the last of which may be shorter, in as few calls as the kernel allows. */
-static bool send_burst(struct lane *lane, uint8_t *datagrams, uint32_t length, uint32_t size)
+static bool send_burst(int descriptor, uint8_t *name, socklen_t name_length, uint8_t *datagrams, uint32_t length,
+                       uint32_t size)
 {
 	union { struct cmsghdr head; uint8_t room[CMSG_SPACE(sizeof(uint16_t))]; } segment = { .head = {
 		.cmsg_len = CMSG_LEN(sizeof(uint16_t)), .cmsg_level = IPPROTO_UDP, .cmsg_type = UDP_GSO } };
@@ -214,10 +228,10 @@ static bool send_burst(struct lane *lane, uint8_t *datagrams, uint32_t length, u
 		most = length;
 	for (uint32_t at = 0; at < length; at += most) {
 		struct iovec part = { datagrams + at, length - at < most ? length - at : most };
-		struct msghdr message = { .msg_name = lane->name, .msg_namelen = lane->name_length, .msg_iov = &part,
+		struct msghdr message = { .msg_name = name, .msg_namelen = name_length, .msg_iov = &part,
 			.msg_iovlen = 1, .msg_control = part.iov_len > size ? &segment : NULL,
 			.msg_controllen = part.iov_len > size ? sizeof segment : 0 };
-		if (sendmsg(lane->descriptor, &message, MSG_DONTWAIT) < 0)
+		if (sendmsg(descriptor, &message, MSG_DONTWAIT) < 0)
 			return false;
 	}
 	return true;
@@ -232,7 +246,7 @@ static bool send_large(struct path *path, struct lane *lane, uint64_t counter, u
 	for (uint32_t index = 0; index < total; index++)
 		write_header(kept->datagrams + index * kept->size, total, index, lane->remote, counter);
 	return seal(path, lane, counter, length, kept->datagrams, kept->size) &&
-	       send_burst(lane, kept->datagrams, kept->length, kept->size);
+	       send_burst(lane->descriptor, lane->name, lane->name_length, kept->datagrams, kept->length, kept->size);
 }
 
 /* Seal and send the first `length` bytes of `plain`. */
@@ -576,12 +590,61 @@ static enum left open_joined_units(struct path *path, struct inlet *inlet, doubl
 	return left;
 }
 
+/* Return the cached route of the last read; NULL unless all its datagrams are fragments with that route's header. */
+static struct route *route_of(struct path *path, const struct inlet *inlet, const uint8_t *datagrams)
+{
+	if (datagrams[0] == DATA || inlet->length <= RELAY + HEADER || inlet->part <= RELAY + HEADER || inlet->part > path->most)
+		return NULL;
+	for (struct route *route = path->routes; route < path->routes + path->route_count; route++) {
+		if (memcmp(route->header, datagrams, RELAY) || memcmp(route->source, inlet->name, route->source_length))
+			continue;
+		for (uint32_t at = 0; at < inlet->length; at += inlet->part)
+			if (inlet->length - at <= RELAY + HEADER || memcmp(route->header, datagrams + at, RELAY) ||
+			    datagrams[at + RELAY] != DATA)
+				return NULL;
+		return route;
+	}
+	return NULL;
+}
+
+static void write_hops(const struct inlet *inlet, uint8_t *datagrams, int hops)
+{
+	for (uint32_t at = 0; at < inlet->length; at += inlet->part)
+		datagrams[at + HOPS_AT] = (uint8_t)hops;
+}
+
+/* Forward the last read on its cached route. Return false, with the datagrams unchanged, if they were not forwarded. */
+static bool relay(struct path *path, struct inlet *inlet)
+{
+	uint8_t *datagrams = inlet->datagrams + inlet->held * inlet->size;
+	struct route *route = route_of(path, inlet, datagrams);
+	if (!route)
+		return false;
+	/* Without GRO, Python is faster: it receives a unit's fragments with one call, and sends them with one call. */
+	if (inlet->part < inlet->length)
+		inlet->uncoalesced = 0;
+	else if (datagrams[RELAY + 2] + 1 < datagrams[RELAY + 1] && ++inlet->uncoalesced > UNCOALESCED)
+		return false;
+	write_hops(inlet, datagrams, route->header[HOPS_AT] - 1);
+	if (!send_burst(route->descriptor, route->name, route->name_length, datagrams, inlet->length, inlet->part)) {
+		write_hops(inlet, datagrams, route->header[HOPS_AT]);
+		return false;
+	}
+	path->streak = 0;  /* relayed traffic may be request-response traffic, which rest() must not delay */
+	return true;
+}
+
 /* Receive what is waiting at a socket, up to a burst. */
 static enum left receive(struct path *path, struct inlet *inlet, double now)
 {
 	for (uint32_t datagrams = 0; datagrams < BURST_DATAGRAMS;) {
 		if (!inlet->length && !receive_next(inlet))
 			return NOTHING;
+		if (path->route_count && !inlet->opened && relay(path, inlet)) {
+			datagrams += (inlet->length + inlet->part - 1) / inlet->part;
+			inlet->length = 0;
+			continue;
+		}
 		if (!inlet->held && !inlet->opened)
 			adapt(path, inlet);
 		if (has_joined_units(inlet)) {
@@ -730,6 +793,25 @@ void lead_to(struct path *path, const uint8_t *mac, uint32_t at)
 void forget_macs(struct path *path)
 {
 	memset(path->macs, 0, sizeof path->macs);
+}
+
+/* Relay the fragments with this relay header from `source` to `name`; return false if the route cache is full. */
+bool add_route(struct path *path, const uint8_t *header, const uint8_t *source, uint32_t source_length, int descriptor,
+               const uint8_t *name, uint32_t name_length)
+{
+	if (path->route_count == ROUTES)
+		return false;
+	struct route *route = &path->routes[path->route_count++];
+	*route = (struct route){ .source_length = source_length, .name_length = name_length, .descriptor = descriptor };
+	memcpy(route->header, header, RELAY);
+	memcpy(route->source, source, source_length);
+	memcpy(route->name, name, name_length);
+	return true;
+}
+
+void forget_routes(struct path *path)
+{
+	path->route_count = 0;
 }
 
 /* Copy and reset the statistics of a lane. */

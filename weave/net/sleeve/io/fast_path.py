@@ -1,8 +1,11 @@
 """Call the C fast path (`fast_path.c`), and fall back to Python for packets that need the slow path.
 
 The library forwards frames to and from directly reachable peers. Each such peer has a *lane*: a cache entry with a
-session, an address and a datagram size. Unknown MACs, handshakes, probes, losses and relayed datagrams go to `Sender`
-and `Receiver`. A peer's first eligible frame creates its lane; `_check_lanes` removes stale lanes.
+session, an address and a datagram size. Unknown MACs, handshakes, probes, losses and frames for relayed peers go to
+`Sender` and `Receiver`. A peer's first eligible frame creates its lane; `_check_lanes` removes stale lanes.
+
+On a relay, the library also forwards fragments between two other peers. `Relaying` routes the first fragment, and the
+library caches that route; `_check_routes` removes stale routes before the library runs again.
 """
 
 import ctypes
@@ -19,14 +22,16 @@ from weave.net.sleeve.io.receiver import Receiver
 from weave.net.sleeve.io.sender import Sender
 from weave.net.sleeve.io.udp import UdpSockets
 from weave.net.sleeve.peer import Inbox, Peer
-from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, Address, relay_of
+from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, RELAY_BYTES, RELAY_HEAD, Address, Kind, relay_of
 
 log = logging.getLogger("weave.sleeve")
 
 LIBRARY = Path(__file__).with_name("libfastpath.so")
 LANES = 64
 _RELAYED_BYPASS_S = 1.0
-"""How long the fast path is bypassed after a relayed fragment, because Python forwards those in bursts."""
+"""How long the fast path is bypassed after a relayed fragment that it cannot handle; Python handles those in bursts."""
+_ROUTES_KEPT_S = 10.0
+"""The interval at which the route cache is flushed, so that unused routes neither fill it nor need checks."""
 _MAC = slice(10, 16)
 """The position of a frame's destination MAC, after the virtio header."""
 
@@ -98,6 +103,9 @@ class FastPath:
         self._lanes: dict[Peer, _Lane] = {}
         self._held = 0
         """A bitmask of the lanes (per-peer cache entries) that wait for a missing frame batch."""
+        self._routes: dict[tuple[bytes, Address], Address] = {}
+        """The next hop of each cached route, by relay header (with the inner datagram type) and source address."""
+        self._routes_until = 0.0
         self._leftover = _Leftover.from_address(path)
         self._activity = _Activity()
         sender.find_elsewhere = self._find_sent
@@ -110,6 +118,7 @@ class FastPath:
         Return True if forwarding stopped for a ready file descriptor that the C code does not handle.
         """
         self._check_lanes()
+        self._check_routes(time.monotonic())
         left = self._library.forward(self._path, until)
         self._finish(left, time.monotonic())
         return bool(left == _SlowPath.OTHER)
@@ -119,6 +128,7 @@ class FastPath:
         left = None
         while left != _SlowPath.NOTHING:
             self._check_lanes()
+            self._check_routes(now)
             left = self._library.turn(self._path, now)
             self._finish(left, now)
 
@@ -179,8 +189,10 @@ class FastPath:
 
     def _split(self, now: float) -> None:
         receiver = self._receivers[self._leftover.descriptor]
-        receiver.split(self._data(), self._leftover.size, self._sender_name(), now)
-        if receiver.relayed_at == now:  # unknown sources and probes do not cause this
+        data, sender = self._data(), self._sender_name()
+        receiver.split(data, self._leftover.size, sender, now)
+        # Unknown sources and probes do not set `relayed_at`.
+        if receiver.relayed_at == now and not self._add_route(data[:RELAY_BYTES + 1], sender, now):
             self.paused_until = now + _RELAYED_BYPASS_S
 
     def _find_sent(self, receiver: int, counter: int) -> list[bytes]:
@@ -189,6 +201,38 @@ class FastPath:
         found = self._library.find_unit(self._path, receiver, counter, ctypes.byref(length), ctypes.byref(size))
         data = ctypes.string_at(found, length.value) if found else b""
         return [data[at:at + size.value] for at in range(0, len(data), size.value or 1)]
+
+    # -- routes ---------------------------------------------------------------------------------------------------
+
+    def _add_route(self, head: bytes, sender: bytes, now: float) -> bool:
+        """Cache the route of a fragment that this host relays; return whether a route was added.
+
+        `head` is the relay header and the inner datagram type. `sender` is the raw source sockaddr.
+        """
+        source = self._sockets.address(sender)
+        if len(head) <= RELAY_BYTES or (head, source) in self._routes:
+            return False
+        if head != RELAY_HEAD.pack(Kind.RELAYED, *RELAY_HEAD.unpack_from(head)[1:]) + bytes((Kind.DATA,)):
+            return False  # another datagram type, or a reserved byte is set
+        next_hop = self._core.relaying.route(head, source, count=0)
+        destination = None if next_hop is None else self._sockets.destination(next_hop)
+        if next_hop is None or destination is None:
+            return False
+        name = destination.name.raw.raw
+        if not self._library.add_route(self._path, head, sender, len(sender), destination.descriptor, name, len(name)):
+            return False
+        if not self._routes:
+            self._routes_until = now + _ROUTES_KEPT_S
+        self._routes[head, source] = next_hop
+        return True
+
+    def _check_routes(self, now: float) -> None:
+        """Flush the route cache if it has expired, or if `Relaying` no longer chooses one of its routes."""
+        if self._routes and (now >= self._routes_until or any(
+                self._core.relaying.route(head, source, count=0) != next_hop
+                for (head, source), next_hop in self._routes.items())):
+            self._routes.clear()
+            self._library.forget_routes(self._path)
 
     # -- lanes ----------------------------------------------------------------------------------------------------
 
@@ -263,6 +307,9 @@ def _load() -> ctypes.CDLL | None:
             ("hold_lanes", None, pointer, ctypes.c_uint64),
             ("lead_to", None, pointer, ctypes.c_char_p, number),
             ("forget_macs", None, pointer),
+            ("add_route", ctypes.c_bool, pointer, ctypes.c_char_p, ctypes.c_char_p, number, ctypes.c_int,
+             ctypes.c_char_p, number),
+            ("forget_routes", None, pointer),
             ("collect", None, pointer, number, pointer),
             ("split_unit", None, pointer),
             ("find_unit", pointer, pointer, number, ctypes.c_uint64, pointer, pointer),
