@@ -10,6 +10,7 @@ import argparse
 import json
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path as FilePath
@@ -32,6 +33,8 @@ ROOT = FilePath(__file__).resolve().parents[1]
 MILLI, MEBI, GIGA = 1e-3, 1 << 20, 1e9
 ALL, NONE, OFF = "all policies", "the controller without policies", "no controller"
 END_DEADLINE_S = 5.0
+SETTLE_S = 1.0
+"""The kernel frees a replaced ruleset in the background, which would slow the next throughput measurement."""
 
 
 def main(argv: Sequence[str]) -> int:
@@ -92,6 +95,7 @@ def _result(given: argparse.Namespace, loads: Sequence[dict[str, float]], change
 def _sender(host, what: str, path: Path, cpu_time: bool):  # type: ignore[no-untyped-def]
     def send() -> float:
         host(what)
+        time.sleep(SETTLE_S)
         return path.bits_per_second(1, cpu_time=cpu_time)
     return send
 
