@@ -15,11 +15,18 @@ from weave.mesh.identity import Identity, KeyVerifier
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.service import MeshService, ServiceConfig
 
+_issued_ports: set[int] = set()
+
 
 def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
+    """Return a free port, and never the same port twice: a service binds its port only when it starts."""
+    while True:
+        with socket.socket() as probe:
+            probe.bind(("127.0.0.1", 0))
+            port = int(probe.getsockname()[1])
+        if port not in _issued_ports:
+            _issued_ports.add(port)
+            return port
 
 
 def make_service(nickname: str, *, psk: bytes = OPEN_PSK, seed: bytes | None = None,

@@ -228,6 +228,7 @@ async def test_leaving_removes_routes_names_and_endpoints_until_a_new_invitation
         e1.run_container("db", "10.40.0.1")
         w1.run_container("web", "10.32.0.1")
         await until(lambda: all(host.containers() and host.routes.ranges for host in (w1, e1)))
+        await until(lambda: w1.states()["east"] == e1.states()["west"] == "connected")  # links are gossiped later
         assert await (e1.clusters.leave(None) if by_itself else w1.clusters.leave("east")) == []
         await until(lambda: not w1.inter.core.connections() and not w1.routes.ranges and not e1.routes.ranges)
         assert not any((w1.containers(), e1.containers(), w1.catalogue.addresses("db"), e1.catalogue.addresses("web"),
