@@ -16,7 +16,7 @@ from weave.net.sleeve.protocol.wire import Key
 
 STAND_IN = f"""#!/bin/sh
 exec {sys.executable} -ISc '
-import os, socket, sys, time
+import contextlib, os, socket, sys, time
 place, first, slow_s, hello, status = sys.argv[1:]
 with open(place + "/starts", "a+") as starts:
     starts.write(str(os.getpid()) + chr(10))
@@ -27,12 +27,13 @@ with open(place + "/starts", "a+") as starts:
 server = socket.socket(socket.AF_UNIX)
 server.bind(place + "/s")
 server.listen()
-caller = server.accept()[0]
-caller.sendall(bytes.fromhex(hello))
-caller.recv(1)
-caller.sendall(bytes.fromhex(status))
-while caller.recv(65536):
-    pass
+while True:  # the client reconnects if a busy machine delays the greeting
+    with server.accept()[0] as caller, contextlib.suppress(ConnectionError):
+        caller.sendall(bytes.fromhex(hello))
+        caller.recv(1)
+        caller.sendall(bytes.fromhex(status))
+        while caller.recv(65536):
+            pass
 ' {{place}} {{first}} {{slow_s}} {{hello}} {{status}}
 """
 """A fake sleeve: records its pid, starts slowly, greets, and reports a path after the first message."""
@@ -94,11 +95,9 @@ async def test_unresponsive_sleeve_is_killed_before_another_starts(tmp_path: Pat
     scene = Scene(tmp_path, monkeypatch, first=1, slow_s=60.0)
 
     async def expire_first_start() -> None:
-        """Shorten the deadline for the first process only: on a busy machine, the second would miss it too."""
-        await until(scene.pids, DEADLINE_S)
-        with monkeypatch.context() as patch:
-            patch.setattr(limits, "START_DEADLINE_S", 0.3)
-            await until(lambda: scene.client.starts == 2, DEADLINE_S)
+        """Expire the deadline of the first process only: on a busy machine, the second would miss a short one too."""
+        await until(lambda: scene.pids() and scene.client._process, DEADLINE_S)
+        scene.client._awaited_since -= limits.START_DEADLINE_S
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(expire_first_start)
@@ -108,7 +107,6 @@ async def test_unresponsive_sleeve_is_killed_before_another_starts(tmp_path: Pat
         os.kill(scene.pids()[0], 0)
 
 
-@pytest.mark.usefixtures("quick")
 @pytest.mark.parametrize(("version", "says"), [
     (None, "does not start one (--sleeve-apart); is weave-sleeve running"),
     (VERSION + 1, "different version than the router; restart weave-sleeve"),

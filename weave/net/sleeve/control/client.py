@@ -174,7 +174,11 @@ class SleeveClient:
                     await trio.sleep(_POLL_S)
                     continue
                 reader = Reader()
-                hello, _ = await self._read_greeting(stream, reader)
+                try:
+                    hello, _ = await self._read_greeting(stream, reader)
+                except BaseException:
+                    await trio.aclose_forcefully(stream)
+                    raise
                 if hello.version == VERSION:
                     log.info("sleeve connected", extra=fields(pid=hello.pid, started=self._awaited))
                     self._awaited = False
