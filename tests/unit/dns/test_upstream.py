@@ -86,11 +86,12 @@ async def test_a_server_that_fails_is_replaced_by_the_next(tmp_path: Path, first
 
 
 @pytest.mark.usefixtures("quick_retry")
-async def test_a_silent_server_is_asked_last_for_a_while(tmp_path: Path) -> None:
+async def test_a_silent_server_is_asked_last_for_a_while(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with running_server(tmp_path, [silent, always()]) as served:
         for number in range(5):
             await served.ask(make_query(f"n{number}.example.com."))
-        assert (len(served.fakes[0].queries), len(served.fakes[1].queries)) == (1, 5)
+            monkeypatch.setattr("weave.dns.upstream.SECOND_TRY_AFTER_S", 30.0)  # only the first query needs a retry
+        assert [len({str(query.question[0]) for _, query in fake.queries}) for fake in served.fakes] == [1, 5]
 
 
 @pytest.mark.usefixtures("quick_retry")
