@@ -75,9 +75,8 @@ async def is_possible(text: str) -> bool:
 
 async def remove(tables: Iterable[TableName], started: Callable[[int], None] = lambda _: None) -> None:
     """Remove tables. Ignore missing ones. `started` is called with the process id of `nft`."""
-    listed = cast(Any, await _list(["tables"], None) or {}).get("nftables", [])
-    present = {(item["table"]["family"], item["table"]["name"]) for item in listed if "table" in item}
-    lines = [f"delete table {table}\n" for table in tables if (table.family, table.name) in present]
+    # `add` makes `delete` succeed if the table is missing after all, because netlink failed or the table has just gone.
+    lines = [f"add table {table}\ndelete table {table}\n" for table in tables if not _is_missing(table, None)]
     if lines:
         await load("".join(lines), None, "delete weave's nftables tables", "try again", started=started)
 

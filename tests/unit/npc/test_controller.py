@@ -27,9 +27,6 @@ class FakeKernel:
     error: str = ""
     http_tables: frozenset = frozenset()
 
-    def table(self, name):
-        return name in self.http_tables or None
-
     async def remove(self, tables, _started):
         self.http_tables -= {*tables}
 

@@ -144,10 +144,8 @@ class Enforcer:
                 await self._load(full_text(ruleset, bridge=self.options.bridge, ports=self.options.ports,
                                            multicast=self.options.multicast, is_learning=self.is_learning)
                                  + _steering_text(None, ruleset, await outline(STEERING) if ruleset.steering else None))
-                # A previous controller process may have left its HTTP tables. Netlink finds them faster than `nft`,
-                # which reads the whole ruleset.
-                if ruleset.steering is None and (left := [*filter(self.kernel.table, (STEERING, UNSTEERED, OWN))]):
-                    await remove(left, self._started)
+                if ruleset.steering is None:  # a previous controller process may have left its HTTP tables
+                    await remove((STEERING, UNSTEERED, OWN), self._started)
                 self.counts.full_loads += 1
                 if ruleset.delays_replies and self.is_learning:  # learning may have started after the text was written
                     self.kernel.renew_diversion()
