@@ -12,6 +12,7 @@ from weave.config.options import DEFAULT_CONTROL_PORT, DEFAULT_DNS_DOMAIN, DEFAU
 from weave.config.settings import parse_settings
 from weave.errors import EnvironmentFailure, LocalError
 from weave.install import joining
+from weave.install.layout import password_text
 from weave.mesh.handshake.hello import Hello
 from weave.mesh.handshake.reasons import Reason
 from weave.mesh.invitations import JOINING_PEER, JoinSettings
@@ -106,6 +107,6 @@ def option_warnings(own: Mapping[str, str], network: JoinSettings) -> list[str]:
 def save_password(path: Path, password: str) -> None:
     """Write a password file that only its owner can read."""
     try:
-        replace_file(path, [f"{password}\n{_PASSWORD_COMMENT}\n"], 0o600)
+        replace_file(path, [password_text(password, _PASSWORD_COMMENT)], 0o600)
     except OSError as exc:
         raise EnvironmentFailure(f"cannot write the password to {path}: {exc.strerror}") from exc

@@ -58,9 +58,9 @@ class Package:
         return self.programs.is_relative_to("/usr/lib")
 
 
-def password_text(password: str) -> str:
-    """Return the contents of the password file that `weave install` writes."""
-    return f"{password}\n{GENERATED_MARKER}\n"
+def password_text(password: str, comment: str = GENERATED_MARKER) -> str:
+    """Return the contents of a password file: the password, and a comment line that says which command wrote it."""
+    return f"{password}\n{comment}\n"
 
 
 def package_items(package: Package, units: dict[str, str]) -> Iterator[Item]:

@@ -24,6 +24,6 @@ class ProbeWatch:
         if segments != self._segments:
             self._segments, self._changed_at = segments, now
         silence_s = now - self._changed_at
-        is_overdue = round(silence_s) >= limits.ONE_SIDED_OVERDUE_S  # polls are a second apart, with some jitter
+        is_overdue = round(silence_s) >= limits.ONE_SIDED_OVERDUE_S  # the poll interval is 1 s, with jitter
         self.keepalive_idle_s = limits.ONE_SIDED_IDLE_S if is_overdue else round(limits.DEAD_AFTER_S)
         return silence_s
