@@ -23,23 +23,18 @@ from weave.errors import LocalError, RemoteError
 from weave.mesh.handshake.framing import Session
 from weave.mesh.handshake.hello import MAX_HELLO_BYTES, Hello
 from weave.mesh.handshake.preamble import PREAMBLE_BYTES, Preamble, check_prefix
-from weave.mesh.handshake.reasons import (
-    MAX_REFUSAL_BYTES,
-    HandshakeRefused,
-    Reason,
-    Refusal,
-    decode_refusal,
-    encode_refusal,
-    printable,
-)
+from weave.mesh.handshake.reasons import MAX_DETAIL_CHARACTERS, HandshakeRefused, Reason, Refusal, printable
 from weave.mesh.identity import Identity
 from weave.noise.cipher_state import CipherState
 from weave.noise.handshake_state import HandshakeState, PskMismatchError
 from weave.noise.keys import DH_BYTES, NoiseError
 from weave.noise.protocol import AES_GCM, SHA256, TAG_BYTES, XXPSK3, NoiseProtocol
+from weave.wire import WireError, expect_int, expect_list, expect_str, pack, unpack
 
 __all__ = ["Established", "Handshake", "HandshakeRefused", "Hello", "Reason"]
 
+MAX_REFUSAL_BYTES = 4 * MAX_DETAIL_CHARACTERS + 16
+"""The size of an encoded refusal, with up to four bytes per character."""
 NOISE_PROTOCOL = NoiseProtocol(XXPSK3, AES_GCM, SHA256)
 _PROLOGUE = b"weave mesh control\0"
 _HEADER = struct.Struct(">BH")
@@ -334,3 +329,19 @@ _HANDLERS: dict[tuple[_Step, _Kind], Callable[[Handshake, bytes], None]] = {
 
 def _label(hello: Hello) -> str:
     return f"{hello.nickname} ({hello.identity.name})"
+
+
+def encode_refusal(reason: Reason, detail: str) -> bytes:
+    """Encode a handshake refusal. The detail text is sanitized and truncated."""
+    return pack([reason.code, printable(detail)])
+
+
+def decode_refusal(body: bytes) -> tuple[Reason, str]:
+    """Decode a remote peer's handshake refusal; return the reason, worded for the local host, and the detail text."""
+    try:
+        received = expect_list(unpack(body, max_bytes=MAX_REFUSAL_BYTES, max_items=4), "a refusal")
+        code, detail, *_ = [*received, None, None]
+        reason = Reason.from_code(expect_int(code, "a reason")).mirrored
+        return reason, expect_str(detail, "a detail", most=MAX_DETAIL_CHARACTERS)
+    except WireError:
+        return Reason.OTHER, ""

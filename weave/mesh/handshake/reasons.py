@@ -2,16 +2,15 @@
 
 `weave status connections` shows the message on both hosts. In a reason, "this end" is the host that refuses. The
 refused host shows the `mirrored` reason, in which "this end" and "the other end" are swapped.
+
+`weave status` imports this module, so it must not import `weave.wire`, which is slow to load.
 """
 
 from enum import Enum
 
 from weave.errors import RemoteError
-from weave.wire import WireError, expect_int, expect_list, expect_str, pack, unpack
 
 MAX_DETAIL_CHARACTERS = 160
-MAX_REFUSAL_BYTES = 4 * MAX_DETAIL_CHARACTERS + 16
-"""The size of an encoded refusal, with up to four bytes per character."""
 
 
 class Reason(Enum):
@@ -81,22 +80,6 @@ class HandshakeRefused(RemoteError):  # noqa: N818 - the name says what happened
         self.reason = reason
         self.detail = detail
         self.reply = reply
-
-
-def encode_refusal(reason: Reason, detail: str) -> bytes:
-    """Encode a handshake refusal. The detail text is sanitized and truncated."""
-    return pack([reason.code, printable(detail)])
-
-
-def decode_refusal(body: bytes) -> tuple[Reason, str]:
-    """Decode a remote peer's handshake refusal; return the reason, worded for the local host, and the detail text."""
-    try:
-        received = expect_list(unpack(body, max_bytes=MAX_REFUSAL_BYTES, max_items=4), "a refusal")
-        code, detail, *_ = [*received, None, None]
-        reason = Reason.from_code(expect_int(code, "a reason")).mirrored
-        return reason, expect_str(detail, "a detail", most=MAX_DETAIL_CHARACTERS)
-    except WireError:
-        return Reason.OTHER, ""
 
 
 def printable(text: str) -> str:

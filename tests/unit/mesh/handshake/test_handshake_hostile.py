@@ -3,8 +3,15 @@
 import pytest
 
 from tests.unit.mesh.handshake.pairs import ALICE, BOB, End, connect, feed
-from weave.mesh.handshake.exchange import Established, Handshake, HandshakeRefused, Reason
-from weave.mesh.handshake.reasons import MAX_DETAIL_CHARACTERS, decode_refusal, encode_refusal
+from weave.mesh.handshake.exchange import (
+    Established,
+    Handshake,
+    HandshakeRefused,
+    Reason,
+    decode_refusal,
+    encode_refusal,
+)
+from weave.mesh.handshake.reasons import MAX_DETAIL_CHARACTERS
 from weave.wire import pack
 
 GOOD = connect(End(ALICE), End(BOB))
