@@ -13,7 +13,6 @@ from weave.api.trace import BROKEN, WARNING, State, StepReport, TraceReport, sen
 FindingState = Literal["broken", "doubt", "repaired", "note"]
 LABELS: Mapping[FindingState, str] = {BROKEN: "BROKEN", WARNING: "?", "repaired": "WAS BROKEN", "note": "ok"}
 """The label of each severity, the most severe first. A note explains a condition that is unusual but harmless."""
-VerdictState = State
 PACKETS = "packets"
 """The subject of findings about probe packets."""
 THIS_HOST = "this host"
@@ -87,7 +86,7 @@ class PathReport(TypedDict):
 class VerdictReport(TypedDict):
     """The overall result of `weave check` in one line, shared by the CLI, the web UI and API clients."""
 
-    State: VerdictState
+    State: State
     Text: str
 
 
@@ -110,6 +109,12 @@ def finding(state: FindingState, subject: str, host: str, cause: str, remedy: st
     """Build a finding of `weave check`. Its `Text` joins the cause and the fix."""
     return {"State": state, "Subject": subject, "Host": host, "Text": sentence(cause, remedy, command), "Cause": cause,
             "Remedy": remedy, "Command": command, "Seen": seen, "Other": other, "Safe": safe}
+
+
+def problem(state: FindingState, subject: str, cause: str, remedy: str = "", command: str = "", *, seen: str = "",
+            other: str = "", safe: bool = False) -> FindingReport:
+    """Build a finding whose `Host` the caller fills in later."""
+    return finding(state, subject, "", cause, remedy, command, seen=seen, other=other, safe=safe)
 
 
 def read_finding(state: FindingState, subject: str, host: str, text: str) -> FindingReport:
@@ -139,11 +144,11 @@ def conclude(findings: Sequence[FindingReport], *, hosts: Sequence[str], silent:
     warnings = sum(item["State"] == WARNING for item in findings)
     verdict: VerdictReport = {"State": "ok", "Text": summary}
     if broken:
-        verdict = {"State": BROKEN, "Text": _plural(broken, "problem")}
+        verdict = {"State": BROKEN, "Text": plural(broken, "problem")}
     elif silent:
         verdict = {"State": WARNING, "Text": f"{len(hosts)} of {len(hosts) + len(silent)} hosts answered"}
     elif warnings:
-        verdict = {"State": WARNING, "Text": f"{summary}; {_plural(warnings, 'warning')}"}
+        verdict = {"State": WARNING, "Text": f"{summary}; {plural(warnings, 'warning')}"}
     return {"Verdict": verdict, "Findings": list(findings), "Hosts": list(hosts), "Silent": list(silent),
             "Summary": summary, "Paths": list(paths)}
 
@@ -160,7 +165,8 @@ def complete(received: object) -> CheckReport:
                     summary=report["Summary"], paths=paths)
 
 
-def _plural(count: int, noun: str) -> str:
+def plural(count: int, noun: str) -> str:
+    """Return a count with its noun, such as `1 host` or `2 hosts`."""
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 

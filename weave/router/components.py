@@ -23,7 +23,7 @@ from weave.controllers.part import Part, Parts
 from weave.defaults import NPC_SOCKET_NAME
 from weave.dns.labels import reverse_of
 from weave.features.clusters import routes as cluster_routes
-from weave.features.diagnosis.controller import Diagnosis
+from weave.features.diagnosis.controller import LazyDiagnosis
 from weave.features.docker import routes as docker_routes
 from weave.features.docker.isolation import NetworkIsolation
 from weave.features.docker.networks import Networks
@@ -107,7 +107,7 @@ class RouterComponents(Controllers):
         netavark = NetavarkPlugin(self._cni_settings(), plugins["weave-net"], self.addressing, self.ports)
         self.cni = CniServer({**plugins, "weave-net": pod_plugin}, self.spool.forget, netavark.perform)
         self.docker = None if settings.docker is None else self._serve_docker(settings.docker)
-        self.diagnosis = Diagnosis(self._diagnosis_service)
+        self._diagnosis = LazyDiagnosis(self._diagnosis_service)
         self.flow_cache = FlowCache(datapath.ports, settings.vxlan_port, enabled=settings.flow_cache)
         self.flows = Flows(self.mesh, settings.nickname, None if settings.no_flows else self._counting(),
                            settings.dns_domain, self.balancer.reports)
@@ -164,6 +164,11 @@ class RouterComponents(Controllers):
     async def remove_networks(self, force: bool) -> list[str]:
         """Remove this host's weave networks from Docker; return a message for the user about each network."""
         return [] if self.docker is None else await self.docker.remove_networks(force=force)
+
+    @property
+    def diagnosis(self) -> "DiagnosisService":
+        """Return the service behind `weave check` and `weave trace`, which is loaded on first use."""
+        return self._diagnosis.service()
 
     def _diagnosis_service(self) -> "DiagnosisService":
         from weave.features.diagnosis.service import DiagnosisService
@@ -222,7 +227,7 @@ class RouterComponents(Controllers):
                  warnings=lambda: [] if self.sleeve.failure is None else [self.sleeve.failure]),
             *([] if self.revocations is None else [self.revocations.part]),
             Part(name="routes", tasks=(self.range_watch.reconciler.run,), warnings=lambda: self.range_watch.warnings),
-            self.diagnosis.part,
+            self._diagnosis.part,
             self.flow_cache.part,
             self.flows.part,
             self.policy_changes.part,

@@ -1,9 +1,22 @@
-"""Open listening TCP sockets, and set the size of socket buffers."""
+"""Open listening TCP sockets, set the size of socket buffers, and attach socket filters."""
 
+import ctypes
 import socket
+import struct
+from collections.abc import Sequence
 
 _FORCED = {socket.SO_SNDBUF: 32, socket.SO_RCVBUF: 33}
 """SO_SNDBUFFORCE and SO_RCVBUFFORCE, which Python does not define."""
+_SO_ATTACH_FILTER = 26
+LOAD_WORD, LOAD_HALF, LOAD_BYTE, JUMP_IF_EQUAL, RETURN = 0x20, 0x28, 0x30, 0x15, 0x06
+"""Opcodes of classic BPF: linux/bpf_common.h."""
+Instruction = tuple[int, int, int, int]
+
+
+def attach_filter(sock: socket.socket, program: Sequence[Instruction]) -> None:
+    """Attach a classic BPF program. An instruction is (opcode, jump if true, jump if false, operand)."""
+    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *instruction) for instruction in program))
+    sock.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(program), ctypes.addressof(code)))
 
 
 def set_buffer_size(sock: socket.socket, option: int, size: int) -> None:

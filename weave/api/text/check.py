@@ -11,16 +11,11 @@ from weave.api.trace import BROKEN, end_text
 
 def render_check(report: CheckReport) -> str:
     """Render the verdict, the findings and the probe results as text."""
-    lines = [] if report["Verdict"]["State"] == BROKEN else [verdict_line(report)]
+    state, text = report["Verdict"]["State"], report["Verdict"]["Text"]
+    lines = [] if state == BROKEN else [f"ok: {text}" if state == "ok" else f"{LABELS[state]} {text}"]
     lines += map(line, report["Findings"])
     lines += [text for path in report["Paths"] for text in tried(path)]
     return "".join(f"{text}\n" for text in lines)
-
-
-def verdict_line(report: CheckReport) -> str:
-    """Return the verdict in one line."""
-    verdict = report["Verdict"]
-    return f"ok: {verdict['Text']}" if verdict["State"] == "ok" else f"{LABELS[verdict['State']]} {verdict['Text']}"
 
 
 def line(item: FindingReport) -> str:

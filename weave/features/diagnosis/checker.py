@@ -38,12 +38,11 @@ from weave.features.diagnosis.conclusion import (
     path_report,
     tolerate_denials,
 )
-from weave.features.diagnosis.facts import ArpReplies
+from weave.features.diagnosis.facts import ArpReplies, SharedSettings
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.findings.network import denials, outdated, overview, titled, unresponsive_router
-from weave.features.diagnosis.findings.settings import SharedSettings, mismatch_findings
-from weave.features.diagnosis.findings.underlay import neighbour_findings
+from weave.features.diagnosis.findings.underlay import mismatch_findings, neighbour_findings
 from weave.features.diagnosis.findings.verdict import in_order, without_harmless
 from weave.features.diagnosis.host_check import HostChecker
 from weave.features.diagnosis.lan_check import LanPaths
@@ -125,8 +124,7 @@ class Checker:
             not_found = exc
         if not_found is not None:
             unknown = [arg for arg in (source, destination) if arg != LAN and not is_known(report, arg)]
-            lost = await self._lost_containers(unknown)
-            if lost is not None:
+            if (lost := await self._lost_containers(unknown)) is not None:
                 return lost
             if "." not in destination or is_address(destination) or source in unknown or (
                     is_registered_here(report, destination)):

@@ -23,6 +23,8 @@ class RouteLookup:
     error: str = ""
     source: IPAddress | None = None
     """The source address of the packets."""
+    on_link: str = ""
+    """For the route to a host: an interface with a carrier on which that host is on-link; empty if there is none."""
 
     @property
     def is_by_rule(self) -> bool:
@@ -52,19 +54,6 @@ class Listener:
     def is_stuck(self) -> bool:
         """Return whether the process has stopped reading from the socket."""
         return self.waiting >= (STUCK_CONNECTIONS if self.protocol == "tcp" else STUCK_BYTES)
-
-    @property
-    def symptom(self) -> str:
-        """Describe the symptom of a server that has stopped accepting connections or reading datagrams."""
-        if self.protocol == "tcp":
-            return f"is not accepting connections ({self.waiting} are queued)"
-        return "is not reading its socket, and the receive queue is full"
-
-    @property
-    def evidence(self) -> str:
-        """Describe how many connections or bytes have stayed unread in this socket's queue."""
-        what = "connections were not accepted" if self.protocol == "tcp" else "bytes were not read"
-        return f"{self.waiting} {what} for one second"
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,8 +97,6 @@ class HostNetwork:
     ports: Mapping[str, BridgePort] = field(default_factory=dict)
     underlay: RouteLookup | None = None
     """The route to the remote host; None if both containers are on this host."""
-    on_link: str = ""
-    """The working interface on which the remote host is on-link; empty if there is none."""
     egress_route: RouteLookup | None = None
     """The route for container packets to an external address; None if the address is on the weave network."""
 
@@ -210,11 +197,6 @@ class LossCauses:
     policies: tuple[tuple[str, str, str], ...] = ()
     """IPsec policies: selector, direction, action."""
 
-    def merged(self, other: "LossCauses") -> "LossCauses":
-        """Return the union of the tc filters, qdiscs and XFRM policies of both objects."""
-        return LossCauses(self.filters + other.filters, self.shapers + other.shapers,
-                          tuple(dict.fromkeys(self.policies + other.policies)))
-
 
 @dataclass(frozen=True, slots=True)
 class ProcessFacts:
@@ -244,16 +226,23 @@ class HostFacts:
     router: ProcessFacts | None = None
     sleeve: ProcessFacts | None = None
     disk: DiskFacts | None = None
-    connections: tuple[int, int] = (0, 0)
-    """The number of conntrack entries, and the size limit of the conntrack table."""
     delay_s: float = 0.0
     """The scheduling latency of the router."""
     is_policy_stopped: bool = False
     routes: Mapping[IPAddress, RouteLookup] = field(default_factory=dict)
     """The routes to other hosts, and to containers on them."""
-    on_link: Mapping[IPAddress, str] = field(default_factory=dict)
-    """The local interface that is in the subnet of each remote host."""
     mtus: Mapping[str, int] = field(default_factory=dict)
     """The MTU of each network device."""
     containers: Mapping[str, str] = field(default_factory=dict)
     """The container's name for each port of the bridge."""
+
+
+@dataclass(frozen=True, slots=True)
+class SharedSettings:
+    """The settings of one router that `weave check` compares between hosts."""
+
+    vxlan_port: int
+    dns_domain: str
+    """The domain of weave DNS; empty if DNS is disabled."""
+    macs: tuple[str, ...] = ()
+    """The MACs of the underlay interfaces."""

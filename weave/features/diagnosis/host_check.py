@@ -1,6 +1,7 @@
 """Check this host: gather its state and pass it to `weave.features.diagnosis.findings`."""
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from os import getpid
 
@@ -12,27 +13,30 @@ from weave.api.report import DnsReport, Report
 from weave.api.trace import WARNING
 from weave.config.settings import Settings
 from weave.errors import WeaveError
-from weave.features.diagnosis.facts import ArpReplies, HostFacts, SpoofedSource
+from weave.features.diagnosis.facts import ArpReplies, HostFacts, SharedSettings, SpoofedSource
 from weave.features.diagnosis.findings.containers import container_findings, owners_of, spoofing_findings
 from weave.features.diagnosis.findings.host import host_findings, own_addresses, underlay_addresses
-from weave.features.diagnosis.findings.mesh import local_findings, mesh_findings
+from weave.features.diagnosis.findings.mesh import mesh_findings
 from weave.features.diagnosis.findings.names import DnsResponse, upstream_findings
 from weave.features.diagnosis.findings.quality import link_findings
-from weave.features.diagnosis.findings.settings import SharedSettings
 from weave.features.diagnosis.findings.underlay import loss_cause_findings
-from weave.features.diagnosis.gather import kernel, spoofing
+from weave.features.diagnosis.gather import frames, kernel
 from weave.features.diagnosis.gather.names import probe_upstream
-from weave.features.diagnosis.gather.process import conntrack_usage, disk, find_process, process
+from weave.features.diagnosis.gather.process import disk, find_process, process
 from weave.features.diagnosis.gather.underlay import arp_scan, loss_causes, underlay_macs
 from weave.features.diagnosis.link_quality import LinkMeter
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.policy import PolicyController
+from weave.nft.hooks import PORTS
+from weave.nft.kernel import host_nftables
 from weave.system.concurrency import gather
 
 SLEEP_S = 0.1
 """The sleep interval for measuring the scheduling latency of this process."""
 REPAIRABLE = "forwarding"
 """The category (`Subject`) of findings that the router can repair."""
+LOCAL_SUBJECTS = frozenset({"addresses", "link", "names", "router"})
+"""The categories of mesh findings that only the affected host can report."""
 PUBLIC_NAME = "example.com."
 """A name that every public name server resolves (RFC 2606)."""
 MAX_CONTAINERS = 16
@@ -78,17 +82,18 @@ class HostChecker:
         new = [item for item in spoofed if (item.mac or str(item.address)) not in known]
         found += spoofing_findings(host, new, self._reader.container_ports(), owners_of(report))
         alive = [name for name, quality in measured.items() if quality.is_alive]
-        reported = (mesh_findings if is_initiator else local_findings)(report, alive)
+        reported = [item for item in mesh_findings(report, alive) if is_initiator or item["Subject"] in LOCAL_SUBJECTS]
         found += loss_cause_findings(host, await trio.to_thread.run_sync(loss_causes, list(underlay_addresses(report))))
         return [*found, *link_findings(host, measured), *reported]
 
     async def _spoofed_sources(self) -> list[SpoofedSource]:
         """Return the spoofed sources on this host. Capture packets only if the source guard has dropped any."""
-        count = 0 if self._settings.no_source_guard else await trio.to_thread.run_sync(spoofing.dropped)
-        before, self._dropped = self._dropped, count
-        if count <= before:
+        before = self._dropped
+        with suppress(WeaveError):
+            self._dropped = 0 if self._settings.no_source_guard else host_nftables().counted(PORTS)
+        if self._dropped <= before:
             return []
-        return await trio.to_thread.run_sync(spoofing.capture, self._reader.assignments())
+        return await trio.to_thread.run_sync(frames.spoofed_sources, self._reader.assignments())
 
     async def neighbours(self, report: Report) -> Mapping[str, ArpReplies]:
         """Return the MACs that answer ARP for the address of each host, including this host, by host name."""
@@ -115,15 +120,12 @@ class HostChecker:
         return [*found, *unmatched]
 
     async def _evaluate(self, report: Report) -> list[FindingReport]:
-        facts = await self._gather(report)
-        return list(host_findings(report, facts, vxlan_port=self._settings.vxlan_port, is_gateway=self._is_gateway()))
-
-    async def _gather(self, report: Report) -> HostFacts:
         facts = await trio.to_thread.run_sync(_read, self._settings, report["Bridge"]["Name"], [*_addresses(report)])
         started = trio.current_time()
         await trio.sleep(SLEEP_S)
-        return replace(facts, delay_s=trio.current_time() - started - SLEEP_S,
-                       is_policy_stopped=await self._policy.is_stopped(), containers=self._reader.container_ports())
+        facts = replace(facts, delay_s=trio.current_time() - started - SLEEP_S,
+                        is_policy_stopped=await self._policy.is_stopped(), containers=self._reader.container_ports())
+        return list(host_findings(report, facts, vxlan_port=self._settings.vxlan_port, is_gateway=self._is_gateway()))
 
 
 async def _name_servers(dns: DnsReport | None) -> list[DnsResponse]:
@@ -135,10 +137,8 @@ async def _name_servers(dns: DnsReport | None) -> list[DnsResponse]:
 
 
 def _read(settings: Settings, bridge: str, addresses: list[IPAddress]) -> HostFacts:
-    routes, on_link = kernel.routes(addresses)
     return HostFacts(kernel.host_network(bridge), process(getpid()), find_process(str(settings.sleeve_socket)),
-                     disk(settings.state_dir), conntrack_usage(), routes=routes, on_link=on_link,
-                     mtus=kernel.device_mtus())
+                     disk(settings.state_dir), routes=kernel.routes(addresses), mtus=kernel.device_mtus())
 
 
 def _addresses(report: Report) -> Iterator[IPAddress]:

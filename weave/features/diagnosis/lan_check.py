@@ -126,7 +126,7 @@ class LanPaths:
         async with self._paths.slots:
             with trio.move_on_after(TIMEOUT_S), suppress(WireError):
                 body = await (self.respond(request) if peer.is_self else self._calls.call(peer.name, request))
-                for packets in messages.decode_packets(body.get("v"), body.get("x")):
+                for packets in messages.decode_packets(body):
                     return packets, messages.decode_address(body.get("f"))
         return None
 
@@ -137,8 +137,7 @@ class LanPaths:
             if found := await self._prober.probe_from_lan(
                     report, self._paths.destination(report, decoded),
                     at_address(report, decoded.source, decoded.args[0]), decoded.flow):
-                return {"v": messages.encode_packets(found[:1]), "x": messages.encode_verdicts(found[:1]),
-                        "f": found[1].packed}
+                return {**messages.encode_packets(found[:1]), "f": found[1].packed}
         return {}
 
 

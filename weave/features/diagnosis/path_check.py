@@ -2,7 +2,7 @@
 
     operation  message   keys
     path       request   the keys of a trace request (see `trace.messages`)
-               response  "v": probe results (`encode_packets`); "x": verdicts (`encode_verdicts`); "s", "d": DNS steps
+               response  "v", "x": probe results (`encode_packets`); "s", "d": DNS steps
     ports      request   "t": destination IP
                response  "l": the open ports, each as [protocol, port]
 """
@@ -28,21 +28,9 @@ from weave.features.diagnosis.findings.packets import unsent
 from weave.features.diagnosis.findings.quality import defects
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.prober import Prober
-from weave.features.diagnosis.trace.endpoints import End, at_address
+from weave.features.diagnosis.trace import messages
+from weave.features.diagnosis.trace.endpoints import End, at_address, spellings
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
-from weave.features.diagnosis.trace.messages import (
-    MAX_PORTS,
-    TraceRequest,
-    decode_address,
-    decode_packets,
-    decode_ports,
-    decode_request,
-    decode_steps,
-    encode_packets,
-    encode_request,
-    encode_steps,
-    encode_verdicts,
-)
 from weave.features.diagnosis.trace.path import Flow, as_step
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.names import PeerName
@@ -120,29 +108,24 @@ class Paths:
         """Return an endpoint's listening TCP ports, sorted. If there are none, return its UDP ports."""
         if end.endpoint is None:
             return []
-        with trio.move_on_after(PORTS_S):
-            if end.is_local:
-                return _services(await self._listeners(end))
-            request: Mapping[str, Plain] = {"o": "ports", "t": end.address.packed}
-            with suppress(WireError):
-                response = await self._calls.call(PeerName(end.endpoint["Peer"]), request)
-                return _services(decode_ports(response.get("l")))
+        request: Mapping[str, Plain] = {"o": "ports", "t": end.address.packed}
+        with trio.move_on_after(PORTS_S), suppress(WireError):
+            peer = PeerName(end.endpoint["Peer"])
+            response = await (self.ports(request) if end.is_local else self._calls.call(peer, request))
+            return _services(messages.decode_ports(response.get("l")))
         return []
 
-    async def _listeners(self, end: End) -> list[tuple[str, int]]:
+    async def ports(self, request: Body) -> Mapping[str, Plain]:
+        """Respond to a router with the listening ports of a local endpoint."""
+        end = at_address(self._report(), messages.decode_address(request.get("t")))
+        if not end.is_local:
+            raise WireError(f"the endpoint {end.address} is not on this host")
         try:
             found = await self._reader.inside(end, kernel.listeners)
         except WeaveError:
-            return []
-        reached = [item for item in found if item.serves(end.address)]
-        return sorted({(item.protocol, item.port) for item in reached})[:MAX_PORTS]
-
-    async def ports(self, request: Body) -> Mapping[str, Plain]:
-        """Respond to another router with the listening ports of a local endpoint."""
-        end = at_address(self._report(), decode_address(request.get("t")))
-        if not end.is_local:
-            raise WireError(f"the endpoint {end.address} is not on this host")
-        return {"l": [[protocol, port] for protocol, port in await self._listeners(end)]}
+            found = ()
+        ports = sorted({(item.protocol, item.port) for item in found if item.serves(end.address)})
+        return {"l": [[protocol, port] for protocol, port in ports[:messages.MAX_PORTS]]}
 
     async def _send(self, report: Report, src: End, dst: End,
                     flow: Flow) -> tuple[list[PacketsReport], list[StepReport]]:
@@ -150,12 +133,12 @@ class Paths:
         if src.is_local:
             return await self._from_here(report, src, dst, flow)
         peer, title = PeerName(src.endpoint["Peer"]), src.endpoint["NickName"]
-        decoded = TraceRequest(src.address, dst.address, flow, (src.arg, dst.arg))
-        request = {**encode_request(decoded), "o": "path"}
+        decoded = messages.TraceRequest(src.address, dst.address, flow, (src.arg, dst.arg))
+        request = {**messages.encode_request(decoded), "o": "path"}
         with trio.move_on_after(TIMEOUT_S):
             try:
                 response = await self._calls.call(peer, request)
-                return decode_packets(response.get("v"), response.get("x")), decode_steps(response)
+                return messages.decode_packets(response), messages.decode_steps(response)
             except WireError as exc:
                 return [], [step("router", BROKEN,
                                  f"no probe was sent: the router of {title} sent an invalid response ({exc})",
@@ -172,7 +155,7 @@ class Paths:
             try:
                 sent, quality = await self._prober.probe(report, src, dst, flow)
                 packets.append(sent)
-                steps.extend(step(QUALITY, item.state, item.cause, item.remedy, seen=item.seen)
+                steps.extend(as_step({**item, "Subject": QUALITY})
                              for item in defects(quality, f"{src.title} and {dst.title}"))
                 if sent["Verdict"]["State"] == BROKEN and flow.port:  # such as the errors of failing reconcilers
                     steps.extend(as_step(read_finding(WARNING, "router", "", text))
@@ -188,14 +171,14 @@ class Paths:
 
     async def respond(self, request: Body) -> Mapping[str, Plain]:
         """Check a path for another router."""
-        decoded, report = decode_request(request), self._report()
+        decoded, report = messages.decode_request(request), self._report()
         src = at_address(report, decoded.source, decoded.args[0])
         if src.endpoint is None or not src.is_local:
             raise WireError(f"the probe source {src.address} is not on this host")
         packets, steps = await self._from_here(report, src, self.destination(report, decoded), decoded.flow)
-        return {**encode_steps(steps), "v": encode_packets(packets), "x": encode_verdicts(packets)}
+        return {**messages.encode_steps(steps), **messages.encode_packets(packets)}
 
-    def destination(self, report: Report, request: TraceRequest) -> End:
+    def destination(self, report: Report, request: messages.TraceRequest) -> End:
         """Return the destination of another router's request, which may be a service IP or a VIP."""
         return replace(at_address(report, request.destination, request.args[1]), server=next(
             (item for item in self._servers() if item.address == request.destination), None))
@@ -205,17 +188,15 @@ class Paths:
         name, dns = _name_of(report, dst), report["DNS"]
         if src.is_host or not name or dns is None:
             return []
-        full = _full(name, dns["Domain"])
+        full = spellings(dns, name)
         try:
             files = await trio.to_thread.run_sync(names.find_files, self._reader.namespace_of(src), [name, *full])
         except WeaveError:
             files = None
         rows = [row for row in dns["Entries"] if row["Hostname"].rstrip(".") in full]
         known, is_requested = [row["Address"] for row in rows], name == dst.arg
-        if files is not None:
-            found = file_steps(src.title, name, files, known, is_requested=is_requested)
-            if found:
-                return found
+        if files is not None and (found := file_steps(src.title, name, files, known, is_requested=is_requested)):
+            return found
         responses = [] if files is None else await self._query(src, files.conf, name)
         lost = "" if any(row["Reachable"] for row in rows) or dst.endpoint is None else dst.endpoint["NickName"]
         weave_dns = [str(ip_interface(text).ip)
@@ -282,8 +263,3 @@ def _name_of(report: Report, end: End) -> str:
     if any(end.arg.lower().rstrip(".") in (name.lower(), name.partition(".")[0].lower()) for name in held):
         return end.arg
     return held[0] if held else "" if is_address(end.arg) or "/" in end.arg or ":" in end.arg else end.arg
-
-
-def _full(name: str, domain: str) -> set[str]:
-    bare = name.lower().rstrip(".")
-    return {bare, f"{bare}.{domain.rstrip('.')}"}

@@ -30,15 +30,16 @@ from weave.features.diagnosis.findings.host import EXTERNAL, own_addresses, unde
 from weave.features.diagnosis.findings.packets import ANSWERS, evaluate_probes, lan_fault, large_fault
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.gather.bursts import EchoBurst
-from weave.features.diagnosis.gather.frames import Count, PacketCounter, ProbePacket
+from weave.features.diagnosis.gather.frames import PacketCounter, ProbePacket
 from weave.features.diagnosis.gather.probes import Attempt, AttemptOutcome, is_syn_answered, open_attempts
+from weave.features.diagnosis.gather.process import run
 from weave.features.diagnosis.trace.endpoints import End, at_address, bridge_of, egress_rule, is_external
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
-from weave.features.diagnosis.trace.messages import decode_address
+from weave.features.diagnosis.trace.messages import decode_address, decode_hop
 from weave.features.diagnosis.trace.path import Flow
 from weave.names import PeerName
 from weave.system.concurrency import gather
-from weave.wire import Plain, WireError, expect_int, expect_list, expect_str
+from weave.wire import Plain, WireError, expect_int, expect_list
 
 TIMEOUT_S = 1.5
 """The timeout for the reply to a probe. It allows for one retransmitted SYN, as a client program does."""
@@ -96,13 +97,11 @@ class Captures:
         _, counter = self._counters.pop(expect_int(request.get("w"), "a watch"), (0.0, None))
         if counter is None:
             raise WireError("the packet capture does not exist or has expired")
-        found = counter.counts()
-        counter.close()
-        return {"c": [[count.place, count.probes, count.replies] for count in found]}
+        with closing(counter):
+            return {"c": [[hop["Place"], hop["There"], hop["Back"]] for hop in counter.counts("")]}
 
-    async def expire(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def expire(self) -> None:
         """Close expired captures until cancelled."""
-        task_status.started()
         try:
             while True:
                 await sleep_about(CAPTURE_S)
@@ -170,7 +169,7 @@ class Prober:
         if route.source is None or (ingress.is_host and route.gateway and not is_overlay):
             return None
         if flow.resolves:  # a cached MAC would hide that the VIP's owner does not answer ARP or NDP
-            await trio.to_thread.run_sync(kernel.run, "ip", "neighbour", "flush", "to", str(other.address))
+            await trio.to_thread.run_sync(run, "ip", "neighbour", "flush", "to", str(other.address))
         attempts = open_attempts(flow.transport, other.address, flow.port, is_balanced=other.is_balanced)
         for attempt in attempts:
             attempt.leave_by_lan(route.device if is_overlay else "")
@@ -203,11 +202,11 @@ class Prober:
             counter = stack.enter_context(closing(PacketCounter(probe, places)))
             capture, mtu = await self._start_capture(watched, probe) if watched else (None, 0)
             outcomes = await _send(attempts)
-            here = _hops(end.host, counter.counts())
+            here = _without_idle_tunnels(counter.counts(end.host))
         if is_reply_filtered:
             outcomes = [item if item.answer else AttemptOutcome(counter.answers.get(mark, ""))
                         for mark, item in zip(probe.marks, outcomes, strict=True)]
-        far = [] if watched is None or capture is None else _hops(watched.host, await self._counted(watched, capture))
+        far = [] if watched is None or capture is None else await self._counted(watched, capture)
         return outcomes, [*here, *far], mtu
 
     async def _start_capture(self, other: End, probe: ProbePacket) -> tuple[int | None, int]:
@@ -222,12 +221,13 @@ class Prober:
             return expect_int(body.get("w"), "a watch"), expect_int(body.get("u", 0), "an MTU")
         return None, 0
 
-    async def _counted(self, other: End, capture: int) -> list[Count]:
+    async def _counted(self, other: End, capture: int) -> list[HopReport]:
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
             body = await self._call(other, {"o": "count", "w": capture})
             rows = [expect_list(row, "a count", size=3) for row in expect_list(body.get("c"), "hops", most=MAX_PLACES)]
-            return [Count(expect_str(place, "a place").replace(f"of {other.address}", f"of {other.title}"),
-                          expect_int(probes, "a count"), expect_int(back, "a count")) for place, probes, back in rows]
+            hops = [decode_hop([other.host, *row]) for row in rows]
+            return _without_idle_tunnels([
+                {**hop, "Place": hop["Place"].replace(f"of {other.address}", f"of {other.title}")} for hop in hops])
         return []
 
     async def _call(self, other: End, request: Mapping[str, Plain]) -> Body:
@@ -274,15 +274,11 @@ def _report(flow: Flow, ends: tuple[str, str], outcomes: Sequence[AttemptOutcome
                                        is_served=flow.is_chosen)}
 
 
-def _hops(host: str, counts: Sequence[Count]) -> list[HopReport]:
-    """Return a host's probe and reply counts for each interface.
-
-    Tunnel interfaces that saw no packet are omitted. If no tunnel saw a packet, the first tunnel is kept.
-    """
-    tunnels = [count for count in counts if count.place.startswith("tunnel")]
-    used = [count for count in tunnels if count.probes or count.replies] or tunnels[:1]
-    return [{"Host": host, "Place": count.place, "There": count.probes, "Back": count.replies}
-            for count in counts if count in used or count not in tunnels]
+def _without_idle_tunnels(hops: Sequence[HopReport]) -> list[HopReport]:
+    """Omit the tunnel interfaces of a host that saw no packet. If no tunnel saw a packet, keep the first tunnel."""
+    tunnels = [hop for hop in hops if hop["Place"].startswith("tunnel")]
+    used = [hop for hop in tunnels if hop["There"] or hop["Back"]] or tunnels[:1]
+    return [hop for hop in hops if hop in used or hop not in tunnels]
 
 
 def _probe(request: Body) -> ProbePacket:

@@ -1,7 +1,7 @@
 """Create the checker and the tracer, and pass them the requests of API clients and other routers."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 
 import trio
@@ -20,6 +20,7 @@ from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import LocalError
 from weave.features.diagnosis.checker import Checker, Flows
 from weave.features.diagnosis.host_check import HostChecker
+from weave.features.diagnosis.trace.endpoints import find_ends
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.path import backend_flow, read_flow
 from weave.features.diagnosis.trace.policy import PolicyController
@@ -39,10 +40,8 @@ class DiagnosisService:
                  extras: Callable[[], Iterable[ExtraAttachment]], parts: Parts) -> None:
         self._extras = extras
         self._report = report = Recent(report)
-        reader = KernelReader(datapath, containers, report, routes_subnets=settings.route_subnets,
-                              vxlan_port=settings.vxlan_port, is_guarded=not settings.no_source_guard,
-                              sleeve_socket=settings.sleeve_socket)
-        self.policy = policy = PolicyController(settings.socket.with_name(NPC_SOCKET_NAME))
+        reader = KernelReader(settings, datapath, containers, report)
+        self._policy = policy = PolicyController(settings.socket.with_name(NPC_SOCKET_NAME))
         self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, report=report)
         tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnels.values(), DIRECT_DEVICE)
         self.checker = Checker(settings, mesh=mesh, reader=reader, tracer=self.tracer, report=report,
@@ -66,8 +65,9 @@ class DiagnosisService:
         """Compare the desired and the actual state on the path between two endpoints."""
         self._report.expire()
         refuse_extra(self._extras(), (source, destination))
-        flow = backend_flow(self._report(), destination, read_flow(port))
-        return await self.tracer.trace(source, destination, flow)
+        report = self._report()
+        flow = backend_flow(report, destination, read_flow(port))
+        return await self.tracer.between(report, *find_ends(report, source, destination), flow)
 
     async def check(self, source: str | None, destination: str | None, port: str | None, *,
                     repair: bool = True) -> CheckReport:
@@ -79,3 +79,7 @@ class DiagnosisService:
             raise LocalError("specify both a source and a destination, or neither to check all hosts")
         refuse_extra(self._extras(), (source, destination))
         return await self.checker.between(source, destination, replace(read_flow(port), repairs=repair))
+
+    async def policies(self, address: str) -> Sequence[object] | None:
+        """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""
+        return await self._policy.selecting(address)

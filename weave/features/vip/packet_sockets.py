@@ -4,10 +4,8 @@ Each socket has a BPF filter, so that other traffic on the LAN does not wake the
 the kernel takes milliseconds to close a packet socket.
 """
 
-import ctypes
 import logging
 import socket
-import struct
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum
@@ -21,6 +19,7 @@ from weave.features.vip.arp_ndp import Packet
 from weave.features.vip.eligibility import Nic
 from weave.logs import fields
 from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, ICMPV6, announcement
+from weave.system.sockets import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF, LOAD_WORD, RETURN, Instruction, attach_filter
 
 log = logging.getLogger("weave.vip")
 
@@ -29,31 +28,28 @@ MAX_BURST = 512
 """The number of frames that one read takes from a socket: more than the default receive buffer holds."""
 MAX_REPLIES = 1 << 14
 """The number of addresses whose last reply is remembered."""
-_SO_ATTACH_FILTER = 26
-_LOAD_WORD, _LOAD_HALF, _LOAD_BYTE, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x28, 0x30, 0x15, 0x06
 
 
 class Frames(Enum):
     """A packet socket filter: an EtherType, and a (load instruction, offset, value) tuple for each condition."""
 
-    ARP_REPLIES = ETHERTYPE_ARP, ((_LOAD_HALF, 20, arp_ndp.ARP_REPLY),)
-    ARP_REQUESTS = ETHERTYPE_ARP, ((_LOAD_HALF, 20, arp_ndp.ARP_REQUEST),)
-    ARP_DAD = ETHERTYPE_ARP, ((_LOAD_HALF, 20, arp_ndp.ARP_REQUEST), (_LOAD_WORD, 28, 0))
-    SOLICITATIONS = ETHERTYPE_IPV6, ((_LOAD_BYTE, 20, ICMPV6), (_LOAD_BYTE, 54, arp_ndp.SOLICITATION))
-    ADVERTISEMENTS = ETHERTYPE_IPV6, ((_LOAD_BYTE, 20, ICMPV6), (_LOAD_BYTE, 54, arp_ndp.ADVERTISEMENT))
+    ARP_REPLIES = ETHERTYPE_ARP, ((LOAD_HALF, 20, arp_ndp.ARP_REPLY),)
+    ARP_REQUESTS = ETHERTYPE_ARP, ((LOAD_HALF, 20, arp_ndp.ARP_REQUEST),)
+    ARP_DAD = ETHERTYPE_ARP, ((LOAD_HALF, 20, arp_ndp.ARP_REQUEST), (LOAD_WORD, 28, 0))
+    SOLICITATIONS = ETHERTYPE_IPV6, ((LOAD_BYTE, 20, ICMPV6), (LOAD_BYTE, 54, arp_ndp.SOLICITATION))
+    ADVERTISEMENTS = ETHERTYPE_IPV6, ((LOAD_BYTE, 20, ICMPV6), (LOAD_BYTE, 54, arp_ndp.ADVERTISEMENT))
 
 
 def _open(nic: Nic, frames: Frames) -> socket.socket:
     ethertype, conditions = frames.value
-    program: list[tuple[int, int, int, int]] = []
+    program: list[Instruction] = []
     for number, (load, offset, value) in enumerate(conditions):
-        program += [(load, 0, 0, offset), (_JUMP_IF_EQUAL, 0, 2 * (len(conditions) - number) - 1, value)]
-    program += [(_RETURN, 0, 0, FRAME_BYTES), (_RETURN, 0, 0, 0)]
-    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in program))
+        program += [(load, 0, 0, offset), (JUMP_IF_EQUAL, 0, 2 * (len(conditions) - number) - 1, value)]
+    program += [(RETURN, 0, 0, FRAME_BYTES), (RETURN, 0, 0, 0)]
     sock = None
     try:
         sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0)
-        sock.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(program), ctypes.addressof(code)))
+        attach_filter(sock, program)
         sock.bind((nic.device, ethertype))
     except OSError as exc:
         if sock is not None:

@@ -8,7 +8,7 @@ import pytest
 from tests.unit.api.fake import report
 from weave.features.diagnosis.facts import ContainerFacts, InterfaceState, Listener, SpoofedSource
 from weave.features.diagnosis.findings.containers import container_findings, owners_of, spoofing_findings
-from weave.features.diagnosis.gather.spoofing import spoofed_source
+from weave.features.diagnosis.gather.frames import spoofed_source
 
 MAC, OTHER = "02:00:00:00:00:01", "02:00:00:00:00:02"
 OWN = frozenset({ip_interface("10.32.0.9/12"), ip_interface("fd00::9/64")})

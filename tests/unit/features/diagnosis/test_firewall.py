@@ -5,10 +5,9 @@ from typing import Any
 
 import pytest
 
-from weave.features.diagnosis.firewall.evaluator import DroppedAt, HookPoint, TracedPacket, find_drop, find_partial_drop
+from weave.features.diagnosis.firewall.evaluator import DroppedAt, HookPoint, TracedPacket, find_drops
 from weave.features.diagnosis.firewall.explanation import cause, remedy, rule_text
-from weave.features.diagnosis.firewall.iptables_save import read_saved
-from weave.features.diagnosis.firewall.ruleset import ListedRuleset, read_nft, uses_extensions
+from weave.features.diagnosis.firewall.ruleset import ListedRuleset, read_nft, read_saved, uses_extensions
 
 VXLAN = TracedPacket("udp", 6784, ip_address("10.0.0.1"), ip_address("10.0.0.2"))
 INPUT = HookPoint(("ip", "inet"), "input", iif="eth0")
@@ -44,7 +43,7 @@ def table(*rules: list[Any], policy: str = "accept", name: str = "fw") -> Listed
 
 
 def dropped(rules: ListedRuleset, packet: TracedPacket = VXLAN) -> DroppedAt | None:
-    return find_drop(rules, packet, [INPUT])
+    return find_drops(rules, packet, [INPUT])[1]
 
 
 DROPPED = [
@@ -101,12 +100,12 @@ def test_a_partial_drop_is_distinguished_from_a_drop() -> None:
                                                                                         "name": "statistic"}}):
         rules = table([port(6784), part, DROP])
         assert dropped(rules) is None
-        found = find_partial_drop(rules, VXLAN, [INPUT])
+        found = find_drops(rules, VXLAN, [INPUT])[0]
         assert found is not None
         assert not found.is_certain
     assert rule_text([port(6784), chance, DROP]) == "udp dport 6784 numgen random mod 100 < 20 drop"
     assert rule_text([{"limit": {"rate": 60, "per": "second", "inv": True}}, DROP]) == "limit rate over 60/second drop"
-    assert find_partial_drop(table([port(53), chance, DROP]), VXLAN, [INPUT]) is None
+    assert find_drops(table([port(53), chance, DROP]), VXLAN, [INPUT])[0] is None
 
 
 def test_tables_of_weave_are_skipped() -> None:

@@ -16,13 +16,18 @@ from weave.features.diagnosis.firewall.evaluator import TracedPacket
 from weave.features.diagnosis.firewall.required_flows import RequiredFlow, drops, forwarded
 from weave.features.diagnosis.firewall.ruleset import ListedChain, ListedRuleset
 
+
+def conntrack(count: int) -> dict[str, str]:
+    return {"netfilter.nf_conntrack_count": str(count), "netfilter.nf_conntrack_max": "65536"}
+
+
 H2, C2 = ip_address("10.0.0.9"), ip_address("10.40.0.1")
 PORTS = {name: BridgePort(name, is_up=True, is_isolated=name == "vxlan-6784", is_forwarding=True)
          for name in ("vethwe1", "vxlan-6784")}
 FINE = HostFacts(
-    HostNetwork(ports=PORTS, settings={"ipv4.ip_forward": "1"}), ProcessFacts(7, "S", 20, 1024),
-    ProcessFacts(8, "S", 9, 1024), DiskFacts("/var/lib/weave", 1 << 30, is_read_only=False), (100, 65536),
-    routes={H2: RouteLookup("eth0"), C2: RouteLookup("weave")}, on_link={H2: "eth0"})
+    HostNetwork(ports=PORTS, settings={"ipv4.ip_forward": "1", **conntrack(100)}), ProcessFacts(7, "S", 20, 1024),
+    ProcessFacts(8, "S", 9, 1024), DiskFacts("/var/lib/weave", 1 << 30, is_read_only=False),
+    routes={H2: RouteLookup("eth0", on_link="eth0"), C2: RouteLookup("weave")})
 
 
 def found(facts: HostFacts) -> list[str]:
@@ -49,8 +54,10 @@ def filtered(facts: HostFacts) -> HostFacts:
 
 BROKEN = [
     (replace(FINE, network=HostNetwork(settings={"ipv4.ip_forward": "0"})), "settings: net.ipv4.ip_forward is 0"),
-    (replace(FINE, connections=(65000, 65536)), "settings: the conntrack table has 65000 of at most 65536 entries"),
-    (replace(FINE, routes={H2: RouteLookup("tun0")}), "route: this host routes packets for h2 at 10.0.0.9 via tun0"),
+    (replace(FINE, network=HostNetwork(settings=conntrack(65000))),
+     "settings: the conntrack table has 65000 of at most 65536 entries"),
+    (replace(FINE, routes={H2: RouteLookup("tun0", on_link="eth0")}),
+     "route: this host routes packets for h2 at 10.0.0.9 via tun0"),
     (replace(FINE, routes={H2: RouteLookup(error="Network is unreachable")}), "route: this host has no usable route"),
     (replace(FINE, routes={C2: RouteLookup("tun0")}), "this host routes container addresses such as 10.40.0.1 via"),
     (ports("vethwe1", is_isolated=True), "forwarding: the bridge port vethwe1 is isolated"),
@@ -138,4 +145,4 @@ def test_a_source_address_that_the_peer_does_not_expect_is_reported(source: str,
 def test_a_fix_matches_only_the_interfaces_that_its_hook_knows() -> None:
     flow = RequiredFlow(TracedPacket("tcp", 443, C2, H2), forwarded(4, "weave", "eth0"), "", iif="weave", oif="eth0")
     [drop] = drops(dropping("prerouting").network.rules, [flow])
-    assert drop.command == "nft insert rule inet fw x iifname weave tcp dport 443 accept"
+    assert drop["Command"] == "nft insert rule inet fw x iifname weave tcp dport 443 accept"

@@ -111,7 +111,7 @@ def left(reported: Report) -> None:
 def cloned(reported: Report) -> None:
     """Router, connections and allocator say it, each in its words."""
     reported["Router"]["Warnings"].append("another machine runs with the key of this peer (x); stop the copy")
-    reported["Router"]["Connections"].append(failure("10.0.0.3", "two machines have the same identity; stop one"))
+    reported["Router"]["Connections"].append(failure("10.0.0.3", Reason.CLONED_IDENTITY.sentence))
     assert reported["IPAM"] is not None
     reported["IPAM"]["Conflicts"] = ["another machine runs with the key of this peer and owns the same addresses"]
 

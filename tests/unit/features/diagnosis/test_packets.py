@@ -10,7 +10,7 @@ import pytest
 
 from weave.api.check import HopReport, PacketsReport
 from weave.features.diagnosis.findings.packets import NO_ROUTE, evaluate_probes, lan_fault
-from weave.features.diagnosis.gather.frames import Count, PacketCounter, ProbePacket, read_mark
+from weave.features.diagnosis.gather.frames import PacketCounter, ProbePacket, read_mark
 from weave.features.diagnosis.gather.probes import echo
 from weave.features.diagnosis.path_check import used_ports
 
@@ -160,13 +160,13 @@ def segment(source_port: int, destination_port: int, flags: int) -> bytes:
 
 def test_an_interface_that_is_down_keeps_the_counts_of_earlier_frames() -> None:
     counter = capture(segment(4000, 80, SYN), OSError(errno.ENETDOWN, "Network is down"))
-    assert counter.counts() == [Count("the tunnel", probes=1, replies=0)]
+    assert counter.counts("h1") == [{"Host": "h1", "Place": "the tunnel", "There": 1, "Back": 0}]
 
 
 def test_a_captured_reset_is_a_refusal_unless_it_follows_the_handshake() -> None:
     counter = capture(segment(80, 4000, SYN | ACK), segment(80, 4000, RST), segment(80, 4001, RST | ACK),
                       segment(4002, 80, SYN), BlockingIOError())
-    counter.counts()
+    counter.counts("h1")
     assert counter.answers == {4000: "answered", 4001: "refused"}
 
 

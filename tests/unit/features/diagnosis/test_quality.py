@@ -27,8 +27,8 @@ DEFECTS = [
 @pytest.mark.parametrize(("quality", "state", "text"), DEFECTS, ids=[text or "fine" for *_, text in DEFECTS])
 def test_a_degraded_path_is_reported_with_a_fix_and_evidence(quality: Quality, state: str, text: str) -> None:
     found = list(defects(quality, "h1 and h2"))
-    assert [item.state for item in found] == ([state] if state else [])
-    assert all(text in item.cause and item.remedy and item.seen for item in found)
+    assert [item["State"] for item in found] == ([state] if state else [])
+    assert all(text in item["Cause"] and item["Remedy"] and item["Seen"] for item in found)
 
 
 def test_a_link_has_two_hosts() -> None:

@@ -36,7 +36,7 @@ ENTRIES = NextHop(C2, "vxlan-6784", ip_address("10.0.0.9"))
 NETNS = NamespaceState(RouteLookup("ethwe", table=254))
 PORTS = {name: BridgePort(name, is_up=True, is_isolated=isolated, is_forwarding=True)
          for name, isolated in (("vethwe12345678", False), ("vxlan-6784", True))}
-HOST = HostNetwork(ports=PORTS, underlay=RouteLookup("eth0"), on_link="eth0")
+HOST = HostNetwork(ports=PORTS, underlay=RouteLookup("eth0", on_link="eth0"))
 KERNEL = KernelState(INSIDE, ENTRIES, netns=NETNS, host=HOST, exit_port="vxlan-6784")
 
 
@@ -291,7 +291,7 @@ UNDERLAYS = [
 
 @pytest.mark.parametrize(("answer", "text"), UNDERLAYS, ids=[text for _, text in UNDERLAYS])
 def test_the_route_to_the_other_host_matters(answer: RouteLookup, text: str) -> None:
-    state, line = found(replace(KERNEL, host=replace(HOST, underlay=answer)))["underlay"]
+    state, line = found(replace(KERNEL, host=replace(HOST, underlay=replace(answer, on_link="eth0"))))["underlay"]
     assert state == "broken"
     assert text in line
 

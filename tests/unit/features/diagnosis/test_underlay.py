@@ -2,9 +2,8 @@
 
 from ipaddress import ip_address
 
-from weave.features.diagnosis.facts import ArpReplies, LossCauses
-from weave.features.diagnosis.findings.settings import SharedSettings, mismatch_findings
-from weave.features.diagnosis.findings.underlay import loss_cause_findings, neighbour_findings
+from weave.features.diagnosis.facts import ArpReplies, LossCauses, SharedSettings
+from weave.features.diagnosis.findings.underlay import loss_cause_findings, mismatch_findings, neighbour_findings
 from weave.features.diagnosis.gather.underlay import read_policies
 
 H1, H2, H3 = (ip_address(f"10.0.0.{number}") for number in (1, 2, 3))

@@ -6,11 +6,9 @@ from shlex import quote
 from weave.addresses import IPAddress, IPInterface
 from weave.api.check import FindingReport, finding
 from weave.api.report import Report
+from weave.api.text.ids import SHORT_CHARACTERS
 from weave.api.trace import BROKEN, WARNING
 from weave.features.diagnosis.facts import ContainerFacts, Listener, SpoofedSource
-
-SHORT_ID = 12
-"""The length to which a container's id is shortened, as in `docker ps`."""
 
 
 def container_findings(host: str, containers: Iterable[ContainerFacts], owners: Mapping[str, str], *, mtu: int,
@@ -27,20 +25,26 @@ def container_findings(host: str, containers: Iterable[ContainerFacts], owners: 
             if address.ip not in assigned:
                 found = _unassigned(host, item, address, owners.get(str(address.ip), ""))
                 yield {**found, "State": BROKEN} if address.ip == source else found
-        yield from (_stuck(host, item, listener) for listener in item.inside.stuck)
+        yield from (stuck_finding(host, item.title, listener) for listener in item.inside.stuck)
 
 
 def owners_of(report: Report) -> dict[str, str]:
     """Map each assigned IP to its container. The IPs stay strings, because parsing thousands of IPs is slow."""
-    records = [] if report["DNS"] is None else report["DNS"]["Entries"]
-    names = {row["ContainerID"]: row["Hostname"].partition(".")[0] for row in reversed(records)}
+    names = dns_names(report)
     return {text.partition("/")[0]: f"{display_name(row['ContainerID'], names)} on {row['NickName']}"
             for row in report["Endpoints"] for text in row["Addresses"]}
 
 
+def dns_names(report: Report, peer: str = "") -> dict[str, str]:
+    """Map the id of each container to its first DNS name, without the domain. With `peer`, only its containers."""
+    records = [] if report["DNS"] is None else report["DNS"]["Entries"]
+    return {row["ContainerID"]: row["Hostname"].partition(".")[0] for row in reversed(records)
+            if peer in ("", row["Origin"])}
+
+
 def display_name(container: str, names: Mapping[str, str]) -> str:
     """Return a container's DNS name from `names`, or else its short id."""
-    return names.get(container) or container.rpartition(".")[2][:SHORT_ID]
+    return names.get(container) or container.rpartition(".")[2][:SHORT_CHARACTERS]
 
 
 def spoofing_findings(host: str, sources: Iterable[SpoofedSource], titles: Mapping[str, str],
@@ -109,7 +113,12 @@ def _unassigned(host: str, item: ContainerFacts, address: IPInterface, owner: st
                    "remove the address, or assign it to the container", f"weave attach {cidr} {quote(item.ident)}")
 
 
-def _stuck(host: str, item: ContainerFacts, listener: Listener) -> FindingReport:
+def stuck_finding(host: str, container: str, listener: Listener) -> FindingReport:
+    """Return the finding for a server that has stopped accepting connections or reading datagrams."""
+    symptom, unread = "is not reading its socket, and the receive queue is full", "bytes were not read"
+    if listener.protocol == "tcp":
+        symptom = f"is not accepting connections ({listener.waiting} are queued)"
+        unread = "connections were not accepted"
     return finding(BROKEN, "service", host, f"the process that listens on {listener.protocol}/{listener.port} in "
-                   f"{item.title} {listener.symptom}", "restart the process, or find out why it is blocked",
-                   seen=listener.evidence)
+                   f"{container} {symptom}", "restart the process, or find out why it is blocked",
+                   seen=f"{listener.waiting} {unread} for one second")

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from weave.addresses import IPAddress, host_of, ip_address, ip_interface
-from weave.api.check import FindingReport, FindingState, finding
+from weave.api.check import FindingReport, problem
 from weave.api.report import PLAIN, VXLAN_FAILED, Report
 from weave.api.trace import BROKEN, WARNING
 from weave.features.diagnosis.facts import BridgePort, HostFacts, ProcessFacts, RouteLookup
@@ -37,35 +37,26 @@ def host_findings(report: Report, facts: HostFacts, *, vxlan_port: int, is_gatew
     `is_gateway` is true if the host is the default gateway of its containers.
     """
     host = report["Router"]["NickName"]
-    for item in (*_settings(facts, is_gateway=is_gateway), *_firewall(report, facts, vxlan_port, is_gateway),
-                 *_routes(report, facts), *_underlay_mtu(report, facts),
-                 *_ports(facts), *process_problems(facts)):
+    flows = [*_between_hosts(report, facts, vxlan_port), *_of_containers(report, facts, is_gateway)]
+    ports = [item for port in facts.network.ports.values()
+             for item in port_findings(port, facts.containers.get(port.name, "a container"))]
+    for item in (*_settings(facts, is_gateway=is_gateway), *drops(facts.network.rules, flows),
+                 *_routes(report, facts), *_underlay_mtu(report, facts), *ports, *process_problems(facts)):
         yield {**item, "Host": host}
-
-
-def _found(state: FindingState, subject: str, cause: str, remedy: str = "", command: str = "", *, other: str = "",
-           safe: bool = False) -> FindingReport:
-    return finding(state, subject, "", cause, remedy, command, other=other, safe=safe)
 
 
 def _settings(facts: HostFacts, *, is_gateway: bool) -> Iterator[FindingReport]:
     if is_gateway and facts.network.settings.get("ipv4.ip_forward") == "0":
-        yield _found(BROKEN, "settings", "net.ipv4.ip_forward is 0, so containers cannot reach external networks",
-                     "", "sysctl -w net.ipv4.ip_forward=1", safe=True)
-    count, limit = facts.connections
+        yield problem(BROKEN, "settings", "net.ipv4.ip_forward is 0, so containers cannot reach external networks",
+                      "", "sysctl -w net.ipv4.ip_forward=1", safe=True)
+    count, limit = (int(facts.network.settings.get(f"netfilter.nf_conntrack_{name}", 0)) for name in ("count", "max"))
     if limit and count >= MAX_USAGE * limit:
-        yield _found(BROKEN, "settings", f"the conntrack table has {count} of at most {limit} entries, and the kernel "
-                     "drops new connections when it is full", "",
-                     f"sysctl -w net.netfilter.nf_conntrack_max={2 * limit}", safe=True)
+        yield problem(BROKEN, "settings", f"the conntrack table has {count} of at most {limit} entries, and the kernel "
+                      "drops new connections when it is full", "",
+                      f"sysctl -w net.netfilter.nf_conntrack_max={2 * limit}", safe=True)
 
 
 # -- packets ----------------------------------------------------------------------------------------------------------
-
-def _firewall(report: Report, facts: HostFacts, vxlan_port: int, is_gateway: bool) -> Iterator[FindingReport]:
-    flows = [*_between_hosts(report, facts, vxlan_port), *_of_containers(report, facts, is_gateway)]
-    for drop in drops(facts.network.rules, flows):
-        yield _found(drop.state, drop.subject, drop.cause, drop.remedy, drop.command, other=drop.other)
-
 
 def _between_hosts(report: Report, facts: HostFacts, vxlan_port: int) -> Iterator[RequiredFlow]:
     """Yield the host-to-host flows that this host's firewall must accept."""
@@ -109,7 +100,7 @@ def _routes(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
     bridge = report["Bridge"]["Name"]
     for remote, name in underlay_addresses(report).items():
         if remote in facts.routes:
-            yield from route_to_host(remote, facts.routes[remote], name, facts.on_link.get(remote, ""), bridge)
+            yield from route_to_host(remote, facts.routes[remote], name, bridge)
     yield from _other_source(report, facts)
     reported: set[str] = set()
     misrouted = {str(ip): route for ip, route in facts.routes.items() if route.device not in (bridge, "lo")}
@@ -119,9 +110,9 @@ def _routes(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
             if route is not None and route.device not in reported:
                 reported.add(route.device)
                 what = f"container addresses such as {address}"
-                yield _found(BROKEN, "route", f"this host routes {what} via {route.device} instead of via the bridge "
-                             f"{bridge}" if route.device else f"a route of this host rejects {what} ({route.error})",
-                             "remove the conflicting route. To show the route, run", f"ip route get {address}")
+                yield problem(BROKEN, "route", f"this host routes {what} via {route.device} instead of via the bridge "
+                              f"{bridge}" if route.device else f"a route of this host rejects {what} ({route.error})",
+                              "remove the conflicting route. To show the route, run", f"ip route get {address}")
 
 
 def _other_source(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
@@ -133,10 +124,10 @@ def _other_source(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
             continue
         source = facts.routes.get(remote, RouteLookup()).source
         if source not in (None, own) and facts.routes.get(own, RouteLookup()).device == "lo":  # otherwise it is NAT
-            yield _found(WARNING, "route", f"this host sends to {link['NickName']} from {source}, but "
-                         f"{link['NickName']} accepts its VXLAN packets only from {own}, so traffic uses the slower "
-                         "sleeve tunnel", f"set `src {own}` on the route, or start this router with "
-                         f"--advertise-address {source}", other=link["NickName"])
+            yield problem(WARNING, "route", f"this host sends to {link['NickName']} from {source}, but "
+                          f"{link['NickName']} accepts its VXLAN packets only from {own}, so traffic uses the slower "
+                          "sleeve tunnel", f"set `src {own}` on the route, or start this router with "
+                          f"--advertise-address {source}", other=link["NickName"])
 
 
 def own_addresses(report: Report) -> dict[str, IPAddress]:
@@ -156,10 +147,10 @@ def _underlay_mtu(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
                 VXLAN_FAILED in link["Reason"] or link["Mode"] in PLAIN):
             continue
         reported.add(device)
-        yield _found(WARNING, MTU, f"{device} has MTU {facts.mtus[device]}, but VXLAN needs {needed}, so large "
-                     "container packets are slow or lost",
-                     f"start one router with a smaller --mtu, or raise the MTU of {device}",
-                     f"ip link set {device} mtu {needed}")
+        yield problem(WARNING, MTU, f"{device} has MTU {facts.mtus[device]}, but VXLAN needs {needed}, so large "
+                      "container packets are slow or lost",
+                      f"start one router with a smaller --mtu, or raise the MTU of {device}",
+                      f"ip link set {device} mtu {needed}")
 
 
 def underlay_addresses(report: Report) -> dict[IPAddress, str]:
@@ -177,40 +168,31 @@ def underlay_addresses(report: Report) -> dict[IPAddress, str]:
     return found
 
 
-def route_to_host(remote: IPAddress, route: RouteLookup, name: str, on_link: str,
-                  bridge: str) -> Iterator[FindingReport]:
-    """Yield a finding if the route to another host is missing, or uses the weave bridge or the wrong interface.
-
-    `on_link` is the interface on which the other host is on-link, if any.
-    """
+def route_to_host(remote: IPAddress, route: RouteLookup, name: str, bridge: str) -> Iterator[FindingReport]:
+    """Yield a finding if the route to another host is missing, or uses the weave bridge or the wrong interface."""
     host = f"{name} at {remote}" if name else f"{remote}"
     is_local = route.device == "lo" and route.table == LOCAL_TABLE
     if not route.device:
-        yield _found(BROKEN, "route", f"this host has no usable route to {host} ({route.error})",
-                     "add or correct the route. To show the route, run", f"ip route get {remote}", other=name)
-    elif route.device == bridge or (on_link and route.device != on_link and not is_local):
-        yield _found(BROKEN, "route", f"this host routes packets for {host} via {route.device}"
-                     + (f", although the peer is on-link on {on_link}" if on_link else ""),
-                     "remove the conflicting route. To show the route, run",
-                     f"ip route get {remote}", other=name)
-
-
-def _ports(facts: HostFacts) -> Iterator[FindingReport]:
-    for port in facts.network.ports.values():
-        yield from port_findings(port, facts.containers.get(port.name, "a container"))
+        yield problem(BROKEN, "route", f"this host has no usable route to {host} ({route.error})",
+                      "add or correct the route. To show the route, run", f"ip route get {remote}", other=name)
+    elif route.device == bridge or (route.on_link not in ("", route.device) and not is_local):
+        yield problem(BROKEN, "route", f"this host routes packets for {host} via {route.device}"
+                      + (f", although the peer is on-link on {route.on_link}" if route.on_link else ""),
+                      "remove the conflicting route. To show the route, run",
+                      f"ip route get {remote}", other=name)
 
 
 def port_findings(port: BridgePort, container: str) -> Iterator[FindingReport]:
     """Yield a finding if a bridge port does not forward. `container` is the name to use if the port is a veth."""
     is_veth = port.name.startswith(CONTAINER_PORT)
     if is_veth and port.is_isolated:
-        yield _found(BROKEN, "forwarding", f"the bridge port {port.name} is isolated, so {container} cannot reach "
-                     "containers on other hosts", "", f"bridge link set dev {port.name} isolated off", safe=True)
+        yield problem(BROKEN, "forwarding", f"the bridge port {port.name} is isolated, so {container} cannot reach "
+                      "containers on other hosts", "", f"bridge link set dev {port.name} isolated off", safe=True)
     elif not (port.is_up and port.is_forwarding):
         fix = f"bridge link set dev {port.name} state 3" if port.is_up else f"ip link set {port.name} up"
-        yield _found(BROKEN, "container" if is_veth else "forwarding", f"the bridge port {port.name} "
-                     f"{'is not forwarding' if port.is_up else 'is down'}, so "
-                     f"{f'{container} is' if is_veth else 'other hosts are'} unreachable", "", fix, safe=True)
+        yield problem(BROKEN, "container" if is_veth else "forwarding", f"the bridge port {port.name} "
+                      f"{'is not forwarding' if port.is_up else 'is down'}, so "
+                      f"{f'{container} is' if is_veth else 'other hosts are'} unreachable", "", fix, safe=True)
 
 
 # -- processes and disk -----------------------------------------------------------------------------------------------
@@ -221,28 +203,28 @@ def process_problems(facts: HostFacts) -> Iterator[FindingReport]:
         if found is not None:
             yield from _process(name, found)
     if facts.disk is not None and facts.disk.is_read_only:
-        yield _found(BROKEN, "disk", f"the file system of {facts.disk.path} is read-only, so no address can be "
-                     "allocated", "check `dmesg` for disk errors, then remount the file system", "mount -o remount,rw "
-                     f"$(findmnt -nT {facts.disk.path} -o TARGET)")
+        yield problem(BROKEN, "disk", f"the file system of {facts.disk.path} is read-only, so no address can be "
+                      "allocated", "check `dmesg` for disk errors, then remount the file system", "mount -o remount,rw "
+                      f"$(findmnt -nT {facts.disk.path} -o TARGET)")
     elif facts.disk is not None and facts.disk.free_bytes < MIN_FREE_BYTES:
-        yield _found(BROKEN, "disk", f"the disk of {facts.disk.path} is full ({facts.disk.free_bytes >> 20} MiB "
-                     "free), so no address can be allocated", "free some disk space")
+        yield problem(BROKEN, "disk", f"the disk of {facts.disk.path} is full ({facts.disk.free_bytes >> 20} MiB "
+                      "free), so no address can be allocated", "free some disk space")
     if facts.delay_s > MAX_DELAY_S:
-        yield _found(WARNING, "cpu", f"the router waited {facts.delay_s:.1f} s for CPU time",
-                     "add CPU capacity to this host, or raise the priority of the router")
+        yield problem(WARNING, "cpu", f"the router waited {facts.delay_s:.1f} s for CPU time",
+                      "add CPU capacity to this host, or raise the priority of the router")
     if facts.is_policy_stopped:
-        yield _found(BROKEN, "policy", NPC_STOPPED, NPC_FIX)
+        yield problem(BROKEN, "policy", NPC_STOPPED, NPC_FIX)
 
 
 def _process(name: str, found: ProcessFacts) -> Iterator[FindingReport]:
     if found.state in ("T", "t"):
         command = f"kill -CONT {found.pid}"
-        yield _found(BROKEN, name, f"the {name} process {found.pid} is stopped (state T), for example by SIGSTOP",
-                     f"`{command}` resumes it", command, safe=True)
+        yield problem(BROKEN, name, f"the {name} process {found.pid} is stopped (state T), for example by SIGSTOP",
+                      f"`{command}` resumes it", command, safe=True)
     elif found.state == "D":
-        yield _found(WARNING, name, f"the {name} process {found.pid} is blocked on disk I/O or in the kernel (state D)",
-                     "check the kernel log", "dmesg")
+        yield problem(WARNING, name, f"the {name} process {found.pid} is blocked on disk I/O or in the kernel "
+                      "(state D)", "check the kernel log", "dmesg")
     if found.file_limit and found.open_files >= MAX_USAGE * found.file_limit:
-        yield _found(BROKEN, name, f"the {name} process {found.pid} has {found.open_files} of at most "
-                     f"{found.file_limit} file descriptors open",
-                     "raise the limit (LimitNOFILE in the systemd unit, or `ulimit -n`) and restart the router")
+        yield problem(BROKEN, name, f"the {name} process {found.pid} has {found.open_files} of at most "
+                      f"{found.file_limit} file descriptors open",
+                      "raise the limit (LimitNOFILE in the systemd unit, or `ulimit -n`) and restart the router")

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator
 
 from weave.addresses import host_of
-from weave.api.check import FindingReport, FindingState, finding, read_finding
+from weave.api.check import FindingReport, problem, read_finding
 from weave.api.report import (
     BEHIND_NAT,
     LARGE_VANISH,
@@ -23,6 +23,7 @@ from weave.api.report import (
 )
 from weave.api.text.ipam_problems import address_problems
 from weave.api.trace import BROKEN, WARNING
+from weave.mesh.handshake.reasons import Reason
 
 WARNING_LOSS_PERCENT = 5.0
 """The packet loss that triggers a warning. Lower loss is normal: an overloaded host drops some sleeve packets."""
@@ -37,15 +38,12 @@ _ADVICE = {
     "has not answered": "check that the host is up, that the network is not partitioned, and that no firewall drops "
     "TCP {port}",
 }
-CLONED, SAME_IDENTITY = "another machine runs with the key of this peer", "two machines have the same identity"
-"""Fragments of the errors that a router reports after its state was copied to another machine."""
-REVOKED, SELF_CONNECTION = "the other end was revoked", "cannot connect to ourself"
+CLONED = "another machine runs with the key of this peer"
+"""A fragment of the errors that a router reports after its state was copied to another machine."""
 LOSS_FIX = "check the NICs, switch ports and load between the hosts"
 _FAILING = frozenset({"failed", "retrying"})
 TAKEN_OVER = 100
 """The minimum version of an IPAM ring entry that `weave rmpeer` took over (`TAKEOVER_BUMP` of the allocator)."""
-_LOCAL_SUBJECTS = frozenset({"addresses", "link", "names", "router"})
-"""The finding categories that only the affected host can report."""
 
 
 def mesh_findings(report: Report, alive: Collection[str] = ()) -> Iterator[FindingReport]:
@@ -62,28 +60,18 @@ def mesh_findings(report: Report, alive: Collection[str] = ()) -> Iterator[Findi
         problems += _names(report["DNS"])
     if any(CLONED in warning for warning in report["Router"]["Warnings"]):  # connections report it too
         problems = [item for item in problems if item["Subject"] == "router" or not (
-            CLONED in item["Cause"] or SAME_IDENTITY in item["Cause"])]
+            CLONED in item["Cause"] or Reason.CLONED_IDENTITY.sentence in item["Text"])]
     for item in problems:
         yield {**item, "Host": host}
 
 
-def local_findings(report: Report, alive: Collection[str] = ()) -> Iterator[FindingReport]:
-    """Yield the findings that only this host can report. `weave check` requests them from every host."""
-    return (item for item in mesh_findings(report, alive) if item["Subject"] in _LOCAL_SUBJECTS)
-
-
-def _found(state: FindingState, subject: str, cause: str, remedy: str = "", command: str = "",
-           other: str = "") -> FindingReport:
-    return finding(state, subject, "", cause, remedy, command, other=other)
-
-
 def _router(report: Report) -> Iterator[FindingReport]:
     if not report["Ready"]:
-        yield _found(WARNING, "router", "the router is still starting",
-                     "check the router's log to see what it is waiting for")
+        yield problem(WARNING, "router", "the router is still starting",
+                      "check the router's log to see what it is waiting for")
     if report["Router"]["NickName"] in report.get("Drained", ()):
-        yield _found(WARNING, "router", "the host is drained, so it serves no VIP and no service",
-                     "end the drain after the maintenance", "weave drain --undo")
+        yield problem(WARNING, "router", "the host is drained, so it serves no VIP and no service",
+                      "end the drain after the maintenance", "weave drain --undo")
     for warning in report["Router"]["Warnings"]:
         yield {**read_finding(BROKEN, "router", "", warning), "Text": warning}
 
@@ -93,7 +81,7 @@ def _router(report: Report) -> Iterator[FindingReport]:
 def is_isolated(report: Report) -> bool:
     """Return whether this host has peers but can reach none of them. A refused client or revoked host is no peer."""
     others = [peer for peer in known_peers(report) if peer["Name"] != report["Router"]["Name"]]
-    expected = others or any(item["Outbound"] and REVOKED not in item["Info"] for item in _failing(report))
+    expected = others or any(item["Outbound"] and not _is_revoked(item) for item in _failing(report))
     return bool(expected) and not any(peer["Reachable"] for peer in others)
 
 
@@ -128,10 +116,10 @@ def _peers(report: Report) -> Iterator[FindingReport]:
     router, failing = report["Router"], _failing(report)
     port = router["Port"]
     if is_isolated(report):
-        why = next((_reason(item, port) for item in failing if REVOKED not in item["Info"]),
+        why = next((_reason(item, port) for item in failing if not _is_revoked(item)),
                    ("", f"check that the other routers are running and that TCP {port} is open", ""))
-        yield _found(BROKEN, "mesh", ": ".join(filter(None, ("this host cannot reach any peer", why[0]))),
-                     *why[1:], other=next(iter(unreachable_hosts(report)), ""))
+        yield problem(BROKEN, "mesh", ": ".join(filter(None, ("this host cannot reach any peer", why[0]))),
+                      *why[1:], other=next(iter(unreachable_hosts(report)), ""))
         return
     hosts = {link["Peer"]: host_of(link["Address"]) for link in report["Links"]}
     for peer in known_peers(report):
@@ -140,14 +128,14 @@ def _peers(report: Report) -> Iterator[FindingReport]:
             failures = [item for item in failing if host is not None and host_of(item["Address"]) == host]
             failing = [item for item in failing if item not in failures]
             cause, remedy, _ = _reason(failures[0], port) if failures else ("", "start that router", "")
-            yield _found(BROKEN, "mesh", ": ".join(filter(None, (f"the router of {name} cannot be reached", cause))),
-                         remedy, other=name)
+            yield problem(BROKEN, "mesh", ": ".join(filter(None, (f"the router of {name} cannot be reached", cause))),
+                          remedy, other=name)
     for owner in _expired_owners(report):
         name = owner["Nickname"] or owner["Peer"]
-        yield _found(BROKEN, "mesh", f"the router of {name} cannot be reached (it owns {owner['IPs']} addresses)",
-                     'start that router; if the host is gone for good, follow "Remove a host" in the guide')
+        yield problem(BROKEN, "mesh", f"the router of {name} cannot be reached (it owns {owner['IPs']} addresses)",
+                      'start that router; if the host is gone for good, follow "Remove a host" in the guide')
     for connection in failing:
-        yield _found(WARNING, "mesh", *_reason(connection, port))
+        yield problem(WARNING, "mesh", *_reason(connection, port))
 
 
 def _same_names(report: Report) -> Iterator[FindingReport]:
@@ -155,8 +143,8 @@ def _same_names(report: Report) -> Iterator[FindingReport]:
     count = Counter(peer["NickName"] for peer in report["Router"]["Peers"] if peer["Reachable"] and peer["NickName"])
     for name, hosts in sorted(count.items()):
         if hosts > 1:
-            yield _found(WARNING, "mesh", f"{hosts} hosts have the nickname {name}, so their findings are ambiguous",
-                         "start each router with a unique --nickname")
+            yield problem(WARNING, "mesh", f"{hosts} hosts have the nickname {name}, so their findings are ambiguous",
+                          "start each router with a unique --nickname")
 
 
 def _failing(report: Report) -> list[ConnectionReport]:
@@ -168,8 +156,12 @@ def _failing(report: Report) -> list[ConnectionReport]:
     peers = {peer["Name"] for peer in report["Router"]["Peers"]}
     return [item for item in report["Router"]["Connections"]
             if item["State"] in _FAILING and item["Info"] and host_of(item["Address"]) not in connected
-            and SELF_CONNECTION not in item["Info"]  # a peer list may include the local host
+            and Reason.SELF_CONNECTION.sentence not in item["Info"]  # a peer list may include the local host
             and item["Attrs"].get("peer", next(iter(peers), "")) in peers]  # ignore removed peers
+
+
+def _is_revoked(connection: ConnectionReport) -> bool:
+    return Reason.REVOKED.sentence in connection["Info"]
 
 
 def _reason(connection: ConnectionReport, port: int) -> tuple[str, str, str]:
@@ -191,33 +183,32 @@ def _link(report: Report, link: LinkReport, alive: Collection[str]) -> Iterator[
         return
     is_sleeve, is_measured = link["Mode"] == MODE_SLEEVE, name in alive
     if link["Mode"] == MODE_NONE:
-        yield _found(BROKEN, "link", f"there is no data path to {name}: {link['Reason']}", other=name)
+        yield problem(BROKEN, "link", f"there is no data path to {name}: {link['Reason']}", other=name)
     elif is_sleeve and link["Reason"].startswith(SLEEVE_STARTS):
         return
     elif is_sleeve and not is_measured and (quality is None or quality["RTTms"] is None):
-        yield _found(BROKEN, "link", *no_reply(link, port), other=name)
-    elif not is_measured and quality is not None and quality["LossPercent"] >= BROKEN_LOSS_PERCENT:
-        yield _found(BROKEN, "link", f"{quality['LossPercent']:.0f}% of the packets to {name} are lost",
-                     f"allow UDP {port} on both hosts" if is_sleeve else LOSS_FIX, other=name)
+        yield problem(BROKEN, "link", *no_reply(link, port), other=name)
     elif not is_measured and quality is not None and quality["LossPercent"] >= WARNING_LOSS_PERCENT:
-        yield _found(WARNING, "link", f"{quality['LossPercent']:.0f}% of the packets to {name} are lost",
-                     LOSS_FIX, other=name)
+        is_broken = quality["LossPercent"] >= BROKEN_LOSS_PERCENT
+        yield problem(BROKEN if is_broken else WARNING, "link",
+                      f"{quality['LossPercent']:.0f}% of the packets to {name} are lost",
+                      f"allow UDP {port} on both hosts" if is_broken and is_sleeve else LOSS_FIX, other=name)
     elif is_sleeve and link["Address"].startswith("via ") and VXLAN_FAILED in link["Reason"]:
-        yield _found(WARNING, "link", f"traffic to {name} is relayed {link['Address']}, because the direct path fails",
-                     f"check the network between the hosts, and allow UDP {port} and 6784", other=name)
+        yield problem(WARNING, "link", f"traffic to {name} is relayed {link['Address']}, because the direct path fails",
+                      f"check the network between the hosts, and allow UDP {port} and 6784", other=name)
     elif is_sleeve and BEHIND_NAT in link["Reason"]:
-        yield _found("note", "link", f"traffic to {name} uses the sleeve tunnel, because {BEHIND_NAT}",
-                     "no action is needed", other=name)
+        yield problem("note", "link", f"traffic to {name} uses the sleeve tunnel, because {BEHIND_NAT}",
+                      "no action is needed", other=name)
     elif is_sleeve and VXLAN_FAILED in link["Reason"]:
         advice = "allow UDP 6784 on both hosts" if "a firewall" in link["Reason"] else ""
-        yield _found(WARNING, "link", f"traffic to {name} uses the slower sleeve tunnel: {link['Reason']}",
-                     advice, other=name)
+        yield problem(WARNING, "link", f"traffic to {name} uses the slower sleeve tunnel: {link['Reason']}",
+                      advice, other=name)
     elif f"{NOT_DIRECT}: " in link["Reason"]:
         why = link["Reason"].partition(f"{NOT_DIRECT}: ")[2]
         advice = "check whether a switch drops packets with container source addresses" if "probes" in why else ""
-        yield _found("note", "link",
-                     f"traffic to {name} is encapsulated, although --direct-subnets allows direct routing: {why}",
-                     advice, other=name)
+        yield problem("note", "link",
+                      f"traffic to {name} is encapsulated, although --direct-subnets allows direct routing: {why}",
+                      advice, other=name)
 
 
 def no_reply(link: LinkReport, port: int) -> tuple[str, str]:
@@ -233,5 +224,5 @@ def no_reply(link: LinkReport, port: int) -> tuple[str, str]:
 
 def _names(dns: DnsReport) -> Iterator[FindingReport]:
     if dns["Counters"].get("upstream_asked", 0) and not dns["Upstream"]:
-        yield _found(BROKEN, "names", "this host has no upstream DNS server, so external names do not resolve",
-                     "add a nameserver to the host's /etc/resolv.conf, or select another file with --resolv-conf")
+        yield problem(BROKEN, "names", "this host has no upstream DNS server, so external names do not resolve",
+                      "add a nameserver to the host's /etc/resolv.conf, or select another file with --resolv-conf")

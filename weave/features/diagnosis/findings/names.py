@@ -5,9 +5,10 @@ No I/O.
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from weave.api.check import FindingReport, finding
-from weave.api.trace import BROKEN, WARNING, State, StepReport
+from weave.api.trace import BROKEN, WARNING, State, StepReport, step
 
 DEFAULT_NDOTS = 1
 SLOW_UPSTREAM_S = 1.0
@@ -19,6 +20,7 @@ SLOW_S = 0.7
 """The threshold for a slow response to a container. Such a response delays every new connection noticeably."""
 MAX_SERVERS = 3
 """The maximum number of nameservers that glibc reads from resolv.conf."""
+_step = partial(step, "names")
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +171,3 @@ def _compared(title: str, name: str, found: DnsResponse, known: Collection[str])
                       f"address on the weave network is {', '.join(sorted(known))}; remove the conflicting record, or "
                       "use the fully qualified name")]
     return [_step("ok", f"{title} resolves {name} to {', '.join(found.addresses)} via {found.server}")]
-
-
-def _step(state: State, text: str) -> StepReport:
-    return {"Step": "names", "State": state, "Text": text}

@@ -3,16 +3,12 @@
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
-from weave.api.check import FindingReport, finding
+from weave.api.check import FindingReport, finding, plural
 from weave.api.flows import FlowReport
 from weave.api.report import Report
 from weave.api.text.hosts import EXPOSE
 from weave.api.trace import WARNING
 from weave.features.diagnosis.findings.mesh import known_peers
-
-UNRESPONSIVE = ("the router of {} is connected but does not respond: it is hung, suspended or overloaded, or has just "
-                "lost its network")
-UNRESPONSIVE_FIX = "to find the cause, run this on that host"
 
 
 def overview(report: Report, hosts: int) -> str:
@@ -20,7 +16,7 @@ def overview(report: Report, hosts: int) -> str:
     known = {peer["Name"] for peer in known_peers(report)}
     containers = len({(row["Peer"], row["ContainerID"]) for row in report["Endpoints"]
                       if row["ContainerID"] != EXPOSE and row["Peer"] in known})
-    return f"{hosts} host{'' if hosts == 1 else 's'}, {containers} container{'' if containers == 1 else 's'}"
+    return f"{plural(hosts, 'host')}, {plural(containers, 'container')}"
 
 
 def titled(nicknames: Mapping[str, str]) -> dict[str, str]:
@@ -32,7 +28,9 @@ def titled(nicknames: Mapping[str, str]) -> dict[str, str]:
 
 def unresponsive_router(host: str, requester: str) -> FindingReport:
     """Return the finding for a router that is connected but does not respond to the router of `requester`."""
-    return finding(WARNING, "router", host, UNRESPONSIVE.format(host), UNRESPONSIVE_FIX, "weave check", other=requester)
+    return finding(WARNING, "router", host, f"the router of {host} is connected but does not respond: it is hung, "
+                   "suspended or overloaded, or has just lost its network", "to find the cause, run this on that host",
+                   "weave check", other=requester)
 
 
 def outdated(host: str) -> FindingReport:
@@ -50,7 +48,6 @@ def denials(flows: Sequence[FlowReport]) -> Iterator[FindingReport]:
     first = denied[0]
     ends = " -> ".join(end["Name"] or end["Address"] for end in (first["From"], first["To"]))
     reason = f" by {first['Policy']}" if first["Policy"] else ""
-    yield finding("note", "policy", "", f"network policy has denied connections between {len(pairs)} "
-                  f"pair{'' if len(pairs) == 1 else 's'} of endpoints, such as {ends} "
-                  f"{first['Protocol']}/{first['Port']}{reason}",
+    yield finding("note", "policy", "", f"network policy has denied connections between {plural(len(pairs), 'pair')} "
+                  f"of endpoints, such as {ends} {first['Protocol']}/{first['Port']}{reason}",
                   "to list the denied connections, run", "weave flows --denied")

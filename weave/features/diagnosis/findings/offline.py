@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress
-from weave.api.check import FindingReport, finding
+from weave.api.check import FindingReport, finding, plural
 from weave.api.report import MODE_VXLAN, LinkReport, Report
 from weave.api.trace import BROKEN, WARNING
 from weave.features.diagnosis.facts import HostFacts, ProcessFacts
@@ -64,9 +64,8 @@ def kernel_finding(host: str, facts: HostFacts) -> FindingReport:
     if not facts.network.ports:
         return finding(WARNING, "bridge", host,
                        "this host has no weave bridge with containers; the router creates the bridge when it starts")
-    return finding(WARNING, "bridge", host, f"this host still forwards traffic for {containers} "
-                   f"container{'' if containers == 1 else 's'}, but applies no changes from the mesh while the router "
-                   "is down")
+    return finding(WARNING, "bridge", host, f"this host still forwards traffic for {plural(containers, 'container')}, "
+                   "but applies no changes from the mesh while the router is down")
 
 
 def report_without_router(host: str, bridge: str, addresses: Sequence[str], hosts: Sequence[IPAddress]) -> Report:

@@ -1,12 +1,11 @@
-"""Find the problems of the underlay network and of the hosts' NICs. No I/O."""
+"""Find the problems of the underlay network and the hosts' NICs, and settings that differ between hosts. No I/O."""
 
 from collections.abc import Collection, Iterator, Mapping
 from itertools import combinations
 
 from weave.api.check import FindingReport, finding
 from weave.api.trace import BROKEN, WARNING
-from weave.features.diagnosis.facts import ArpReplies, LossCauses
-from weave.features.diagnosis.findings.settings import SharedSettings
+from weave.features.diagnosis.facts import ArpReplies, LossCauses, SharedSettings
 
 FILTER, MTU, QUEUE = "filter", "mtu", "queue"
 """The finding categories that are common on healthy hosts, and reported only as the cause of another finding."""
@@ -54,3 +53,22 @@ def _same_mac(one: str, other: str, mac: str) -> FindingReport:
                    "packets reach the wrong host",
                    f"change the MAC of {other} in the VM's settings, or with `ip link set DEVICE address ...`",
                    other=one)
+
+
+def mismatch_findings(host: str, local: SharedSettings,
+                      others: Mapping[str, SharedSettings | None]) -> Iterator[FindingReport]:
+    """Yield a finding for each setting that differs between this host and `others`.
+
+    A host whose router is too old to report its settings has the value None in `others`, and is skipped.
+    """
+    for name, remote in others.items():
+        if remote is None:
+            continue
+        if remote.vxlan_port != local.vxlan_port:
+            yield finding(BROKEN, "underlay", name, f"{name} uses UDP {remote.vxlan_port} for VXLAN, but {host} uses "
+                          f"UDP {local.vxlan_port}, so their traffic uses the slower sleeve tunnel or is lost",
+                          f"start both routers with the same --vxlan-port, such as {local.vxlan_port}", other=host)
+        if remote.dns_domain and local.dns_domain and remote.dns_domain != local.dns_domain:
+            yield finding(BROKEN, "names", name, f"{name} uses the DNS domain {remote.dns_domain.rstrip('.')}, but "
+                          f"{host} uses {local.dns_domain.rstrip('.')}, so they cannot resolve each other's containers",
+                          "start both routers with the same --dns-domain", other=host)

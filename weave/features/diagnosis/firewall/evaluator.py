@@ -39,8 +39,9 @@ class TracedPacket:
 
     @property
     def title(self) -> str:
-        """Return the protocol and port, such as `tcp/80`."""
-        return self.protocol if self.protocol == "icmp" else f"{self.protocol}/{self.port}"
+        """Return the protocol and port, such as `tcp/80` or `tcp/80 replies`."""
+        flow = self.protocol if self.protocol == "icmp" else f"{self.protocol}/{self.port}"
+        return f"{flow} replies" if self.is_reply else flow
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,33 +79,20 @@ class _Walk:
     """The first rule that drops a fraction of the packets, by rate limit or at random."""
 
 
-def find_partial_drop(rules: ListedRuleset, packet: TracedPacket, path: Sequence[HookPoint]) -> DroppedAt | None:
-    """Return the rate limit or random match that drops a fraction of the packets of this flow."""
-    for walk, chain in _walks(rules, packet, path):
-        _run(walk, chain, 0)
-        if walk.partial_drop is not None:
-            return walk.partial_drop
-    return None
-
-
-def find_drop(rules: ListedRuleset, packet: TracedPacket, path: Sequence[HookPoint]) -> DroppedAt | None:
-    """Return the rule or policy that drops a packet; None if none is known."""
-    for walk, chain in _walks(rules, packet, path):
-        verdict = _run(walk, chain, 0)
-        if isinstance(verdict, DroppedAt):
-            return verdict
-        if verdict == "" and chain.policy == "drop":
-            return DroppedAt(chain, None, "drop", is_certain=not walk.may_be_accepted, stage=walk.stage)
-    return None
-
-
-def _walks(rules: ListedRuleset, packet: TracedPacket,
-           path: Sequence[HookPoint]) -> Iterator[tuple[_Walk, ListedChain]]:
-    """Yield the base chains of each netfilter hook on the packet's path, each with a fresh evaluation state."""
+def find_drops(rules: ListedRuleset, packet: TracedPacket,
+               path: Sequence[HookPoint]) -> tuple[DroppedAt | None, DroppedAt | None]:
+    """Return the first rule that drops a fraction of the packets, and the first rule or policy that drops them all."""
+    partial, total = None, None
     for stage in path:
-        for chain in rules.base_chains(stage.families, stage.hook):
-            if not chain.device or chain.device == stage.iif:
-                yield _Walk(rules, packet, stage, (chain.family, chain.table)), chain
+        for chain in rules.base_chains(stage.families, stage.hook, stage.iif):
+            walk = _Walk(rules, packet, stage, (chain.family, chain.table))
+            verdict = _run(walk, chain, 0)
+            if verdict == "" and chain.policy == "drop":
+                verdict = DroppedAt(chain, None, "drop", is_certain=not walk.may_be_accepted, stage=stage)
+            partial = partial or walk.partial_drop
+            if total is None and isinstance(verdict, DroppedAt):
+                total = verdict
+    return partial, total
 
 
 def _run(walk: _Walk, chain: ListedChain, depth: int) -> DroppedAt | str:
@@ -125,15 +113,11 @@ def _run(walk: _Walk, chain: ListedChain, depth: int) -> DroppedAt | str:
             elif verb == "return":
                 return ""
             else:
-                verdict = _follow(walk, chain, target, depth)
+                called = walk.rules.chains.get((*walk.table, target))
+                verdict = "" if called is None or depth == MAX_DEPTH else _run(walk, called, depth + 1)
                 if verdict or verb == "goto":
                     return verdict
     return ""
-
-
-def _follow(walk: _Walk, chain: ListedChain, target: str, depth: int) -> DroppedAt | str:
-    found = walk.rules.chains.get((chain.family, chain.table, target))
-    return "" if found is None or depth == MAX_DEPTH else _run(walk, found, depth + 1)
 
 
 def _verdicts(walk: _Walk, rule: Sequence[Json]) -> Iterator[tuple[str, str]]:

@@ -21,37 +21,21 @@ def cause(drop: DroppedAt, what: str) -> str:
     return f"a rule in {drop.chain.title} {verb} {what}: `{rule_text(drop.rule)}`"
 
 
-def remedy(drop: DroppedAt, packet: TracedPacket, *, iif: str = "", oif: str = "", last_port: int = 0) -> str:
+def remedy(drop: DroppedAt, packet: TracedPacket, iif: str = "", oif: str = "", last_port: int = 0) -> str:
     """Return the command that inserts an accept rule for the packet, for all ports up to `last_port`."""
     chain, iif, oif = drop.chain, drop.stage.iif and iif, drop.stage.oif and oif  # a hook may know only one interface
-    last = last_port if last_port > packet.port else 0
+    protocol = "ipv6-icmp" if packet.protocol == "icmp" and packet.source.version == 6 else packet.protocol
+    field = "sport" if packet.is_reply else "dport"
+    ports = f"{packet.port}-{last_port}" if last_port > packet.port else f"{packet.port}"
     if chain.command:
         table = chain.table.removesuffix(LEGACY)
         table = "" if table == "filter" else f" -t {table}"
         devices = "".join(f" {option} {name}" for option, name in (("-i", iif), ("-o", oif)) if name)
-        matches = devices + _iptables_match(packet, last)
-        return f"{chain.command}{table} -I {chain.name}{matches} -j ACCEPT"
+        match = f" --{field} {ports.replace('-', ':')}" if packet.port else ""
+        return f"{chain.command}{table} -I {chain.name}{devices} -p {protocol}{match} -j ACCEPT"
     devices = "".join(f"{key} {name} " for key, name in (("iifname", iif), ("oifname", oif)) if name)
-    place = f"{chain.family} {chain.table} {chain.name}"
-    return f"nft insert rule {place} {devices}{_nft_match(packet, last)}accept"
-
-
-def _iptables_match(packet: TracedPacket, last: int) -> str:
-    if not packet.port:
-        return f" -p {_kernel_name(packet)}"
-    field = "--sport" if packet.is_reply else "--dport"
-    return f" -p {packet.protocol} {field} {packet.port}" + (f":{last}" if last else "")
-
-
-def _nft_match(packet: TracedPacket, last: int) -> str:
-    if not packet.port:
-        return f"meta l4proto {_kernel_name(packet)} "
-    field = "sport" if packet.is_reply else "dport"
-    return f"{packet.protocol} {field} {packet.port}" + (f"-{last} " if last else " ")
-
-
-def _kernel_name(packet: TracedPacket) -> str:
-    return "ipv6-icmp" if packet.protocol == "icmp" and packet.source.version == 6 else packet.protocol
+    match = f"{protocol} {field} {ports}" if packet.port else f"meta l4proto {protocol}"
+    return f"nft insert rule {chain.family} {chain.table} {chain.name} {devices}{match} accept"
 
 
 def rule_text(rule: Sequence[Json]) -> str:

@@ -1,13 +1,14 @@
 """Find the host firewall rules that block weave's traffic, and build the fix for each rule. No I/O."""
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from weave.addresses import IPAddress
+from weave.api.check import FindingReport, problem
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN, PLAIN, VXLAN_FAILED, LinkReport
-from weave.api.trace import BROKEN, WARNING, Severity
+from weave.api.trace import BROKEN, WARNING
 from weave.features.diagnosis.firewall import explanation
-from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket, find_drop, find_partial_drop
+from weave.features.diagnosis.firewall.evaluator import DroppedAt, HookPoint, TracedPacket, find_drops
 from weave.features.diagnosis.firewall.ruleset import ListedRuleset
 
 UNCERTAIN = "perhaps: "
@@ -38,35 +39,27 @@ class RequiredFlow:
     """The container whose firewall the packet passes; empty for the host's firewall."""
 
 
-@dataclass(frozen=True, slots=True)
-class Drop:
-    """A firewall rule that drops a required flow, and the command that inserts an accept rule for the flow."""
-
-    state: Severity
-    cause: str
-    command: str
-    other: str
-    """The other host, if the packets belong to a link."""
-    subject: str = "firewall"
-    remedy: str = "allow this traffic"
-
-
-def drops(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> Iterator[Drop]:
-    """Yield each firewall rule that drops a flow that weave requires. Each rule is yielded once."""
+def drops(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> Iterator[FindingReport]:
+    """Yield a finding for each firewall rule that drops a flow that weave requires. Each rule is reported once."""
     reported: set[tuple[str, str]] = set()
     for flow in flows:
-        for find, what in ((find_partial_drop, f"a share of {flow.what}"), (find_drop, flow.what)):
-            drop = find(rules, flow.packet, flow.path)
-            if drop is None or (drop.chain.title, str(drop.rule)) in reported:
-                continue
-            reported.add((drop.chain.title, str(drop.rule)))
-            cause = (f"in {flow.container}, " if flow.container else "") + explanation.cause(drop, what)
-            command = explanation.remedy(drop, flow.packet, iif=flow.iif, oif=flow.oif, last_port=flow.last_port)
-            found = Drop(BROKEN if drop.is_certain and flow.is_critical else WARNING,
-                         f"{'' if drop.is_certain else UNCERTAIN}{cause}{flow.note}", command, flow.other)
-            if drop.verb == "notrack":
-                found = replace(found, command="", remedy="remove the rule, or exclude container traffic from it")
-            yield Drop(WARNING, cause, command, flow.other, LIMIT) if find is find_partial_drop else found
+        partial, total = find_drops(rules, flow.packet, flow.path)
+        for drop in (partial, total):
+            if drop is not None and (drop.chain.title, str(drop.rule)) not in reported:
+                reported.add((drop.chain.title, str(drop.rule)))
+                yield _finding(drop, flow, is_partial=drop is partial)
+
+
+def _finding(drop: DroppedAt, flow: RequiredFlow, *, is_partial: bool) -> FindingReport:
+    what = f"a share of {flow.what}" if is_partial else flow.what
+    cause = (f"in {flow.container}, " if flow.container else "") + explanation.cause(drop, what)
+    fix = "allow this traffic", explanation.remedy(drop, flow.packet, flow.iif, flow.oif, flow.last_port)
+    if is_partial:
+        return problem(WARNING, LIMIT, cause, *fix, other=flow.other)
+    if drop.verb == "notrack":
+        fix = "remove the rule, or exclude container traffic from it", ""
+    return problem(BROKEN if drop.is_certain and flow.is_critical else WARNING, "firewall",
+                   f"{'' if drop.is_certain else UNCERTAIN}{cause}{flow.note}", *fix, other=flow.other)
 
 
 def received(version: int, device: str) -> tuple[HookPoint, ...]:

@@ -1,9 +1,11 @@
-"""Parse the output of `nft -j list ruleset` into chains of rules. No I/O.
+"""Parse the output of `nft -j list ruleset` and of `iptables-save` into chains of rules. No I/O.
 
-Rules stay in the JSON format of nft. `iptables_save` converts iptables rules to the same format.
+All rules have the JSON format of nft. nft does not list iptables-legacy rules, and it omits the arguments of
+iptables-nft extensions such as `multiport`. An iptables match that cannot be converted becomes `UNKNOWN_MATCH`.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+import shlex
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -22,6 +24,10 @@ IPTABLES_TABLES = {"raw": -300, "mangle": -150, "filter": 0, "security": 50}
 """The filtering tables of iptables, with their priorities."""
 UNKNOWN_MATCH: Json = {"xt": {"type": "match", "name": "unknown"}}
 """Stands for an iptables extension that cannot be evaluated. nft 0.9.8 lists every extension as null."""
+_VERDICTS: dict[str, Json] = {"ACCEPT": {"accept": None}, "DROP": {"drop": None}, "REJECT": {"reject": None},
+                              "RETURN": {"return": None}, "NOTRACK": {"notrack": None}}
+_IGNORED = frozenset({"-m", "--match", "--comment", "--reject-with", "--log-prefix", "--log-level"})
+"""The options that take one value and are not matches."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,9 +59,10 @@ class ListedRuleset:
     chains: Mapping[Place, ListedChain] = field(default_factory=dict)
     sets: Mapping[Place, Sequence[Json]] = field(default_factory=dict)
 
-    def base_chains(self, families: Iterable[str], hook: str) -> list[ListedChain]:
-        """Return the chains at a hook, in the order in which the kernel calls them."""
-        found = [chain for chain in self.chains.values() if chain.hook == hook and chain.family in families]
+    def base_chains(self, families: Iterable[str], hook: str, iif: str) -> list[ListedChain]:
+        """Return the chains at a hook for the input interface `iif`, in the order in which the kernel calls them."""
+        found = [chain for chain in self.chains.values()
+                 if chain.hook == hook and chain.family in families and chain.device in ("", iif)]
         return sorted(found, key=lambda chain: chain.priority)
 
     def merged(self, others: "ListedRuleset") -> "ListedRuleset":
@@ -100,3 +107,84 @@ def _chain(chain: Json, rules: Iterable[Sequence[Json]]) -> ListedChain:
     command = IPTABLES_COMMANDS.get(chain["family"], "") if chain["table"] in IPTABLES_TABLES else ""
     return ListedChain(*_place(chain), tuple(rules), chain.get("hook", "") if chain.get("type") == "filter" else "",
                        chain.get("prio", 0), chain.get("policy", "accept"), str(chain.get("dev", "")), command)
+
+
+# -- iptables ----------------------------------------------------------------------------------------------------------
+
+def read_saved(text: str, version: int, *, legacy: bool = False) -> ListedRuleset:
+    """Parse the output of `iptables-save` (version 4) or `ip6tables-save` (6), without NAT."""
+    family, table, suffix = ("ip" if version == 4 else "ip6"), "", (LEGACY if legacy else "")
+    heads: dict[Place, str] = {}
+    rules: dict[Place, list[Sequence[Json]]] = {}
+    for line in text.splitlines():
+        if line.startswith("*"):
+            table = line[1:].strip()
+        elif line.startswith(":") and table in IPTABLES_TABLES:
+            name, policy, *_ = line[1:].split()
+            heads[family, table + suffix, name] = policy
+        elif line.startswith("-A ") and table in IPTABLES_TABLES:
+            _, name, *tokens = shlex.split(line)
+            rules.setdefault((family, table + suffix, name), []).append(list(_parts(tokens, family)))
+    return ListedRuleset({place: _saved_chain(place, policy, rules.get(place, ()))
+                          for place, policy in heads.items()})
+
+
+def _saved_chain(place: Place, policy: str, rules: Sequence[Sequence[Json]]) -> ListedChain:
+    family, table, name = place
+    command = IPTABLES_COMMANDS[family] + ("-legacy" if table.endswith(LEGACY) else "")
+    return ListedChain(*place, tuple(rules), "" if policy == "-" else name.lower(),
+                       IPTABLES_TABLES[table.removesuffix(LEGACY)], "drop" if policy == "DROP" else "accept",
+                       command=command)
+
+
+def _parts(tokens: Sequence[str], family: str) -> Iterator[Json]:
+    """Yield the conditions and the verdict of one rule."""
+    rest = list(tokens)
+    protocol, operator = "th", "=="
+    while rest:
+        option = rest.pop(0)
+        if option == "!":
+            operator = "!="
+            continue
+        value = rest.pop(0) if rest and not rest[0].startswith("-") and rest[0] != "!" else ""
+        if option in ("-p", "--protocol"):
+            protocol = value
+        if option in ("-j", "--jump", "-g", "--goto"):
+            # A target such as LOG also becomes a jump. The evaluator finds no such chain, and skips the jump.
+            yield _VERDICTS.get(value) or {"goto" if option in ("-g", "--goto") else "jump": {"target": value}}
+        elif option == "--notrack":
+            yield _VERDICTS["NOTRACK"]
+        elif option not in _IGNORED:
+            yield _condition(option, value, operator, protocol, family)
+        operator = "=="
+
+
+def _condition(option: str, value: str, operator: str, protocol: str, family: str) -> Json:
+    match option:
+        case "-i" | "-o":
+            return _match(operator, {"meta": {"key": "iifname" if option == "-i" else "oifname"}},
+                          value.replace("+", "*"))
+        case "-s" | "-d":
+            address, _, length = value.partition("/")
+            field = "saddr" if option == "-s" else "daddr"
+            network = {"prefix": {"addr": address, "len": int(length)}} if length.isdecimal() else address
+            return _match(operator, {"payload": {"protocol": family, "field": field}}, network)
+        case "-p":
+            return _match(operator, {"meta": {"key": "l4proto"}}, value)
+        case "--dport" | "--sport" | "--dports" | "--sports" | "--ports":
+            field = "sport" if option.startswith("--s") else "dport"
+            return _match(operator, {"payload": {"protocol": protocol, "field": field}},
+                          {"set": [_ports(token) for token in value.split(",")]})
+        case "--ctstate" | "--state":
+            return _match("in" if operator == "==" else "!=", {"ct": {"key": "state"}}, value.lower().split(","))
+        case _:
+            return UNKNOWN_MATCH
+
+
+def _match(operator: str, left: Json, right: Json) -> Json:
+    return {"match": {"op": operator, "left": left, "right": right}}
+
+
+def _ports(token: str) -> Json:
+    first, _, last = token.partition(":")
+    return {"range": [int(first or 0), int(last or 65535)]} if ":" in token else int(token)

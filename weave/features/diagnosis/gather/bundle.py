@@ -13,6 +13,8 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from weave import __version__
+from weave.features.diagnosis.gather.log import read_tail
+from weave.features.diagnosis.gather.process import COMMAND_TIMEOUT_S, read_text
 
 COMMANDS: Mapping[str, tuple[str, ...]] = {
     "addresses.txt": ("ip", "-details", "address"),
@@ -26,18 +28,17 @@ COMMANDS: Mapping[str, tuple[str, ...]] = {
 }
 SETTINGS = ("ipv4/ip_forward", "ipv4/conf/all/rp_filter", "ipv6/conf/all/forwarding", "bridge/bridge-nf-call-iptables",
             "netfilter/nf_conntrack_count", "netfilter/nf_conntrack_max")
-COMMAND_TIMEOUT_S = 2.0
 MAX_BYTES = 128 << 10
 """The size limit for each file. A log is truncated at its start."""
 REDACTED = "[removed]"
 
 
-def collect(secrets: Collection[str], log: int = 2) -> dict[str, str]:
-    """Map each file name of the support bundle to its content, with `secrets` redacted. `log` is the log's fd."""
+def collect(secrets: Collection[str]) -> dict[str, str]:
+    """Map each file name of the support bundle to its content, with `secrets` redacted."""
     files = {name: _run(command) for name, command in COMMANDS.items() if shutil.which(command[0])}
-    files["settings.txt"] = "".join(f"{name} = {_read(Path('/proc/sys/net') / name)}\n" for name in SETTINGS)
+    files["settings.txt"] = "".join(f"{name} = {read_text(Path('/proc/sys/net') / name)}\n" for name in SETTINGS)
     files["versions.txt"] = _versions()
-    files["router.log"] = _log(log)
+    files["router.log"] = _log()
     return {name: _without(secrets, text) for name, text in files.items() if text}
 
 
@@ -51,31 +52,22 @@ def _run(command: tuple[str, ...]) -> str:
 
 
 def _versions() -> str:
-    release = _read(Path("/etc/os-release"))
+    release = read_text(Path("/etc/os-release"))
     name = next((line.partition("=")[2].strip('"') for line in release.splitlines() if line.startswith("PRETTY_NAME=")),
                 "")
     return (f"weave {__version__}\nPython {sys.version.split()[0]}\nLinux {platform.release()} {platform.machine()}\n"
             f"{name}\n{_run(('nft', '--version'))}")
 
 
-def _log(descriptor: int) -> str:
+def _log() -> str:
     """Return the tail of the router's log file; if it does not log to a file, a hint to run `journalctl`."""
     try:
-        path = Path(os.readlink(f"/proc/self/fd/{descriptor}"))
+        path = Path(os.readlink("/proc/self/fd/2"))
         if not path.is_file():
             return "The router does not log to a file. If systemd runs the router, run: journalctl -u weave\n"
-        with path.open("rb") as file:
-            file.seek(max(0, path.stat().st_size - MAX_BYTES))
-            return file.read(MAX_BYTES).decode(errors="replace")
+        return read_tail(path, MAX_BYTES)
     except OSError as exc:
         return f"cannot read the log: {exc}\n"
-
-
-def _read(path: Path) -> str:
-    try:
-        return path.read_text(errors="replace").strip()
-    except OSError:
-        return ""
 
 
 def _without(secrets: Collection[str], text: str) -> str:

@@ -1,31 +1,36 @@
-"""Count probes and replies on network interfaces, with non-blocking packet sockets (packet(7)).
+"""Capture frames with packet sockets (packet(7)): count probes and their replies, and find spoofed sources.
 
 A probe packet is identified by its protocol, its source port or ICMP echo identifier, and one of its addresses: NAT may
 have changed the other address. A BPF filter matches the ports, so that other traffic costs no time.
 """
 
-import ctypes
 import socket
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from itertools import product
-from struct import Struct
+from itertools import islice, product
 
 import trio
 
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, ip_address
+from weave.api.check import HopReport
+from weave.features.diagnosis.facts import SpoofedSource
+from weave.system.sockets import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF, RETURN, Instruction, attach_filter
 
 ETH_P_ALL = 3
-SO_ATTACH_FILTER = 26
 ETHERNET_BYTES = 14
 MAX_BYTES = 256
 """The snap length: an Ethernet header, the longest IPv4 header, and the start of the payload."""
 _PROTOCOLS = {("icmp", 4): 1, ("icmp", 6): 58, ("tcp", 4): 6, ("tcp", 6): 6, ("udp", 4): 17, ("udp", 6): 17}
 _TCP_FLAGS_AT, _RST = 13, 0x04
-_INSTRUCTION = Struct("=HBBI")
-_LOAD_HALF, _LOAD_BYTE, _JUMP_IF_EQUAL, _RETURN = 0x28, 0x30, 0x15, 0x06
-"""Instructions of classic BPF: linux/bpf_common.h."""
+CAPTURE_S = 1.2
+"""The duration of the packet capture: long enough for one retransmission, which typically takes a second."""
+MAX_FRAMES = 20_000
+"""The maximum number of frames that are captured on a busy host."""
+MAX_SOURCES = 8
+_SENDERS = {0x0800: (12, 4), 0x86DD: (8, 16), 0x0806: (14, 4)}
+"""Offset and length of the sender's address in IPv4, IPv6 and ARP."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,15 +41,6 @@ class ProbePacket:
     source: IPAddress
     destination: IPAddress
     marks: tuple[int, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class Count:
-    """The number of probes and replies that were captured on one interface."""
-
-    place: str
-    probes: int
-    replies: int
 
 
 class PacketCounter:
@@ -60,9 +56,9 @@ class PacketCounter:
             with suppress(OSError):  # the device has just been removed
                 self._sockets[place] = _listen(device, probe)
 
-    def counts(self) -> list[Count]:
-        """Return the current probe and reply counts of each interface, in the order of `devices`."""
-        return [Count(place, *self._seen(sniffer)) for place, sniffer in self._sockets.items()]
+    def counts(self, host: str) -> list[HopReport]:
+        """Return the current probe and reply counts of each interface of `host`, in the order of `devices`."""
+        return [self._count(host, place) for place in self._sockets]
 
     def close(self) -> None:
         """Stop counting. Closing a packet socket blocks for an RCU grace period, so a thread closes the sockets."""
@@ -71,24 +67,30 @@ class PacketCounter:
             stack.enter_context(sniffer)
         trio.lowlevel.start_thread_soon(stack.close, lambda _: None)
 
-    def _seen(self, sniffer: socket.socket) -> tuple[int, int]:
+    def _count(self, host: str, place: str) -> HopReport:
         seen: set[tuple[int, bool] | None] = set()
         with suppress(OSError):  # no more frames, or ENETDOWN: the interface is down, such as an unused sleeve
             while True:
-                seen.add(found := read_mark(frame := sniffer.recv(MAX_BYTES), self._probe))
+                seen.add(found := read_mark(frame := self._sockets[place].recv(MAX_BYTES), self._probe))
                 if found and found[1]:
                     self.answers.setdefault(found[0], "refused" if _is_reset(frame, self._probe) else "answered")
         replies = sum(is_reply for _, is_reply in filter(None, seen))
-        return len(seen - {None}) - replies, replies
+        return {"Host": host, "Place": place, "There": len(seen - {None}) - replies, "Back": replies}
+
+
+def receive_frames(sniffer: socket.socket, seconds: float) -> Iterator[tuple[bytes, str, int]]:
+    """Yield each frame that arrives within `seconds`, with its interface and packet type. May raise `TimeoutError`."""
+    until = time.monotonic() + seconds
+    while (rest := until - time.monotonic()) > 0:
+        sniffer.settimeout(rest)
+        frame, (device, _, kind, *_) = sniffer.recvfrom(MAX_BYTES)
+        yield frame, device, kind
 
 
 def _listen(device: str, probe: ProbePacket) -> socket.socket:
     sniffer = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0 if device else socket.htons(ETH_P_ALL))
     try:
-        program = _filter(probe)
-        code = ctypes.create_string_buffer(b"".join(program))
-        sniffer.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER,
-                           Struct("@HP").pack(len(program), ctypes.addressof(code)))
+        attach_filter(sniffer, _filter(probe))
         sniffer.setblocking(False)
         if device:
             sniffer.bind((device, ETH_P_ALL))
@@ -98,14 +100,14 @@ def _listen(device: str, probe: ProbePacket) -> socket.socket:
     return sniffer
 
 
-def _filter(probe: ProbePacket) -> Sequence[bytes]:
+def _filter(probe: ProbePacket) -> list[Instruction]:
     """Return a BPF program that accepts only packets whose port or ICMP id is one of `probe.marks`."""
     ethertype, protocol_at, body_at = (0x0800, 23, 34) if probe.source.version == 4 else (0x86DD, 20, 54)
-    rows = [(_LOAD_HALF, 0, 0, 12), (_JUMP_IF_EQUAL, 0, 2, ethertype), (_LOAD_BYTE, 0, 0, protocol_at),
-            (_JUMP_IF_EQUAL, 1, 0, _PROTOCOLS[probe.protocol, probe.source.version]), (_RETURN, 0, 0, 0)]
+    rows = [(LOAD_HALF, 0, 0, 12), (JUMP_IF_EQUAL, 0, 2, ethertype), (LOAD_BYTE, 0, 0, protocol_at),
+            (JUMP_IF_EQUAL, 1, 0, _PROTOCOLS[probe.protocol, probe.source.version]), (RETURN, 0, 0, 0)]
     for offset, mark in product((4,) if probe.protocol == "icmp" else (0, 2), probe.marks):
-        rows += [(_LOAD_HALF, 0, 0, body_at + offset), (_JUMP_IF_EQUAL, 0, 1, mark), (_RETURN, 0, 0, MAX_BYTES)]
-    return [_INSTRUCTION.pack(*row) for row in (*rows, (_RETURN, 0, 0, 0))]
+        rows += [(LOAD_HALF, 0, 0, body_at + offset), (JUMP_IF_EQUAL, 0, 1, mark), (RETURN, 0, 0, MAX_BYTES)]
+    return [*rows, (RETURN, 0, 0, 0)]
 
 
 def _is_reset(frame: bytes, probe: ProbePacket) -> bool:
@@ -123,3 +125,35 @@ def read_mark(frame: bytes, probe: ProbePacket) -> tuple[int, bool] | None:
     is_reply = body[0] in (0, 129) if probe.protocol == "icmp" else int.from_bytes(body[:2]) not in probe.marks
     mark = int.from_bytes(body[4:6] if probe.protocol == "icmp" else body[2:4] if is_reply else body[:2])
     return (mark, is_reply) if mark in probe.marks else None
+
+
+def spoofed_sources(ports: Mapping[str, tuple[str, frozenset[IPAddress]]]) -> list[SpoofedSource]:
+    """Capture packets and return the spoofed sources, which the source guard drops. Blocking.
+
+    `ports` has the assigned MAC and addresses of each bridge port.
+    """
+    found: dict[SpoofedSource, None] = {}
+    with suppress(OSError), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL)) as sniffer:
+        for frame, port, kind in islice(receive_frames(sniffer, CAPTURE_S), MAX_FRAMES):
+            if kind != socket.PACKET_OUTGOING and port in ports and (
+                    spoofed := spoofed_source(port, frame, *ports[port])):
+                found[spoofed] = None
+                if len(found) == MAX_SOURCES:
+                    break
+    return list(found)
+
+
+def spoofed_source(port: str, frame: bytes, mac: str, addresses: frozenset[IPAddress]) -> SpoofedSource | None:
+    """Return the spoofed source MAC or address of a frame; None if both are assigned to the port. No I/O."""
+    sender, kind = frame[6:12].hex(":"), int.from_bytes(frame[12:14])
+    if sender != mac:
+        return SpoofedSource(port, mac=sender)
+    if kind not in _SENDERS:
+        return None
+    start, length = _SENDERS[kind]
+    packed = frame[ETHERNET_BYTES + start:ETHERNET_BYTES + start + length]
+    if len(packed) < length:
+        return None
+    address = ip_address(packed)
+    is_assigned = address in addresses or address.is_unspecified or (address.version == 6 and address.is_link_local)
+    return None if is_assigned else SpoofedSource(port, address=address)

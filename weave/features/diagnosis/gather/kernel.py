@@ -2,10 +2,9 @@
 
 import json
 import os
-import subprocess
 import sys
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
@@ -20,34 +19,34 @@ from weave.features.diagnosis.facts import (
     PermanentNeighbour,
     RouteLookup,
 )
-from weave.features.diagnosis.firewall.iptables_save import read_saved
-from weave.features.diagnosis.firewall.ruleset import WEAVE_PREFIX, Json, ListedRuleset, read_nft, uses_extensions
-from weave.net.containers.veth import link_named
+from weave.features.diagnosis.firewall.ruleset import (
+    WEAVE_PREFIX,
+    Json,
+    ListedRuleset,
+    read_nft,
+    read_saved,
+    uses_extensions,
+)
+from weave.features.diagnosis.gather.process import read_text, run
+from weave.net.host import inspection
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import IFLA_BRPORT_ISOLATED, IFLA_BRPORT_STATE, NUD_PERMANENT
-from weave.netlink.replies import NetworkDevice, read_address, read_link, read_neighbour, read_route
+from weave.netlink.replies import NetworkDevice, read_neighbour, read_route
 from weave.nft.runner import without_warnings
 
-COMMAND_TIMEOUT_S = 2.0
-"""The timeout for commands such as `nft list ruleset`. Listing 10,000 rules takes half a second."""
 STUCK_S = 1.0
 """The time after which a socket with an undrained queue counts as stuck. Even a busy server accepts sooner."""
 _THREAD_NET = Path("/proc/thread-self/net")
 _SETTINGS = Path("/proc/sys/net")
 HOST_SETTINGS = ("ipv4.ip_forward", "ipv6.conf.all.forwarding", "bridge.bridge-nf-call-iptables",
-                 "bridge.bridge-nf-call-ip6tables")
+                 "bridge.bridge-nf-call-ip6tables", "netfilter.nf_conntrack_count", "netfilter.nf_conntrack_max")
 PROTOCOLS = {"tcp": 6, "udp": 17}
 _FORWARDING = b"\3"
 """BR_STATE_FORWARDING of linux/if_bridge.h."""
 _TCP_LISTEN, _UDP_UNCONNECTED = "0A", "07"
 _LEGACY_TABLES = {4: ("ip_tables_names", "iptables-legacy-save"), 6: ("ip6_tables_names", "ip6tables-legacy-save")}
 _NFT_SAVE = {"ip": (4, "iptables-nft-save"), "ip6": (6, "ip6tables-nft-save")}
-
-
-def list_links(netlink: Netlink) -> list[NetworkDevice]:
-    """Return all interfaces of the network namespace."""
-    return [read_link(item) for item in netlink.dump(messages.dump_links(), "list devices")]
 
 
 def namespace_state(destination: IPAddress, protocol: str, port: int, *, reads_rules: bool,
@@ -66,42 +65,40 @@ def route(destination: IPAddress) -> RouteLookup:
         return route_to(netlink, destination)
 
 
-def routes(addresses: Iterable[IPAddress]) -> tuple[Mapping[IPAddress, RouteLookup], Mapping[IPAddress, str]]:
-    """Return two maps keyed by address: the route to the address, and the interface on which it is on-link."""
+def routes(addresses: Iterable[IPAddress]) -> Mapping[IPAddress, RouteLookup]:
+    """Return the route to each address, together with the interface on which the address is on-link."""
     with Netlink() as netlink:
-        links = list_links(netlink)
-        found = {address: route_to(netlink, address) for address in addresses}
-        return found, {address: _on_link_device(netlink, address, links) for address in found}
+        links = inspection.links(netlink)
+        return {address: _route_with_on_link(netlink, address, links) for address in addresses}
 
 
 def device_mtus() -> Mapping[str, int]:
     """Return the MTU of each network device."""
     with Netlink() as netlink:
-        return {link.name: link.mtu for link in list_links(netlink)}
+        return {link.name: link.mtu for link in inspection.links(netlink)}
 
 
 def host_network(bridge: str, source: IPAddress | None = None, underlay: IPAddress | None = None,
                  external: IPAddress | None = None, *, reads_rules: bool = True) -> HostNetwork:
     """Read the host's firewall, sysctls and bridge ports, and its routes to a peer's IP and to an external IP."""
     with Netlink() as netlink:
-        links = list_links(netlink)
+        links = inspection.links(netlink)
         index = next((link.index for link in links if link.name == bridge), 0)
         names = (*HOST_SETTINGS, f"ipv4.conf.{bridge}.forwarding")
         return HostNetwork(
             ruleset() if reads_rules else ListedRuleset(), settings(names),
             {link.name: _port(link) for link in links if index and link.master == index},
-            None if underlay is None else route_to(netlink, underlay),
-            "" if underlay is None else _on_link_device(netlink, underlay, links),
+            None if underlay is None else _route_with_on_link(netlink, underlay, links),
             None if external is None else route_to(netlink, external, source, index if source else 0))
 
 
-def _on_link_device(netlink: Netlink, host: IPAddress, links: Iterable[NetworkDevice]) -> str:
-    """Return an interface with a carrier on which a host is on-link, if possible the interface of its route."""
-    found = [read_address(body) for body in netlink.dump(messages.dump_addresses(), "list addresses")]
-    near = {item.index for item in found if item is not None and item.interface.version == host.version
-            and host in item.interface.network and host != item.interface.ip}
+def _route_with_on_link(netlink: Netlink, host: IPAddress, links: Iterable[NetworkDevice]) -> RouteLookup:
+    """Return the route to a host, with `on_link` set. If several interfaces qualify, prefer that of the route."""
+    found = route_to(netlink, host)
+    near = {item.index for item in inspection.addresses(netlink)
+            if host in item.interface.network and host != item.interface.ip}
     names = [link.name for link in links if link.index in near and link.has_carrier and not link.is_loopback]
-    return min(names, key=route_to(netlink, host).device.__ne__, default="")
+    return replace(found, on_link=min(names, key=found.device.__ne__, default=""))
 
 
 def _port(link: NetworkDevice) -> BridgePort:
@@ -125,7 +122,7 @@ def route_to(netlink: Netlink, destination: IPAddress, source: IPAddress | None 
 def device_name(netlink: Netlink, index: int) -> str:
     """Return the name of a device, or its index if it has just been removed."""
     try:
-        return read_link(netlink.query(messages.get_link_at(index), "look up a device")).name
+        return inspection.link_at(netlink, index).name
     except NetlinkFailure:
         return str(index)
 
@@ -138,27 +135,22 @@ def permanent_neighbours(netlink: Netlink) -> tuple[PermanentNeighbour, ...]:
     return tuple(PermanentNeighbour(device_name(netlink, item.device), item.address, item.mac) for item in found)
 
 
-def interface_state(interface: str, sockets: Sequence[Listener] | None = None) -> InterfaceState | None:
-    """Return the state of an interface and the stuck sockets of its namespace; None if the interface does not exist.
-
-    Pass `sockets` if the sockets of this network namespace have already been read.
-    """
+def interface_state(interface: str, *, reads_sockets: bool = False) -> InterfaceState | None:
+    """Return an interface's state, with its namespace's stuck sockets if `reads_sockets`; None if it does not exist."""
     with Netlink() as netlink:
-        links = list_links(netlink)
-        link = link_named(netlink, interface)
-        if link is None:
-            return None
-        found = [read_address(body) for body in netlink.dump(messages.dump_addresses(), "list addresses")]
-    usable = [item for item in found if item is not None and not item.interface.ip.is_link_local]
+        links = inspection.links(netlink)
+        usable = [item for item in inspection.addresses(netlink) if not item.interface.ip.is_link_local]
+    if (link := next((item for item in links if item.name == interface), None)) is None:
+        return None
     local = {item.interface for item in usable if item.index == link.index}
     attached = {item.index for item in links if item.kind == "veth"}  # other attachments, with their own addresses
     near = {item.interface for item in usable
             if item.index not in attached and any(item.interface.ip in address.network for address in local)}
-    sockets = listeners() if sockets is None else sockets
-    temporary, disabled = (_read(_SETTINGS / "ipv6/conf" / interface / name).strip()
+    stuck = tuple(item for item in listeners() if item.is_stuck) if reads_sockets else ()
+    temporary, disabled = (read_text(_SETTINGS / "ipv6/conf" / interface / name)
                            for name in ("use_tempaddr", "disable_ipv6"))
     return InterfaceState(link.mac, link.mtu, link.is_up, frozenset(local | near), temporary in ("1", "2"),
-                          tuple(item for item in sockets if item.is_stuck), link.has_arp, disabled != "1")
+                          stuck, link.has_arp, disabled != "1")
 
 
 # -- firewalls --------------------------------------------------------------------------------------------------------
@@ -175,7 +167,7 @@ def ruleset() -> ListedRuleset:
             version, command = _NFT_SAVE[family]
             found = found.merged(read_saved(run(command), version))
     for version, (names, command) in _LEGACY_TABLES.items():
-        if _read(_THREAD_NET / names).split():
+        if read_text(_THREAD_NET / names):
             found = found.merged(read_saved(run(command), version, legacy=True))
     return found
 
@@ -195,15 +187,6 @@ def _nft_ruleset() -> list[Json]:
 def _nft_objects(*commands: str) -> list[Json]:
     return [item for line in run("nft", "-j", *commands).splitlines(keepends=True) if without_warnings(line)
             for item in json.loads(line)["nftables"]]
-
-
-def run(*command: str) -> str:
-    """Return the output of a command; empty if the command is not installed or fails."""
-    try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False)
-    except (OSError, subprocess.TimeoutExpired):
-        return ""
-    return done.stdout if done.returncode == 0 else ""
 
 
 # -- sockets and settings ---------------------------------------------------------------------------------------------
@@ -229,7 +212,7 @@ def listeners() -> tuple[Listener, ...]:
 
 def _listeners() -> tuple[Listener, ...]:
     return tuple(found for name, state in (("tcp", _TCP_LISTEN), ("udp", _UDP_UNCONNECTED)) for suffix in ("", "6")
-                 for found in read_sockets(_read(_THREAD_NET / f"{name}{suffix}"), name, state))
+                 for found in read_sockets(read_text(_THREAD_NET / f"{name}{suffix}"), name, state))
 
 
 def read_sockets(table: str, protocol: str, state: str) -> Iterable[Listener]:
@@ -251,12 +234,5 @@ def read_v6_only(listed: str) -> Collection[tuple[str, int]]:
 
 def settings(names: Iterable[str]) -> Mapping[str, str]:
     """Return the values of sysctls such as `ipv4.ip_forward`. Omit the sysctls that this kernel lacks."""
-    found = {name: _read(_SETTINGS / name.replace(".", "/")).strip() for name in names}
+    found = {name: read_text(_SETTINGS / name.replace(".", "/")) for name in names}
     return {name: value for name, value in found.items() if value}
-
-
-def _read(path: Path) -> str:
-    try:
-        return path.read_text()
-    except OSError:
-        return ""

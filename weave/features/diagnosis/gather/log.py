@@ -1,9 +1,11 @@
 """Find out why a router exited, from the tail of its log file or of the journal. Blocking."""
 
 import re
-import subprocess
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
+
+from weave.features.diagnosis.gather.process import run
 
 MAX_BYTES = 16 << 10
 JOURNAL = ("journalctl", "--unit", "weave", "--lines", "40", "--output", "cat", "--no-pager", "--quiet")
@@ -17,18 +19,16 @@ DEADLINE_S = 3.0
 def why_it_ended(files: Iterable[Path]) -> tuple[str, str]:
     """Return the exit reason from the newest log, and the name of that log. The reason is empty if there is none."""
     for path in sorted(filter(Path.is_file, files), key=lambda path: path.stat().st_mtime, reverse=True):
-        try:
-            with path.open("rb") as file:
-                file.seek(max(0, path.stat().st_size - MAX_BYTES))
-                return last_reason(file.read().decode(errors="replace")), str(path)
-        except OSError:
-            continue
-    try:
-        done = subprocess.run(JOURNAL, capture_output=True, text=True, errors="replace", timeout=DEADLINE_S,
-                              check=False)
-    except (OSError, subprocess.TimeoutExpired):
-        return "", ""
-    return last_reason(done.stdout), "journalctl -u weave"
+        with suppress(OSError):
+            return last_reason(read_tail(path, MAX_BYTES)), str(path)
+    return last_reason(run(*JOURNAL, timeout_s=DEADLINE_S)), "journalctl -u weave"
+
+
+def read_tail(path: Path, size: int) -> str:
+    """Return the last `size` bytes of a file as text. Raises `OSError`."""
+    with path.open("rb") as file:
+        file.seek(max(0, path.stat().st_size - size))
+        return file.read(size).decode(errors="replace")
 
 
 def last_reason(text: str) -> str:

@@ -18,6 +18,7 @@ from weave.features.diagnosis.findings.names import (
     read_resolv_conf,
     uses_dns,
 )
+from weave.features.diagnosis.gather.process import read_text
 
 TIMEOUT_S, AFTER_SERVFAIL_S = 5.0, 0.5
 """The resolver's default timeout, which outlasts weave DNS's upstream timeout; the timeout after a SERVFAIL."""
@@ -35,15 +36,9 @@ def find_files(namespace: Path, names: Sequence[str]) -> ResolverFiles | None:
     for root in (*roots, *_of_processes(namespace)):
         with suppress(OSError):
             conf = read_resolv_conf((root / "resolv.conf").read_text(errors="replace"))
-            return ResolverFiles(conf, read_hosts(_text(root / "hosts"), names),
-                                 uses_dns(_text(root / "nsswitch.conf")))
+            return ResolverFiles(conf, read_hosts(read_text(root / "hosts"), names),
+                                 uses_dns(read_text(root / "nsswitch.conf")))
     return None
-
-
-def _text(path: Path) -> str:
-    with suppress(OSError):
-        return path.read_text(errors="replace")
-    return ""
 
 
 def _of_processes(namespace: Path) -> Iterator[Path]:

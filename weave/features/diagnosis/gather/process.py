@@ -1,15 +1,34 @@
-"""Read the state of processes, the disk and conntrack, mostly from /proc. Blocking."""
+"""Read files, the output of commands, and the state of processes and of the disk. Blocking."""
 
 import os
+import subprocess
 import time
 from contextlib import suppress
 from pathlib import Path
 
 from weave.features.diagnosis.facts import DiskFacts, ProcessFacts
 
-_TRACKING = Path("/proc/sys/net/netfilter")
+COMMAND_TIMEOUT_S = 2.0
+"""The timeout for commands such as `nft list ruleset`. Listing 10,000 rules takes half a second."""
 POLLS, INTERVAL_S = 10, 0.05
 """The number and interval of process state polls. A process counts as stuck only if every poll shows state D."""
+
+
+def run(*command: str, timeout_s: float = COMMAND_TIMEOUT_S) -> str:
+    """Return the output of a command; empty if the command is not installed or fails."""
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=timeout_s, check=False)
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
+    return done.stdout if done.returncode == 0 else ""
+
+
+def read_text(path: Path) -> str:
+    """Return the text of a file without surrounding whitespace; empty if the file cannot be read."""
+    try:
+        return path.read_text(errors="replace").strip()
+    except OSError:
+        return ""
 
 
 def process(pid: int) -> ProcessFacts:
@@ -34,10 +53,7 @@ def _state(pid: int) -> str:
 
 def processor_time(pid: int) -> tuple[float, float]:
     """Return the run time and run queue delay of a process, in seconds; zeros if the kernel has no schedstat."""
-    try:
-        ran, waited, _ = Path(f"/proc/{pid}/schedstat").read_text().split()
-    except (OSError, ValueError):
-        return 0.0, 0.0
+    ran, waited, *_ = read_text(Path(f"/proc/{pid}/schedstat")).split() or ("0", "0")
     return int(ran) / 1e9, int(waited) / 1e9
 
 
@@ -58,11 +74,3 @@ def disk(path: Path) -> DiskFacts | None:
     except OSError:
         return None
     return DiskFacts(str(path), found.f_bavail * found.f_frsize, bool(found.f_flag & os.ST_RDONLY))
-
-
-def conntrack_usage() -> tuple[int, int]:
-    """Return the number of conntrack entries and the size limit of the table; zeros if conntrack is not loaded."""
-    try:
-        return (int((_TRACKING / "nf_conntrack_count").read_text()), int((_TRACKING / "nf_conntrack_max").read_text()))
-    except (OSError, ValueError):
-        return 0, 0

@@ -3,7 +3,6 @@
 import json
 import re
 import socket
-import time
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from ipaddress import IPv4Address
@@ -11,10 +10,11 @@ from struct import Struct
 
 from weave.addresses import IPAddress, ip_address, ip_network, mac_bytes
 from weave.features.diagnosis.facts import ArpReplies, LossCauses
-from weave.features.diagnosis.gather.kernel import list_links, route_to, run
-from weave.netlink import messages
+from weave.features.diagnosis.gather.frames import receive_frames
+from weave.features.diagnosis.gather.kernel import route_to
+from weave.features.diagnosis.gather.process import run
+from weave.net.host import inspection
 from weave.netlink.connection import Netlink
-from weave.netlink.replies import read_address
 from weave.netlink.xfrm import REQID
 
 WAIT_S = 0.4
@@ -36,10 +36,10 @@ def underlay_macs(hosts: Collection[IPAddress]) -> tuple[str, ...]:
     """
     with Netlink() as netlink:
         devices = {route_to(netlink, host).device for host in hosts}
-        addresses = [read_address(body) for body in netlink.dump(messages.dump_addresses(), "list addresses")]
-        links = list_links(netlink)
+        addresses = inspection.addresses(netlink)
+        links = inspection.links(netlink)
     on_link = {item.index for item in addresses
-               if item and item.interface.version == 4 and any(host in item.interface.network for host in hosts)}
+               if item.interface.version == 4 and any(host in item.interface.network for host in hosts)}
     devices |= {link.name for link in links if link.index in on_link}
     return tuple(sorted(link.mac for link in links if link.name in devices and link.mac and not link.is_loopback))
 
@@ -48,10 +48,10 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str) -> dict[str, ArpReplies]:
     """Return the MACs that answer ARP requests for each on-link host's address, and for this host's address."""
     found: dict[str, ArpReplies] = {}
     with Netlink() as netlink:
-        addresses = [read_address(body) for body in netlink.dump(messages.dump_addresses(), "list addresses")]
-        links = {link.index: link for link in list_links(netlink)}
+        addresses = inspection.addresses(netlink)
+        links = {link.index: link for link in inspection.links(netlink)}
     for item in addresses:
-        if item is None or item.interface.version != 4 or item.index not in links:
+        if item.interface.version != 4 or item.index not in links:
             continue
         near = {name: address for name, address in hosts.items()
                 if isinstance(address, IPv4Address) and address in item.interface.network
@@ -74,10 +74,7 @@ def _send_arp(device: str, mac: bytes, local: IPAddress, targets: Collection[IPA
             sender = ANY if address == local else local.packed  # an ARP probe (RFC 5227)
             sock.send(_ARP.pack(BROADCAST, mac, ETH_P_ARP, 1, 0x0800, 6, 4, _ARP_REQUEST, mac, sender, bytes(6),
                                 address.packed).ljust(60, b"\0"))
-        until = time.monotonic() + WAIT_S
-        while (rest := until - time.monotonic()) > 0:
-            sock.settimeout(rest)
-            frame = sock.recv(128)
+        for frame, _device, _kind in receive_frames(sock, WAIT_S):
             if len(frame) >= _ARP.size:
                 *_, kind, sender_mac, sender_address, _, _ = _ARP.unpack_from(frame)
                 address = ip_address(sender_address)
@@ -86,14 +83,11 @@ def _send_arp(device: str, mac: bytes, local: IPAddress, targets: Collection[IPA
     return {address: tuple(sorted(macs)) for address, macs in replies.items()}
 
 
-def loss_causes(hosts: Collection[IPAddress]) -> LossCauses:
-    """Return the tc filters, qdiscs and IPsec policies that affect packets to other hosts."""
+def loss_causes(hosts: Collection[IPAddress], devices: Collection[str] = (),
+                addresses: Collection[IPAddress] = ()) -> LossCauses:
+    """Return the tc filters, qdiscs and IPsec policies on the routes to `hosts`, on `devices` and for `addresses`."""
     with Netlink() as netlink:
-        return loss_causes_on(sorted({route_to(netlink, host).device for host in hosts} - {"", "lo"}), hosts)
-
-
-def loss_causes_on(devices: Collection[str], addresses: Collection[IPAddress]) -> LossCauses:
-    """Return the tc filters and qdiscs of `devices`, and the IPsec policies that match `addresses`."""
+        devices = [*sorted({route_to(netlink, host).device for host in hosts} - {"", "lo"}), *devices]
     queues = {device: _json(run("tc", "-j", "qdisc", "show", "dev", device)) for device in devices}
     hooked = [device for device in devices if any(item.get("kind") in ("clsact", "ingress") for item in queues[device])]
     filters = tuple((device, direction) for device in hooked for direction in ("ingress", "egress")
@@ -101,7 +95,7 @@ def loss_causes_on(devices: Collection[str], addresses: Collection[IPAddress]) -
                            for item in _json(run("tc", "-j", "filter", "show", "dev", device, direction))))
     shapers = tuple((device, str(item.get("kind"))) for device, items in queues.items() for item in items
                     if item.get("kind") not in DEFAULT_QDISCS)
-    return LossCauses(filters, shapers, tuple(read_policies(run("ip", "xfrm", "policy"), addresses)))
+    return LossCauses(filters, shapers, tuple(read_policies(run("ip", "xfrm", "policy"), [*hosts, *addresses])))
 
 
 def _json(text: str) -> list[dict[str, object]]:

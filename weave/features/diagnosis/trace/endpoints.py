@@ -10,11 +10,20 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from weave.addresses import IPAddress, IPNetwork, ip_address, ip_interface, ip_network, is_address, parse_address
+from weave.addresses import (
+    IPAddress,
+    IPNetwork,
+    host_of,
+    ip_address,
+    ip_interface,
+    ip_network,
+    is_address,
+    parse_address,
+)
 from weave.api.check import ContainerRef
 from weave.api.egress import EgressReport
 from weave.api.errors import NotFound
-from weave.api.report import EndpointReport, Report
+from weave.api.report import DnsReport, EndpointReport, LinkReport, Report
 from weave.api.services import ServiceReport, find_service
 from weave.api.text.names import is_in_cluster, why_no_endpoint
 from weave.api.trace import TraceEndReport
@@ -146,6 +155,12 @@ def is_registered_here(report: Report, name: str) -> bool:
     return dns is None or full.endswith(f".{dns['Domain']}") or is_in_cluster(dns, full[1:])
 
 
+def spellings(dns: DnsReport, name: str) -> set[str]:
+    """Return a name as given and with the weave domain, in lower case and without a trailing dot."""
+    bare = name.lower().rstrip(".")
+    return {bare, f"{bare}.{dns['Domain'].rstrip('.')}"}
+
+
 def at_address(report: Report, address: IPAddress, arg: str = "") -> End:
     """Return the trace endpoint (`End`) with this address."""
     prefix = f"{address}/"  # comparing texts is faster than parsing all addresses of all endpoints
@@ -171,6 +186,17 @@ def bridge_of(report: Report, host: str, near: End) -> End | None:
              if row["ContainerID"] == EXPOSE_IDENT and row["NickName"] == host
              for address in map(ip_interface, row["Addresses"]) if address.version == near.address.version]
     return min(found, key=lambda item: item[0])[1] if found else None
+
+
+def link_to(report: Report, end: End) -> LinkReport | None:
+    """Return the link from this host to the host of an endpoint; None if there is none, as for a local endpoint."""
+    return next((link for link in report["Links"] if end.endpoint and link["Peer"] == end.endpoint["Peer"]), None)
+
+
+def underlay_of(report: Report, end: End) -> IPAddress | None:
+    """Return the underlay IP of the host of an endpoint; None if the endpoint is local or the IP is unknown."""
+    link = link_to(report, end)
+    return None if link is None else host_of(link["Address"])
 
 
 def egress_rule(report: Report, end: End) -> EgressReport | None:
@@ -221,11 +247,8 @@ def _by_service(report: Report, arg: str) -> Iterator[End]:
 
 
 def _by_address(report: Report, arg: str) -> Iterator[End]:
-    try:
-        address = parse_address(arg)
-    except LocalError:
-        return
-    yield at_address(report, address, arg)
+    if is_address(arg.strip()):
+        yield at_address(report, parse_address(arg), arg)
 
 
 def _by_host(report: Report, arg: str) -> Iterator[End]:
@@ -262,8 +285,7 @@ def _by_name(report: Report, arg: str) -> Iterator[End]:
     dns = report["DNS"]
     if dns is None:
         return
-    bare = arg.lower().rstrip(".")
-    names = {bare, f"{bare}.{dns['Domain'].rstrip('.')}"}
+    names = spellings(dns, arg)
     rows = [row for row in dns["Entries"] if row["Hostname"].lower().rstrip(".") in names]
     for row in [row for row in rows if row["Reachable"]] or rows:  # as weave DNS answers
         yield (end := at_address(report, ip_address(row["Address"]), arg))

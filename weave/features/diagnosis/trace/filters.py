@@ -8,11 +8,10 @@
 from collections.abc import Iterator
 from dataclasses import replace
 
-from weave.addresses import host_of
 from weave.api.trace import WARNING, StepReport, step
 from weave.features.diagnosis.facts import HostNetwork
 from weave.features.diagnosis.findings.host import BRIDGE_NF_CALL, port_findings
-from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket
+from weave.features.diagnosis.firewall.evaluator import HookPoint
 from weave.features.diagnosis.firewall.required_flows import (
     RequiredFlow,
     drops,
@@ -21,6 +20,7 @@ from weave.features.diagnosis.firewall.required_flows import (
     sent,
     tunnel_flows,
 )
+from weave.features.diagnosis.trace.endpoints import underlay_of
 from weave.features.diagnosis.trace.path import TracePath, as_step
 
 
@@ -32,10 +32,9 @@ def filter_steps(path: TracePath) -> Iterator[StepReport]:
         return
     found = [*_ports(path, kernel.host)]
     if kernel.netns is not None and not path.end.is_host:
-        found += [step(drop.subject, drop.state, drop.cause, drop.remedy, path.inside(drop.command))
-                  for drop in drops(kernel.netns.rules, _container_flows(path))]
-    found += [step(drop.subject, drop.state, drop.cause, drop.remedy, drop.command)
-              for drop in drops(kernel.host.rules, [*_bridged(path, kernel.host), *_underlay(path)])]
+        found += [as_step({**item, "Command": path.inside(item["Command"])})
+                  for item in drops(kernel.netns.rules, _container_flows(path))]
+    found += map(as_step, drops(kernel.host.rules, [*_bridged(path, kernel.host), *_underlay(path, kernel.host)]))
     yield from found or [step("firewall", "ok", f"no rule in {path.end.title} or on this host drops the packet")]
 
 
@@ -43,13 +42,9 @@ def _container_flows(path: TracePath) -> list[RequiredFlow]:
     """Return the packet that leaves the container, and the reply that enters it."""
     packet, version = path.packet, path.end.address.version
     return [RequiredFlow(packet, sent(version, path.interface),
-                         f"{_describe(packet)} to {path.other.title}", container=path.end.title),
+                         f"{packet.title} to {path.other.title}", container=path.end.title),
             RequiredFlow(packet.reply, received(version, path.interface),
-                         f"{_describe(packet.reply)} from {path.other.title}", container=path.end.title)]
-
-
-def _describe(packet: TracedPacket) -> str:
-    return f"{packet.title} replies" if packet.is_reply else packet.title
+                         f"{packet.reply.title} from {path.other.title}", container=path.end.title)]
 
 
 # -- through the host -------------------------------------------------------------------------------------------------
@@ -63,26 +58,22 @@ def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
         return
     version = path.end.address.version
     for packet, iif, oif in ((path.packet, near, far), (path.packet.reply, far, near)):
-        what = f"{_describe(packet)} between containers"
+        what = f"{packet.title} between containers"
         hook = "output" if iif == path.bridge else "input" if oif == path.bridge else "forward"
         yield RequiredFlow(packet, (
             HookPoint(("netdev",), "ingress", iif=iif), HookPoint(("bridge",), "prerouting", iif=iif),
             HookPoint(("bridge",), hook, iif=iif, oif=oif),
             HookPoint(("bridge",), "postrouting", oif=oif)), what)
-        if path.end.is_host:
-            yield _host_flow(path, packet, iif == near)
+        if path.end.is_host and iif == near:
+            yield RequiredFlow(packet, sent(version, path.bridge), f"{packet.title} to {path.other.title}",
+                               oif=path.bridge)
+        elif path.end.is_host:
+            yield RequiredFlow(packet, received(version, path.bridge), f"{packet.title} from {path.other.title}",
+                               iif=path.bridge)
         elif host.is_on(BRIDGE_NF_CALL[version]):
             yield RequiredFlow(packet, forwarded(version, path.bridge, path.bridge), what,
                                f", and {BRIDGE_NF_CALL[version].partition('.')[2]} is 1", iif=path.bridge,
                                oif=path.bridge)
-
-
-def _host_flow(path: TracePath, packet: TracedPacket, is_sent: bool) -> RequiredFlow:
-    """Return the flow between the host itself and a container."""
-    version = packet.source.version
-    hooks = sent(version, path.bridge) if is_sent else received(version, path.bridge)
-    return RequiredFlow(packet, hooks, f"{_describe(packet)} {'to' if is_sent else 'from'} {path.other.title}",
-                        iif="" if is_sent else path.bridge, oif=path.bridge if is_sent else "")
 
 
 def _forwarded(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
@@ -92,7 +83,7 @@ def _forwarded(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
     version, uplink = path.end.address.version, host.egress_route.device
     outbound = replace(path.packet, is_masqueraded=True)
     for packet, iif, oif in ((outbound, path.bridge, uplink), (path.packet.reply, uplink, path.bridge)):
-        yield RequiredFlow(packet, forwarded(version, iif, oif), f"{_describe(packet)} that this host forwards",
+        yield RequiredFlow(packet, forwarded(version, iif, oif), f"{packet.title} that this host forwards",
                            iif=iif, oif=oif)
 
 
@@ -105,10 +96,8 @@ def _ports(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
 
 # -- between the hosts ------------------------------------------------------------------------------------------------
 
-def _underlay(path: TracePath) -> Iterator[RequiredFlow]:
+def _underlay(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
     """Yield the outbound and inbound UDP flows of the tunnel to the remote host."""
-    link, host = path.link, path.kernel.host
-    remote = None if link is None else host_of(link["Address"])
-    if link is not None and remote is not None and host is not None and not path.other.is_local:
+    if path.link is not None and (remote := underlay_of(path.report, path.other)) is not None:
         device = "" if host.underlay is None else host.underlay.device
-        yield from tunnel_flows(link, remote, device, path.report["Router"]["Port"], path.kernel.vxlan_port)
+        yield from tunnel_flows(path.link, remote, device, path.report["Router"]["Port"], path.kernel.vxlan_port)

@@ -8,26 +8,19 @@ from typing import TypeVar
 
 import trio
 
-from weave.addresses import IPAddress, host_of
+from weave.addresses import IPAddress
 from weave.api.control import ContainerAttachment
 from weave.api.report import MODE_SLEEVE, Report
 from weave.api.trace import REPAIRED, StepReport, step
+from weave.config.settings import Settings
 from weave.controllers.containers.lifecycle import Containers
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.features.diagnosis.facts import (
-    ContainerFacts,
-    HostNetwork,
-    InterfaceState,
-    LossCauses,
-    NamespaceState,
-    ProcessFacts,
-)
-from weave.features.diagnosis.findings.containers import display_name
+from weave.features.diagnosis.facts import ContainerFacts, HostNetwork, InterfaceState, LossCauses, ProcessFacts
+from weave.features.diagnosis.findings.containers import display_name, dns_names
 from weave.features.diagnosis.gather import kernel
-from weave.features.diagnosis.gather.kernel import interface_state
 from weave.features.diagnosis.gather.process import find_process
-from weave.features.diagnosis.gather.underlay import loss_causes, loss_causes_on
-from weave.features.diagnosis.trace.endpoints import End
+from weave.features.diagnosis.gather.underlay import loss_causes
+from weave.features.diagnosis.trace.endpoints import End, link_to, underlay_of
 from weave.features.diagnosis.trace.path import Flow, KernelState
 from weave.net import Datapath
 from weave.net.host.namespace import namespace, run_there, run_there_async
@@ -40,15 +33,12 @@ MAX_CONTAINERS = 100
 class KernelReader:
     """Reads the kernel, and runs jobs in the network namespaces of containers."""
 
-    def __init__(self, datapath: Datapath, containers: Containers, report: Callable[[], Report], *,
-                 routes_subnets: bool, vxlan_port: int, is_guarded: bool, sleeve_socket: Path) -> None:
+    def __init__(self, settings: Settings, datapath: Datapath, containers: Containers,
+                 report: Callable[[], Report]) -> None:
+        self._settings = settings
         self._datapath = datapath
         self._containers = containers
         self._report = report
-        self._routes_subnets = routes_subnets
-        self._vxlan_port = vxlan_port
-        self._is_guarded = is_guarded
-        self._sleeve_socket = sleeve_socket
 
     async def read(self, end: End, other: End, flow: Flow) -> KernelState:
         """Return the kernel state that affects packets between two endpoints."""
@@ -56,7 +46,7 @@ class KernelReader:
             other.address, other.endpoint["MAC"])
         device = "" if entries is None or entries.device is None else entries.device
         read_error, inside, netns, where = "", None, None, ""
-        facts, loss_causes = None, LossCauses()
+        facts, inner_causes = None, LossCauses()
         try:
             if not end.is_host:
                 where = str(self.namespace_of(end))
@@ -65,40 +55,35 @@ class KernelReader:
                                                    0 if flow.is_back else flow.port, reads_rules=not flow.is_healthy,
                                                    reads_sockets=flow.needs_listener))
             if not end.is_host:
-                facts = await self._container(end, netns)
+                facts = await self._container(end)
             if facts is not None and not flow.is_healthy:
-                loss_causes = await self.inside(end, partial(loss_causes_on, [facts.interface],
-                                                             [end.address, other.address]))
+                inner_causes = await self.inside(end, partial(loss_causes, (), [facts.interface],
+                                                              [end.address, other.address]))
         except WeaveError as exc:
             read_error = str(exc)
         return KernelState(inside, entries, read_error, end.is_host or self._datapath.are_admitted([end.address]),
-                           self._routes_subnets, netns, await self._host(end, other, flow),
-                           self.port_of(other) if other.is_local else device, self._vxlan_port, where,
-                           facts, self._is_guarded, loss_causes, await self._sleeve(other),
+                           self._settings.route_subnets, netns, await self._host(end, other, flow),
+                           self.port_of(other) if other.is_local else device, self._settings.vxlan_port, where,
+                           facts, not self._settings.no_source_guard, inner_causes, await self._sleeve(other),
                            LossCauses() if flow.is_healthy else await self._loss_causes(end, other))
 
     async def _sleeve(self, other: End) -> ProcessFacts | None:
         """Return the state of the sleeve process, if the link to the remote host is in sleeve mode."""
-        peer = "" if other.endpoint is None else other.endpoint["Peer"]
-        if not any(link["Peer"] == peer and link["Mode"] == MODE_SLEEVE for link in self._report()["Links"]):
+        if (link := link_to(self._report(), other)) is None or link["Mode"] != MODE_SLEEVE:
             return None
-        return await trio.to_thread.run_sync(find_process, str(self._sleeve_socket))
+        return await trio.to_thread.run_sync(find_process, str(self._settings.sleeve_socket))
 
-    async def _container(self, end: End, netns: NamespaceState) -> ContainerFacts | None:
+    async def _container(self, end: End) -> ContainerFacts | None:
         if (attached := self._attachment(end)) is None:
             return None
-        inside = await self.inside(end, partial(interface_state, attached.interface, netns.listeners))
+        inside = await self.inside(end, partial(kernel.interface_state, attached.interface))
         return None if inside is None else self._facts(attached, end.title, inside, kernel.device_mtus())
 
     async def _loss_causes(self, end: End, other: End) -> LossCauses:
         """Return causes of packet loss on this host."""
-        remote = _underlay(self._report(), other)
-
-        def read() -> LossCauses:
-            beyond = LossCauses() if remote is None else loss_causes([remote])
-            return beyond if end.is_host else beyond.merged(loss_causes_on([self.port_of(end)], [end.address]))
-
-        return await trio.to_thread.run_sync(read)
+        remote = underlay_of(self._report(), other)
+        ports, addresses = ([], []) if end.is_host else ([self.port_of(end)], [end.address])
+        return await trio.to_thread.run_sync(loss_causes, [] if remote is None else [remote], ports, addresses)
 
     async def inside(self, end: End, job: Callable[[], T]) -> T:
         """Run a job in the network namespace of an endpoint."""
@@ -109,7 +94,7 @@ class KernelReader:
 
     async def containers(self) -> list[ContainerFacts]:
         """Return the state of the containers of this host whose network namespaces are known."""
-        names = _names(self._report())
+        names = dns_names(self._report(), self._report()["Router"]["Name"])
         attached = [item for item in self._containers.attachments() if item.netns is not None][:MAX_CONTAINERS]
         found = await trio.to_thread.run_sync(_inspect_all, attached)
         mtus = kernel.device_mtus()
@@ -123,7 +108,7 @@ class KernelReader:
 
     def container_ports(self) -> dict[str, str]:
         """Return the container's name for each port of the bridge."""
-        names = _names(self._report())
+        names = dns_names(self._report(), self._report()["Router"]["Name"])
         return {self._datapath.host_end(item.container, item.interface)[0]: display_name(item.container, names)
                 for item in self._containers.attachments()}
 
@@ -166,7 +151,7 @@ class KernelReader:
     async def _host(self, end: End, other: End, flow: Flow) -> HostNetwork | None:
         report = self._report()
         job = partial(kernel.host_network, report["Bridge"]["Name"], None if end.is_host else end.address,
-                      _underlay(report, other), other.address if other.endpoint is None else None,
+                      underlay_of(report, other), other.address if other.endpoint is None else None,
                       reads_rules=not flow.is_healthy)
         try:
             return await trio.to_thread.run_sync(job)
@@ -179,28 +164,13 @@ def _key(end: End) -> tuple[str, str]:
     return end.endpoint["ContainerID"], end.endpoint["Interface"]
 
 
-def _names(report: Report) -> dict[str, str]:
-    """Map the id of each local container to its first DNS name, without the domain."""
-    entries = [] if report["DNS"] is None else report["DNS"]["Entries"]
-    return {row["ContainerID"]: row["Hostname"].partition(".")[0] for row in reversed(entries)
-            if row["Origin"] == report["Router"]["Name"]}
-
-
 def _inspect_all(items: Sequence[ContainerAttachment]) -> list[tuple[ContainerAttachment, InterfaceState]]:
     """Read the interface state of each container. Skip containers that exit or are replaced during the scan."""
     found = []
     for item in items:
         assert item.netns is not None, "the caller skips containers without a known network namespace"
         with suppress(WeaveError), namespace(item.netns) as descriptor:
-            inside = run_there(descriptor, partial(interface_state, item.interface))
+            inside = run_there(descriptor, partial(kernel.interface_state, item.interface, reads_sockets=True))
             if inside is not None:
                 found.append((item, inside))
     return found
-
-
-def _underlay(report: Report, other: End) -> IPAddress | None:
-    """Return the underlay IP of the host of the endpoint `other`; None if it is local or the IP is unknown."""
-    if other.endpoint is None or other.is_local:
-        return None
-    link = next((link for link in report["Links"] if link["Peer"] == other.endpoint["Peer"]), None)
-    return None if link is None else host_of(link["Address"])

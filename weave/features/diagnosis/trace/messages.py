@@ -9,17 +9,19 @@ Unknown keys are ignored. A request requires only the addresses. Strings that ar
 are limited in length.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from typing import TypeVar
 
 from weave.addresses import IPAddress, ip_address
-from weave.api.check import LABELS, FindingReport, FindingState, HopReport, PacketsReport, finding, read_finding
+from weave.api.check import LABELS, FindingReport, HopReport, PacketsReport, finding, read_finding
 from weave.api.trace import SYMBOLS, StepReport
 from weave.defaults import MAX_PORT
-from weave.features.diagnosis.findings.settings import SharedSettings
+from weave.features.diagnosis.facts import SharedSettings
 from weave.features.diagnosis.trace.path import ANY_FLOW, Flow
 from weave.wire import Plain, WireError, expect_bool, expect_bytes, expect_int, expect_list, expect_str
 
+T = TypeVar("T", bound=str)
 MAX_STEPS = 16
 MAX_NAME = 32
 MAX_TEXT = 512
@@ -84,27 +86,23 @@ def decode_steps(body: Mapping[str, object]) -> list[StepReport]:
     """Decode the steps of a peer's response; raise `WireError` if they are invalid."""
     rows = expect_list(body.get("s"), "steps", most=MAX_STEPS)
     parts = expect_list(body.get("d", [[]] * len(rows)), "parts of steps", size=len(rows))
-    return [_step(row, expect_list(part, "the parts of a step", most=4)) for row, part in zip(rows, parts, strict=True)]
+    return [_step(row, part) for row, part in zip(rows, parts, strict=True)]
 
 
-def encode_packets(packets: Sequence[PacketsReport]) -> Plain:
-    """Encode packet counts as `[[flow, sent, answered, microseconds or nil, hops, step], ...]`."""
-    return [[row["Flow"], row["Sent"], row["Answered"], None if row["RTTms"] is None else int(row["RTTms"] * 1000),
-             [[hop["Host"], hop["Place"], hop["There"], hop["Back"]] for hop in row["Hops"][:MAX_HOPS]],
-             _plain_step(row["Verdict"])] for row in packets]
+def encode_packets(packets: Sequence[PacketsReport]) -> Mapping[str, Plain]:
+    """Encode probe results. "v": `[flow, sent, answered, microseconds or nil, hops, step]`; "x": the steps' parts."""
+    return {"v": [[row["Flow"], row["Sent"], row["Answered"],
+                   None if row["RTTms"] is None else int(row["RTTms"] * 1000),
+                   [[hop["Host"], hop["Place"], hop["There"], hop["Back"]] for hop in row["Hops"][:MAX_HOPS]],
+                   _plain_step(row["Verdict"])] for row in packets],
+            "x": [_plain_parts(row["Verdict"]) for row in packets]}
 
 
-def encode_verdicts(packets: Sequence[PacketsReport]) -> Plain:
-    """Encode the cause, remedy and command of each probe verdict as separate fields."""
-    return [_plain_parts(row["Verdict"]) for row in packets]
-
-
-def decode_packets(value: object, verdicts: object = None) -> list[PacketsReport]:
+def decode_packets(body: Mapping[str, object]) -> list[PacketsReport]:
     """Decode the packet counts of another router; raise `WireError` if they are invalid."""
-    rows = expect_list(value, "packets", most=MAX_FLOWS)
-    parts = [[]] * len(rows) if verdicts is None else expect_list(verdicts, "parts of verdicts", size=len(rows))
-    return [_counted(row, expect_list(part, "the parts of a verdict", most=4))
-            for row, part in zip(rows, parts, strict=True)]
+    rows = expect_list(body.get("v"), "packets", most=MAX_FLOWS)
+    parts = expect_list(body.get("x", [[]] * len(rows)), "parts of verdicts", size=len(rows))
+    return [_counted(row, part) for row, part in zip(rows, parts, strict=True)]
 
 
 def encode_findings(findings: Sequence[FindingReport], *, structured: bool) -> Mapping[str, Plain]:
@@ -142,28 +140,29 @@ def decode_findings(body: Mapping[str, object], host: str) -> list[FindingReport
 def _found(value: object, host: str) -> FindingReport:
     raw, subject, *texts = expect_list(value, "a finding", size=7)
     cause, remedy, command, seen, other = (expect_str(text, "the text of a finding", most=MAX_TEXT) for text in texts)
-    return finding(_state(raw), expect_str(subject, "a subject", most=MAX_NAME), host, cause, remedy, command,
-                   seen=seen, other=other)
+    return finding(_one_of(LABELS, raw, "finding severity"), expect_str(subject, "a subject", most=MAX_NAME), host,
+                   cause, remedy, command, seen=seen, other=other)
 
 
 def _found_as_text(value: object, host: str) -> FindingReport:
     raw, subject, _, text = expect_list(value, "a finding", size=4)
-    return read_finding(_state(raw), expect_str(subject, "a subject", most=MAX_NAME), host,
-                        expect_str(text, "the text of a finding", most=MAX_TEXT))
+    return read_finding(_one_of(LABELS, raw, "finding severity"), expect_str(subject, "a subject", most=MAX_NAME),
+                        host, expect_str(text, "the text of a finding", most=MAX_TEXT))
 
 
-def _state(raw: object) -> FindingState:
-    if (state := next((known for known in LABELS if known == raw), None)) is None:
-        raise WireError(f"invalid finding severity: expected one of {', '.join(LABELS)}")
-    return state
+def _one_of(choices: Collection[T], raw: object, what: str) -> T:
+    if (found := next((known for known in choices if known == raw), None)) is None:
+        raise WireError(f"invalid {what}: expected one of {', '.join(choices)}")
+    return found
 
 
-def _counted(value: object, parts: Sequence[object]) -> PacketsReport:
+def _counted(value: object, parts: object) -> PacketsReport:
     flow, sent, answered, rtt_us, hops, verdict = expect_list(value, "packets of one flow", size=6)
     return {"Flow": expect_str(flow, "a flow", most=MAX_NAME), "Sent": expect_int(sent, "a number of packets"),
             "Answered": expect_int(answered, "a number of answers"),
             "RTTms": None if rtt_us is None else expect_int(rtt_us, "a time") / 1000,
-            "Hops": [_hop(row) for row in expect_list(hops, "hops", most=MAX_HOPS)], "Verdict": _step(verdict, parts)}
+            "Hops": [decode_hop(row) for row in expect_list(hops, "hops", most=MAX_HOPS)],
+            "Verdict": _step(verdict, parts)}
 
 
 def encode_settings(settings: SharedSettings) -> Plain:
@@ -187,7 +186,8 @@ def decode_ports(value: object) -> list[tuple[str, int]]:
             for protocol, port in pairs]
 
 
-def _hop(value: object) -> HopReport:
+def decode_hop(value: object) -> HopReport:
+    """Decode the counters of one interface: `[host, interface, probes, replies]`."""
     host, place, there, back = expect_list(value, "a hop", size=4)
     return {"Host": expect_str(host, "a host"), "Place": expect_str(place, "a place"),
             "There": expect_int(there, "a count"), "Back": expect_int(back, "a count")}
@@ -201,14 +201,12 @@ def decode_address(value: object) -> IPAddress:
     return ip_address(packed)
 
 
-def _step(value: object, parts: Sequence[object]) -> StepReport:
+def _step(value: object, parts: object) -> StepReport:
     name, raw, text = expect_list(value, "a step", size=3)
-    state = next((known for known in SYMBOLS if known == raw), None)
-    if state is None:
-        raise WireError(f"invalid trace step state: expected one of {', '.join(SYMBOLS)}")
+    state = _one_of(SYMBOLS, raw, "trace step state")
     found: StepReport = {"Step": expect_str(name, "the name of a step", most=MAX_NAME), "State": state,
                          "Text": expect_str(text, "the text of a step", most=MAX_TEXT)}
-    if parts:
+    if parts != []:
         cause, remedy, command, seen = (expect_str(part, "a part of a step", most=MAX_TEXT)
                                         for part in expect_list(parts, "the parts of a step", size=4))
         found |= {"Cause": cause, "Remedy": remedy, "Command": command, "Seen": seen, "Safe": False}

@@ -12,7 +12,7 @@ from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.features.diagnosis.facts import ContainerFacts, HostNetwork, LossCauses, NamespaceState, ProcessFacts
 from weave.features.diagnosis.firewall.evaluator import TracedPacket
-from weave.features.diagnosis.trace.endpoints import End, service_of
+from weave.features.diagnosis.trace.endpoints import End, link_to, service_of
 from weave.net import InsideState, NextHop
 
 VXLAN_PORT = 6784
@@ -145,10 +145,7 @@ class TracePath:
     @property
     def link(self) -> LinkReport | None:
         """Return the link from this host to the host of the other endpoint."""
-        if self.other.endpoint is None:
-            return None
-        peer = self.other.endpoint["Peer"]
-        return next((link for link in self.report["Links"] if link["Peer"] == peer), None)
+        return link_to(self.report, self.other)
 
     @property
     def bridge_addresses(self) -> list[IPAddress]:

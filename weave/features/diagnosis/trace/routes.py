@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from weave.addresses import host_of, ip_interface
+from weave.addresses import ip_interface
 from weave.api.clusters import joined_step
 from weave.api.egress import EgressReport
 from weave.api.report import Report
@@ -11,19 +11,19 @@ from weave.features.diagnosis.facts import HostNetwork, RouteLookup
 from weave.features.diagnosis.findings.host import route_to_host
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.findings.packets import UNREACHABLE
-from weave.features.diagnosis.trace.endpoints import egress_rule, is_external
+from weave.features.diagnosis.trace.endpoints import egress_rule, is_external, underlay_of
 from weave.features.diagnosis.trace.path import TracePath, as_step
 
 
 def route_steps(path: TracePath) -> Iterator[StepReport]:
     """Yield the route in the sender's network namespace, and the host's route if the destination is external."""
-    host, remote = path.kernel.host, host_of(path.link["Address"]) if path.link else None
+    host, remote = path.kernel.host, underlay_of(path.report, path.other)
     lookup = None if path.kernel.netns is None or path.is_down else path.kernel.netns.route
     if lookup is not None:
         yield _route(path, lookup)
     if host is not None and host.underlay is not None and remote is not None:
         yield from (as_step({**item, "Subject": "underlay"})
-                    for item in route_to_host(remote, host.underlay, path.other.host, host.on_link, path.bridge))
+                    for item in route_to_host(remote, host.underlay, path.other.host, path.bridge))
     if host is not None and lookup is not None and path.other.endpoint is None and (
             lookup.gateway in path.bridge_addresses):
         yield from _egress_steps(path, host)

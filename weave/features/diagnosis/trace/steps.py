@@ -10,14 +10,15 @@ from collections.abc import Iterator
 from dataclasses import replace
 from shlex import quote
 
-from weave.addresses import host_of, ip_network
+from weave.addresses import ip_network
 from weave.api.report import LARGE_VANISH, MODE_NONE, MODE_SLEEVE, PLAIN, SLEEVE_STARTS, LinkReport
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.features.diagnosis.facts import HostFacts, NamespaceState
-from weave.features.diagnosis.findings.containers import container_findings, owners_of
+from weave.features.diagnosis.findings.containers import container_findings, owners_of, stuck_finding
 from weave.features.diagnosis.findings.host import process_problems
 from weave.features.diagnosis.findings.mesh import LOSS_FIX, WARNING_LOSS_PERCENT, no_reply
 from weave.features.diagnosis.findings.underlay import loss_cause_findings
+from weave.features.diagnosis.trace.endpoints import underlay_of
 from weave.features.diagnosis.trace.filters import filter_steps
 from weave.features.diagnosis.trace.path import TracePath, as_step
 from weave.features.diagnosis.trace.routes import address_step, route_steps
@@ -37,22 +38,22 @@ def steps(path: TracePath) -> Iterator[StepReport]:
     if other.endpoint is None:
         yield address_step(path)
     elif kernel.entries is not None:
-        yield from _forwarding_steps(path, kernel.entries)
+        yield from _forwarding_steps(path, kernel.entries, other.endpoint["MAC"])
     yield from filter_steps(path)
     yield from _loss_causes(path)
     if kernel.netns is not None and path.flow.needs_listener:
         yield _service(path, kernel.netns)
 
 
-def _forwarding_steps(path: TracePath, entries: NextHop) -> Iterator[StepReport]:
-    """Yield the steps from the bridge to the local or remote destination."""
-    yield from _static_neighbours(path)
+def _forwarding_steps(path: TracePath, entries: NextHop, mac: str) -> Iterator[StepReport]:
+    """Yield the steps from the bridge to the local or remote destination, which has the MAC `mac`."""
+    yield from _static_neighbours(path, mac)
     if path.other.is_local:
         yield step("forwarding", "ok",
                    f"{path.other.title} is also on this host, so the bridge forwards to it directly")
         return
-    yield _neighbour(entries, path)
-    yield _forwarding(entries, path, path.link)
+    yield _neighbour(path, entries, mac)
+    yield _forwarding(path, entries, mac)
     yield _link(path, path.link)
 
 
@@ -98,7 +99,7 @@ def _wrong_inside(path: TracePath, inside: InsideState) -> Iterator[StepReport]:
     if kernel.container is None or kernel.netns is None:
         return
     same_family = frozenset(item for item in kernel.container.addresses if item.version == path.end.address.version)
-    found = replace(kernel.container.inside, stuck=(), addresses=frozenset(
+    found = replace(kernel.container.inside, addresses=frozenset(
         item for item in kernel.container.inside.addresses if item.version == path.end.address.version))
     yield from map(as_step, container_findings(
         "", [replace(kernel.container, addresses=same_family, inside=found)], owners_of(path.report), mtu=mtu,
@@ -111,20 +112,17 @@ def _wrong_inside(path: TracePath, inside: InsideState) -> Iterator[StepReport]:
 
 # -- neighbour, FDB and link ------------------------------------------------------------------------------------------
 
-def _static_neighbours(path: TracePath) -> Iterator[StepReport]:
+def _static_neighbours(path: TracePath, mac: str) -> Iterator[StepReport]:
     """Yield a step for each permanent neighbour entry of the sender that has a wrong MAC."""
-    assert path.other.endpoint is not None
-    right = path.other.endpoint["MAC"]
     for found in path.kernel.netns.neighbours if path.kernel.netns is not None else ():
-        if found.address == path.other.address and found.mac != right:
+        if found.address == path.other.address and found.mac != mac:
             yield step("neighbour", BROKEN, f"{path.end.title} has a permanent neighbour entry that maps "
-                       f"{found.address} to {found.mac}, but {path.other.title} has the MAC {right}",
+                       f"{found.address} to {found.mac}, but {path.other.title} has the MAC {mac}",
                        "remove the entry", path.inside(f"ip neigh del {found.address} dev {found.device}"), safe=True)
 
 
-def _neighbour(entries: NextHop, path: TracePath) -> StepReport:
-    assert path.other.endpoint is not None
-    address, mac = path.other.address, path.other.endpoint["MAC"]
+def _neighbour(path: TracePath, entries: NextHop, mac: str) -> StepReport:
+    address = path.other.address
     protocol = "ARP" if address.version == 4 else "ND"
     if entries.neighbour is None:
         return step("neighbour", WARNING,
@@ -135,9 +133,8 @@ def _neighbour(entries: NextHop, path: TracePath) -> StepReport:
     return step("neighbour", "ok", f"this host answers {protocol}: {address} is at {mac}")
 
 
-def _forwarding(entries: NextHop, path: TracePath, link: LinkReport | None) -> StepReport:
-    assert path.other.endpoint is not None
-    mac = path.other.endpoint["MAC"]
+def _forwarding(path: TracePath, entries: NextHop, mac: str) -> StepReport:
+    link, expected = path.link, underlay_of(path.report, path.other)
     if entries.device is None:
         return step("forwarding", WARNING,
                     f"the bridge has no FDB entry for {mac}, so its packets are flooded to all hosts")
@@ -145,9 +142,7 @@ def _forwarding(entries: NextHop, path: TracePath, link: LinkReport | None) -> S
     if (entries.vtep is None) != by_sleeve:
         return step("forwarding", WARNING, f"{mac} is forwarded via {entries.device}, but the link mode is "
                     f"{'unknown' if link is None else link['Mode']}; the link may be changing its mode")
-    expected = None if link is None else host_of(link["Address"])
-    if entries.vtep is not None and expected is not None and link is not None and entries.vtep != expected and (
-            link["Mode"] in PLAIN):
+    if link is not None and link["Mode"] in PLAIN and expected is not None and entries.vtep not in (None, expected):
         return step("forwarding", BROKEN, f"the FDB entry for {mac} points to {entries.vtep}, but {path.other.host} is "
                     f"at {expected}, so another process has changed the entry",
                     "to make the router restore the entry, run", "weave check")
@@ -189,8 +184,7 @@ def _service(path: TracePath, netns: NamespaceState) -> StepReport:
     found = [item for item in netns.listeners if (item.protocol, item.port) == (flow.protocol, flow.port)]
     stuck = next((item for item in found if item.is_stuck and item.serves(path.end.address)), None)
     if stuck is not None:
-        return step("service", BROKEN, f"the process that listens on {flow.title} in {title} {stuck.symptom}",
-                    "restart the process, or find out why it is blocked", seen=stuck.evidence)
+        return as_step(stuck_finding("", title, stuck))
     if any(item.serves(path.end.address) for item in found):
         return step("service", "ok", f"a process in {title} listens on {flow.title}")
     if found:

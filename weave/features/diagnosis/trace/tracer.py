@@ -14,8 +14,8 @@ from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, StepRe
 from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.features.diagnosis.conclusion import HOST_DOWN
-from weave.features.diagnosis.findings.network import UNRESPONSIVE, UNRESPONSIVE_FIX
-from weave.features.diagnosis.trace.endpoints import End, at_address, find_ends
+from weave.features.diagnosis.findings.network import unresponsive_router
+from weave.features.diagnosis.trace.endpoints import End, at_address
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import (
     TraceRequest,
@@ -24,7 +24,7 @@ from weave.features.diagnosis.trace.messages import (
     encode_request,
     encode_steps,
 )
-from weave.features.diagnosis.trace.path import ANY_FLOW, Flow, TracePath
+from weave.features.diagnosis.trace.path import Flow, TracePath, as_step
 from weave.features.diagnosis.trace.policy import PolicyController
 from weave.features.diagnosis.trace.steps import steps
 from weave.mesh.service import MeshService
@@ -49,11 +49,6 @@ class Tracer:
         self._reader = reader
         self._policy = policy
         self._report = report
-
-    async def trace(self, source: str, destination: str, flow: Flow = ANY_FLOW) -> TraceReport:
-        """Resolve both arguments, and check both directions between them."""
-        report = self._report()
-        return await self.between(report, *find_ends(report, source, destination), flow)
 
     async def between(self, report: Report, src: End, other: End, flow: Flow) -> TraceReport:
         """Trace the forward and return paths between two endpoints."""
@@ -94,7 +89,7 @@ class Tracer:
                 return decode_steps(await self.calls.call(peer, encode_request(request)))
             except RemoteError as exc:
                 return [step("router", WARNING, f"the router of {nickname} sent an invalid response: {exc}")]
-        return [step("router", WARNING, UNRESPONSIVE.format(nickname), UNRESPONSIVE_FIX, "weave check")]
+        return [as_step(unresponsive_router(nickname, ""))]
 
     async def _respond(self, request: Body) -> Mapping[str, Plain]:
         decoded = decode_request(request)
