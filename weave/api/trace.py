@@ -98,7 +98,8 @@ def broken(trace: TraceReport) -> list[str]:
 def render_trace(trace: TraceReport) -> str:
     """Return a trace as text."""
     lines = [f"{end_text(trace['From'])} -> {end_text(trace['To'])}"]
-    for direction, title in zip(trace[DIRECTIONS], ("from {}", "and back, from {}"), strict=False):
+    titles = "from {}", "and back, from {}" if trace["To"]["Peer"] else "then on {}"
+    for direction, title in zip(trace[DIRECTIONS], titles, strict=False):
         lines += ["", title.format(direction["NickName"]), *_steps(direction["Steps"])]
     return "\n".join([*lines, "", _verdict(trace), ""])
 

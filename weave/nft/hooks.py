@@ -274,3 +274,9 @@ def hook_text(table: TableName, chain: str, devices: Sequence[str] = ()) -> str:
 def tables(*owners: Owner) -> list[TableName]:
     """Return the nftables tables that the given weave programs create."""
     return list(dict.fromkeys(table for table, _ in _BY_NAME if table.owner in owners))
+
+
+def priority_of(table: TableName, chain: str) -> int:
+    """Return the priority of one of weave's base chains."""
+    return next(item.priority for items in BASE_CHAINS.values() for item in items
+                if (item.table, item.chain) == (table, chain))

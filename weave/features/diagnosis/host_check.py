@@ -15,7 +15,7 @@ from weave.config.settings import Settings
 from weave.errors import WeaveError
 from weave.features.diagnosis.facts import ArpReplies, HostFacts, SharedSettings, SpoofedSource
 from weave.features.diagnosis.findings.containers import container_findings, owners_of, spoofing_findings
-from weave.features.diagnosis.findings.host import host_findings, own_addresses, underlay_addresses
+from weave.features.diagnosis.findings.host import EXTERNAL, host_findings, own_addresses, underlay_addresses
 from weave.features.diagnosis.findings.mesh import mesh_findings
 from weave.features.diagnosis.findings.names import DnsResponse, upstream_findings
 from weave.features.diagnosis.findings.quality import link_findings
@@ -137,8 +137,9 @@ async def _name_servers(dns: DnsReport | None) -> list[DnsResponse]:
 
 
 def _read(settings: Settings, bridge: str, addresses: list[IPAddress]) -> HostFacts:
-    return HostFacts(kernel.host_network(bridge), process(getpid()), find_process(str(settings.sleeve_socket)),
-                     disk(settings.state_dir), routes=kernel.routes(addresses), mtus=kernel.device_mtus())
+    return HostFacts(kernel.host_network(bridge, external=EXTERNAL[4]), process(getpid()),
+                     find_process(str(settings.sleeve_socket)), disk(settings.state_dir),
+                     routes=kernel.routes(addresses), mtus=kernel.device_mtus())
 
 
 def _addresses(report: Report) -> Iterator[IPAddress]:

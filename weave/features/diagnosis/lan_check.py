@@ -18,14 +18,15 @@ from weave.api.report import Report
 from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, StepReport, TraceReport, step
 from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
 from weave.errors import LocalError
-from weave.features.diagnosis.conclusion import is_answered
+from weave.features.diagnosis.conclusion import is_answered, is_denial
 from weave.features.diagnosis.findings.packets import NO_ROUTE
 from weave.features.diagnosis.path_check import TIMEOUT_S, Paths, is_denied, untraced
 from weave.features.diagnosis.prober import Prober
 from weave.features.diagnosis.trace import messages
 from weave.features.diagnosis.trace.endpoints import End, at_address, bridge_of, named_end
+from weave.features.diagnosis.trace.filters import FORWARDED
 from weave.features.diagnosis.trace.path import Flow
-from weave.features.diagnosis.trace.tracer import Tracer
+from weave.features.diagnosis.trace.tracer import HOST_STEPS, Tracer
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
 from weave.system.concurrency import gather
@@ -47,7 +48,7 @@ class LanPaths:
         self._paths, self._prober, self._tracer = paths, prober, tracer
 
     async def check(self, src: End, dst: End, flows: Sequence[Flow]) -> PathReport:
-        """Probe each flow from the LAN. If `src` has an address, evaluate network policy for that address."""
+        """Probe each flow from the LAN. If `src` has an address, trace the hosts' settings for that address."""
         report = self._report()
         backends = [dst] if dst.server is None else [named_end(report, item) for item in dst.server.backends]
         owner = next((vip["Holder"] for vip in report["Outside"] if vip["Address"] == str(dst.address)), "")
@@ -80,41 +81,43 @@ class LanPaths:
 
     async def _explain(self, sender: End, client: End, dst: End, ingress: End, backends: Sequence[End],
                        flows: Sequence[Flow], path: PathReport) -> PathReport:
-        """Trace failed flows. Change a flow's verdict if policy denies `client`, or denies only the prober `sender`."""
+        """Trace failed flows. Change a flow's verdict if the hosts treat `client` and the prober `sender` unequally."""
         is_named = not client.address.is_unspecified
         results = {item["Flow"]: item for item in path["Packets"]}
 
         async def trace(flow: Flow, source: End = client if is_named else sender) -> TraceReport:
-            if source is sender and flow.title in results and is_answered(results[flow.title]):
-                return path["Trace"]
-            found = await self._trace(source, dst, ingress, backends, flow)
+            found = [] if flow.is_healthy and not is_named else await self._trace(source, dst, ingress, backends, flow)
             return {**path["Trace"], DIRECTIONS: [path["Trace"][DIRECTIONS][0], *found]}
 
-        # Only policy matters here, so `is_healthy` skips the slow steps of the trace.
-        for flow in (replace(item, is_healthy=True) for item in flows if is_named and item.title in results):
-            traced = await trace(flow)
+        for flow in (item for item in flows if is_named and item.title in results):
+            result = results[flow.title]
+            traced = await trace(replace(flow, is_healthy=True))  # policy first: a slow firewall must not hide a denial
             path["Names"] += unevaluated(traced, flow, client.title)
             if is_denied(traced):
-                results[flow.title]["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: policy denies {client.title}")
-            elif not is_answered(results[flow.title]) and is_denied(await trace(flow, sender)):
-                results[flow.title]["Verdict"] = step(PACKETS, WARNING, f"{flow.title}: policy allows {client.title}, "
-                                                      f"but not the probes from {sender.title}", "test from the client")
+                result["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: policy denies {client.title}")
+            elif (blocked := blocks(await trace(flow))) or not is_answered(result):
+                result["Verdict"] = client_verdict(result, (client.title, sender.title), blocked,
+                                                   blocks(await trace(flow, sender)))
         return await self._paths.explain(sender, dst, flows, lambda flow: trace(
             replace(flow, is_healthy=flow.is_healthy and not is_named)), path)  # a firewall may drop only the client
 
     async def _trace(self, source: End, dst: End, ingress: End, backends: Sequence[End],
                      flow: Flow) -> list[DirectionReport]:
-        """Trace the firewall of the VIP's owner, and the settings of the backends."""
-        report, server = self._report(), dst.server
+        """Trace the firewall and the return route of the VIP's owner, and the settings of the backends."""
+        report, server, frontend = self._report(), dst.server, (dst.address, flow.port)
         flow = replace(flow, is_back=True, port=(server and server.target(flow.protocol, flow.port)) or flow.port)
 
         async def follow(end: End) -> DirectionReport:
             # Policy sees the client on the host at which the connection enters, even if that host masquerades it.
             is_masqueraded = server and end.address in server.masqueraded and ingress.host not in ("", end.host)
             seen = bridge_of(report, ingress.host, end) if is_masqueraded else None
-            found = await self._tracer.direction(report, end, seen or source, flow)
-            relevant = {"firewall"} if end is ingress and end.is_host else BACKEND_STEPS
-            return {**found, "Steps": [item for item in found["Steps"] if item["Step"] in relevant]}
+            is_owner = end is ingress and end.is_host
+            found = await self._tracer.direction(report, end, seen or source, flow if not is_owner else replace(
+                flow, container=backends[0].address if server and backends else None, frontend=frontend))
+            steps = [item for item in found["Steps"] if item["Step"] in (HOST_STEPS if is_owner else BACKEND_STEPS)]
+            is_entry = server and end.host == ingress.host  # other hosts may only bridge the connection
+            return {**found, "Steps": [item if is_entry or FORWARDED not in item["Text"] else {**item, "State": WARNING}
+                                       for item in steps]}
 
         ends = [ingress, *backends[:MAX_TRACED]] if server else [dst]
         return await gather(follow, [end for end in ends if end.endpoint])
@@ -139,6 +142,31 @@ class LanPaths:
                     at_address(report, decoded.source, decoded.args[0]), decoded.flow):
                 return {**messages.encode_packets(found[:1]), "f": found[1].packed}
         return {}
+
+
+def blocks(trace: TraceReport) -> dict[tuple[str, str], StepReport]:
+    """Return the policy denials, firewall rules and routes that may block a packet, by host and step name."""
+    return {(direction["NickName"], item["Step"]): item for direction in reversed(trace[DIRECTIONS])
+            for item in direction["Steps"]
+            if (item["Step"] in HOST_STEPS and item["State"] != "ok") or is_denial(item["Step"], item["Text"])}
+
+
+def client_verdict(probes: PacketsReport, names: tuple[str, str], for_client: Mapping[tuple[str, str], StepReport],
+                   for_sender: Mapping[tuple[str, str], StepReport]) -> StepReport:
+    """Return the verdict for a client whose probes another host sent. `names` are the client and that sender.
+
+    The probes apply to the client, unless something (see `blocks`) blocks only the client or only the sender.
+    """
+    (client, sender), flow = names, probes["Flow"]
+    if probes["Verdict"]["State"] == BROKEN:
+        return probes["Verdict"] if not for_sender.keys() > for_client.keys() else step(
+            PACKETS, WARNING, f"{flow}: the rules and routes of {min(for_sender)[0]} allow {client}, but not the "
+            f"probes from {sender}", "test from the client")
+    for (host, name), item in sorted(for_client.items(), key=lambda pair: pair[1]["State"] != BROKEN):
+        if (host, name) not in for_sender:
+            return step(PACKETS, item["State"], f"{flow}: the probes came from {sender}; the rules or routes of {host} "
+                        f"{'block' if item['State'] == BROKEN else 'may block'} {client}", item["Text"])
+    return probes["Verdict"]
 
 
 def unevaluated(trace: TraceReport, flow: Flow, client: str) -> list[StepReport]:

@@ -13,6 +13,7 @@ from weave.api.virtual_servers import VirtualServer
 from weave.errors import WeaveError
 from weave.features.diagnosis.conclusion import is_denial
 from weave.features.diagnosis.findings.host import EXTERNAL
+from weave.features.diagnosis.firewall.required_flows import BY_SOURCE
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.trace.endpoints import LAN, End, at_address, bridge_of, named_end
 from weave.features.diagnosis.trace.path import ANY_FLOW, PING, Flow
@@ -56,10 +57,12 @@ async def probe_findings(report: Report, servers: Sequence[VirtualServer], check
 def first_fault(found: CheckReport, what: str) -> list[FindingReport]:
     """Return a path's first fault, skipping policy denials. Skip VIPs without an owner too: routers report them."""
     is_complete = all(item["Subject"] != "router" for item in found["Findings"])  # a silent router may hide a denial
-    return [finding(BROKEN if is_complete else WARNING, item["Subject"], item["Host"],
-                    f"{what} does not work: {item['Cause']}", item["Remedy"], item["Command"], seen=item["Seen"])
-            for item in found["Findings"] if item["State"] == BROKEN and item["Subject"] != "vip"
-            and not is_denial(item["Subject"], item["Cause"])][:1]
+    for item in found["Findings"]:
+        if item["State"] == BROKEN and item["Subject"] != "vip" and not is_denial(item["Subject"], item["Cause"]):
+            state, result = (WARNING, "was not tested") if BY_SOURCE in item["Cause"] else (BROKEN, "does not work")
+            return [finding(state if is_complete else WARNING, item["Subject"], item["Host"],
+                            f"{what} {result}: {item['Cause']}", item["Remedy"], item["Command"], seen=item["Seen"])]
+    return []
 
 
 async def _answers(bridge: End | None, gateway: End, check: Check) -> bool:

@@ -6,7 +6,7 @@ from weave.addresses import IPAddress, host_of, ip_address, ip_interface
 from weave.api.check import FindingReport, problem
 from weave.api.report import PLAIN, VXLAN_FAILED, Report
 from weave.api.trace import BROKEN, WARNING
-from weave.features.diagnosis.facts import BridgePort, HostFacts, ProcessFacts, RouteLookup
+from weave.features.diagnosis.facts import BridgePort, HostFacts, HostNetwork, ProcessFacts, RouteLookup
 from weave.features.diagnosis.findings.underlay import MTU
 from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket
 from weave.features.diagnosis.firewall.required_flows import RequiredFlow, drops, forwarded, received, tunnel_flows
@@ -45,10 +45,16 @@ def host_findings(report: Report, facts: HostFacts, *, vxlan_port: int, is_gatew
         yield {**item, "Host": host}
 
 
+def forwarding_findings(network: HostNetwork, version: int) -> list[FindingReport]:
+    """Return a finding if IP forwarding is disabled: on the whole host, on the bridge, or on the uplink."""
+    return [problem(BROKEN, "settings", f"net.{name} is 0, so this host does not forward between containers and "
+                    "external networks", "", f"sysctl -w net.{name}=1", safe=True)
+            for name, value in network.settings.items()
+            if value == "0" and name.startswith(f"ipv{version}.") and "forward" in name][:1]
+
+
 def _settings(facts: HostFacts, *, is_gateway: bool) -> Iterator[FindingReport]:
-    if is_gateway and facts.network.settings.get("ipv4.ip_forward") == "0":
-        yield problem(BROKEN, "settings", "net.ipv4.ip_forward is 0, so containers cannot reach external networks",
-                      "", "sysctl -w net.ipv4.ip_forward=1", safe=True)
+    yield from forwarding_findings(facts.network, 4) if is_gateway else ()
     count, limit = (int(facts.network.settings.get(f"netfilter.nf_conntrack_{name}", 0)) for name in ("count", "max"))
     if limit and count >= MAX_USAGE * limit:
         yield problem(BROKEN, "settings", f"the conntrack table has {count} of at most {limit} entries, and the kernel "
@@ -166,6 +172,11 @@ def underlay_addresses(report: Report) -> dict[IPAddress, str]:
         if remote is not None and len(found) < MAX_PEERS:
             found[remote] = found.get(remote) or row["NickName"] or ""
     return found
+
+
+def lan_hosts(report: Report) -> dict[IPAddress, str]:
+    """Return the nickname of each host, including this host, by underlay IP."""
+    return underlay_addresses(report) | dict.fromkeys(own_addresses(report).values(), report["Router"]["NickName"])
 
 
 def route_to_host(remote: IPAddress, route: RouteLookup, name: str, bridge: str) -> Iterator[FindingReport]:

@@ -15,6 +15,8 @@ MAX_DEPTH = 16
 """The maximum depth of nested jumps, as in the kernel."""
 _SAMPLING_MATCHES = frozenset({"hashlimit", "limit", "statistic"})
 """The iptables extensions that match only a fraction of the packets, such as rate limits."""
+NAT_VERBS = ("dnat", "redirect", "snat", "masquerade")
+VERDICTS = ("accept", "drop", "reject", "return", "queue", *NAT_VERBS)
 _NUMBERS = {"tcp": 6, "udp": 17, "icmp": 1, "ipv6-icmp": 58, "icmpv6": 58}
 
 
@@ -52,6 +54,8 @@ class HookPoint:
     hook: str
     iif: str = ""
     oif: str = ""
+    before: int | None = None
+    """The priority of weave's NAT chain. If set, only earlier chains count, and their NAT rules capture the packet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,9 +66,11 @@ class DroppedAt:
     rule: Sequence[Json] | None
     """The rule that drops the packet; None if the chain policy drops the packet."""
     verb: str
-    """`drop`, `reject` or `notrack`."""
+    """`drop`, `reject`, `notrack`, or one of `NAT_VERBS`."""
     is_certain: bool
     stage: HookPoint
+    is_by_source: bool = False
+    """A packet from another source address might be accepted."""
 
 
 @dataclass(slots=True)
@@ -75,6 +81,7 @@ class _Walk:
     table: tuple[str, str]
     """The family and name of the table in which named sets are looked up."""
     may_be_accepted: bool = False
+    is_by_source: bool = False
     partial_drop: DroppedAt | None = None
     """The first rule that drops a fraction of the packets, by rate limit or at random."""
 
@@ -84,11 +91,11 @@ def find_drops(rules: ListedRuleset, packet: TracedPacket,
     """Return the first rule that drops a fraction of the packets, and the first rule or policy that drops them all."""
     partial, total = None, None
     for stage in path:
-        for chain in rules.base_chains(stage.families, stage.hook, stage.iif):
+        for chain in rules.base_chains(stage.families, stage.hook, stage.iif, stage.before):
             walk = _Walk(rules, packet, stage, (chain.family, chain.table))
             verdict = _run(walk, chain, 0)
             if verdict == "" and chain.policy == "drop":
-                verdict = DroppedAt(chain, None, "drop", is_certain=not walk.may_be_accepted, stage=stage)
+                verdict = DroppedAt(chain, None, "drop", not walk.may_be_accepted, stage, walk.is_by_source)
             partial = partial or walk.partial_drop
             if total is None and isinstance(verdict, DroppedAt):
                 total = verdict
@@ -99,6 +106,7 @@ def _run(walk: _Walk, chain: ListedChain, depth: int) -> DroppedAt | str:
     """Evaluate a chain. Return the drop, `accept`, or an empty string if the chain ends without a verdict."""
     for rule in chain.rules:
         matches = _matches(walk, rule)
+        walk.is_by_source |= _depends_on_source(walk, rule)
         if matches is False:
             continue
         for verb, target in _verdicts(walk, rule):
@@ -106,8 +114,8 @@ def _run(walk: _Walk, chain: ListedChain, depth: int) -> DroppedAt | str:
                 if verb in ("drop", "reject") and _is_sampled(walk, rule):
                     walk.partial_drop = walk.partial_drop or DroppedAt(chain, rule, verb, False, walk.stage)
                 walk.may_be_accepted |= verb in ("accept", "jump", "goto")
-            elif verb in ("drop", "reject", "notrack"):
-                return DroppedAt(chain, rule, verb, not walk.may_be_accepted, walk.stage)
+            elif verb in ("drop", "reject", "notrack", *NAT_VERBS):
+                return DroppedAt(chain, rule, verb, not walk.may_be_accepted, walk.stage, walk.is_by_source)
             elif verb in ("accept", "queue"):
                 return "accept"
             elif verb == "return":
@@ -131,12 +139,8 @@ def _verdicts(walk: _Walk, rule: Sequence[Json]) -> Iterator[tuple[str, str]]:
             if part["xt"].get("name") == "REJECT":
                 yield "reject", ""
         else:
-            for verb in ("accept", "drop", "reject", "return", "queue"):
-                if verb in part:
-                    yield verb, ""
-            for verb in ("jump", "goto"):
-                if verb in part:
-                    yield verb, part[verb]["target"]
+            yield from ((verb, "") for verb in VERDICTS if verb in part)
+            yield from ((verb, part[verb]["target"]) for verb in ("jump", "goto") if verb in part)
 
 
 def _mapped(walk: _Walk, vmap: Json) -> Iterator[tuple[str, str]]:
@@ -154,6 +158,13 @@ def _matches(walk: _Walk, rule: Sequence[Json]) -> bool | None:
     """Return whether the packet matches a rule; None if a match cannot be evaluated."""
     results = [_condition(walk, part) for part in rule]
     return False if False in results else None if None in results else True
+
+
+def _depends_on_source(walk: _Walk, rule: Sequence[Json]) -> bool:
+    """Return whether a rule drops the packet, or fails to accept it, only because of the source address."""
+    others = [part for part in rule if "saddr" not in str(part.get("match", {}).get("left"))]
+    is_drop = any(verb in ("drop", "reject") for verb, _ in _verdicts(walk, rule))
+    return len(others) < len(rule) and _matches(walk, others) is True and _matches(walk, rule) is is_drop
 
 
 def _is_sampled(walk: _Walk, rule: Sequence[Json]) -> bool:

@@ -3,19 +3,20 @@
 import re
 from collections.abc import Sequence
 
-from weave.features.diagnosis.firewall.evaluator import DroppedAt, TracedPacket
+from weave.features.diagnosis.firewall.evaluator import NAT_VERBS, VERDICTS, DroppedAt, TracedPacket
 from weave.features.diagnosis.firewall.ruleset import LEGACY, Json
 
 MAX_RULE = 120
 """The maximum length of a rule that is quoted in a finding."""
 _REPEATED = re.compile(r"l4proto (\w+) (?=\1 )")
 """Matches an `l4proto` expression that the following port match makes redundant."""
-_VERDICTS = ("accept", "drop", "reject", "return", "notrack")
+_EFFECTS = {"notrack": "disables connection tracking, and thus masquerading, for",
+            **dict.fromkeys(NAT_VERBS, "precedes weave's NAT rules and translates")}
 
 
 def cause(drop: DroppedAt, what: str) -> str:
     """Describe the rule or chain policy that drops the traffic `what`."""
-    verb = "disables connection tracking, and thus masquerading, for" if drop.verb == "notrack" else f"{drop.verb}s"
+    verb = _EFFECTS.get(drop.verb, f"{drop.verb}s")
     if drop.rule is None:
         return f"the policy of {drop.chain.title} is drop and no rule accepts {what}"
     return f"a rule in {drop.chain.title} {verb} {what}: `{rule_text(drop.rule)}`"
@@ -49,7 +50,7 @@ def _part(part: Json) -> str:
         found = part["match"]
         operator = "" if found["op"] in ("==", "in") else f"{found['op']} "
         return f"{_left(found['left'])} {operator}{_right(found['right'])}"
-    for verb in _VERDICTS:
+    for verb in (*VERDICTS, "notrack"):
         if verb in part:
             return verb
     if "xt" in part:

@@ -13,6 +13,7 @@ from weave.features.diagnosis.firewall.ruleset import ListedRuleset
 
 UNCERTAIN = "perhaps: "
 """The prefix of a cause whose rule cannot be fully evaluated. Routers of all versions match on this text."""
+BY_SOURCE = ", because of the client's source address"
 LIMIT = "limit"
 """The finding category for rules that drop only some packets, such as rate limits."""
 IP = {4: ("ip", "inet"), 6: ("ip6", "inet")}
@@ -37,6 +38,8 @@ class RequiredFlow:
     """The other host, if the packet belongs to a link."""
     container: str = ""
     """The container whose firewall the packet passes; empty for the host's firewall."""
+    is_from_client: bool = False
+    """The source is an external client, which the firewall may exclude on purpose."""
 
 
 def drops(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> Iterator[FindingReport]:
@@ -56,8 +59,12 @@ def _finding(drop: DroppedAt, flow: RequiredFlow, *, is_partial: bool) -> Findin
     fix = "allow this traffic", explanation.remedy(drop, flow.packet, flow.iif, flow.oif, flow.last_port)
     if is_partial:
         return problem(WARNING, LIMIT, cause, *fix, other=flow.other)
-    if drop.verb == "notrack":
-        fix = "remove the rule, or exclude container traffic from it", ""
+    if drop.verb not in ("drop", "reject"):
+        fix = "remove the rule, or exclude this traffic from it", ""
+    elif drop.is_by_source and flow.is_from_client:
+        cause += BY_SOURCE
+        fix = (f"if {flow.packet.source} should have access, change the rules. To list them, run",
+               f"{drop.chain.command}-save" if drop.chain.command else "nft list ruleset")
     return problem(BROKEN if drop.is_certain and flow.is_critical else WARNING, "firewall",
                    f"{'' if drop.is_certain else UNCERTAIN}{cause}{flow.note}", *fix, other=flow.other)
 

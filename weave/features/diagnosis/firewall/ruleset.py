@@ -45,6 +45,7 @@ class ListedChain:
     """The interface to which a netdev chain is attached."""
     command: str = ""
     """The iptables command that manages the chain; empty if nft manages it."""
+    is_nat: bool = False
 
     @property
     def title(self) -> str:
@@ -59,10 +60,11 @@ class ListedRuleset:
     chains: Mapping[Place, ListedChain] = field(default_factory=dict)
     sets: Mapping[Place, Sequence[Json]] = field(default_factory=dict)
 
-    def base_chains(self, families: Iterable[str], hook: str, iif: str) -> list[ListedChain]:
-        """Return the chains at a hook for the input interface `iif`, in the order in which the kernel calls them."""
+    def base_chains(self, families: Iterable[str], hook: str, iif: str, before: int | None) -> list[ListedChain]:
+        """Return the chains at a hook in the kernel's order: all but NAT chains, or all below the priority `before`."""
         found = [chain for chain in self.chains.values()
-                 if chain.hook == hook and chain.family in families and chain.device in ("", iif)]
+                 if chain.hook == hook and chain.family in families and chain.device in ("", iif)
+                 and (not chain.is_nat if before is None else chain.priority < before)]
         return sorted(found, key=lambda chain: chain.priority)
 
     def merged(self, others: "ListedRuleset") -> "ListedRuleset":
@@ -105,8 +107,8 @@ def _place(item: Json) -> Place:
 
 def _chain(chain: Json, rules: Iterable[Sequence[Json]]) -> ListedChain:
     command = IPTABLES_COMMANDS.get(chain["family"], "") if chain["table"] in IPTABLES_TABLES else ""
-    return ListedChain(*_place(chain), tuple(rules), chain.get("hook", "") if chain.get("type") == "filter" else "",
-                       chain.get("prio", 0), chain.get("policy", "accept"), str(chain.get("dev", "")), command)
+    return ListedChain(*_place(chain), tuple(rules), chain.get("hook", ""), chain.get("prio", 0),
+                       chain.get("policy", "accept"), str(chain.get("dev", "")), command, chain.get("type") == "nat")
 
 
 # -- iptables ----------------------------------------------------------------------------------------------------------

@@ -84,12 +84,13 @@ def host_network(bridge: str, source: IPAddress | None = None, underlay: IPAddre
     with Netlink() as netlink:
         links = inspection.links(netlink)
         index = next((link.index for link in links if link.name == bridge), 0)
-        names = (*HOST_SETTINGS, f"ipv4.conf.{bridge}.forwarding")
+        egress = None if external is None else route_to(netlink, external, source, index if source else 0)
+        devices = (bridge, *([egress.device] if egress and egress.device not in ("", "lo") else []))
+        names = (*HOST_SETTINGS, *(f"ipv4.conf.{name.replace('.', '/')}.forwarding" for name in devices))
         return HostNetwork(
             ruleset() if reads_rules else ListedRuleset(), settings(names),
             {link.name: _port(link) for link in links if index and link.master == index},
-            None if underlay is None else _route_with_on_link(netlink, underlay, links),
-            None if external is None else route_to(netlink, external, source, index if source else 0))
+            None if underlay is None else _route_with_on_link(netlink, underlay, links), egress)
 
 
 def _route_with_on_link(netlink: Netlink, host: IPAddress, links: Iterable[NetworkDevice]) -> RouteLookup:
@@ -233,6 +234,6 @@ def read_v6_only(listed: str) -> Collection[tuple[str, int]]:
 
 
 def settings(names: Iterable[str]) -> Mapping[str, str]:
-    """Return the values of sysctls such as `ipv4.ip_forward`. Omit the sysctls that this kernel lacks."""
-    found = {name: read_text(_SETTINGS / name.replace(".", "/")) for name in names}
+    """Return the values of sysctls such as `ipv4.ip_forward`. Omit missing ones. `eth0/7` means `eth0.7`."""
+    found = {name: read_text(_SETTINGS / name.translate(str.maketrans("./", "/."))) for name in names}
     return {name: value for name, value in found.items() if value}

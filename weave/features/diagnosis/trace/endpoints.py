@@ -30,6 +30,7 @@ from weave.api.trace import TraceEndReport
 from weave.api.virtual_servers import VirtualServer
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.errors import LocalError
+from weave.features.diagnosis.findings.host import lan_hosts
 from weave.labels import namespaced
 
 THIS_HOST = "host"
@@ -199,8 +200,10 @@ def underlay_of(report: Report, end: End) -> IPAddress | None:
     return None if link is None else host_of(link["Address"])
 
 
-def egress_rule(report: Report, end: End) -> EgressReport | None:
-    """Return the egress rule that selects the address of an endpoint."""
+def egress_rule(report: Report, end: End, other: End | None = None) -> EgressReport | None:
+    """Return the egress rule that selects an endpoint. No rule applies if the destination `other` is a host's IP."""
+    if other is not None and other.address in lan_hosts(report):
+        return None
     return next((rule for rule in report.get("Egress", ())
                  if any(client["Address"] == str(end.address) for client in rule["Clients"])), None)
 

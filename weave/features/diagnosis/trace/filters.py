@@ -11,8 +11,9 @@ from dataclasses import replace
 from weave.api.trace import WARNING, StepReport, step
 from weave.features.diagnosis.facts import HostNetwork
 from weave.features.diagnosis.findings.host import BRIDGE_NF_CALL, port_findings
-from weave.features.diagnosis.firewall.evaluator import HookPoint
+from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket
 from weave.features.diagnosis.firewall.required_flows import (
+    IP,
     RequiredFlow,
     drops,
     forwarded,
@@ -22,6 +23,9 @@ from weave.features.diagnosis.firewall.required_flows import (
 )
 from weave.features.diagnosis.trace.endpoints import underlay_of
 from weave.features.diagnosis.trace.path import TracePath, as_step
+from weave.nft.hooks import EGRESS, VIP_DNAT, priority_of
+
+FORWARDED = "that this host forwards"
 
 
 def filter_steps(path: TracePath) -> Iterator[StepReport]:
@@ -54,7 +58,7 @@ def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
     near = path.bridge if path.kernel.inside is None else path.kernel.inside.host_interface
     far = path.kernel.exit_port
     if path.other.endpoint is None:
-        yield from _forwarded(path, host)
+        yield from _external(path, host.egress_route.device) if host.egress_route and host.egress_route.device else ()
         return
     version = path.end.address.version
     for packet, iif, oif in ((path.packet, near, far), (path.packet.reply, far, near)):
@@ -76,15 +80,25 @@ def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
                                oif=path.bridge)
 
 
-def _forwarded(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
-    """Yield the simulated request and reply packets that this host routes to and from an external address."""
-    if (path.end.is_host and not path.flow.is_back) or host.egress_route is None or not host.egress_route.device:
-        return
-    version, uplink = path.end.address.version, host.egress_route.device
-    outbound = replace(path.packet, is_masqueraded=True)
-    for packet, iif, oif in ((outbound, path.bridge, uplink), (path.packet.reply, uplink, path.bridge)):
-        yield RequiredFlow(packet, forwarded(version, iif, oif), f"{packet.title} that this host forwards",
-                           iif=iif, oif=oif)
+def _external(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
+    """Yield the simulated packets between an external address and this host, or a container behind this host."""
+    flow, version, bridge = path.flow, path.end.address.version, path.bridge
+    outbound = replace(path.packet, source=flow.container or path.end.address, is_masqueraded=True)
+    if flow.frontend is not None:
+        request = TracedPacket(flow.protocol, flow.frontend[1], path.other.address, flow.frontend[0])
+        hooks = (HookPoint(IP[version], "prerouting", uplink, before=priority_of(VIP_DNAT, "dnat_prerouting")),)
+        yield RequiredFlow(request, hooks if flow.container else received(version, uplink),
+                           f"{request.title} to {request.destination}", iif=uplink, is_from_client=True)
+    elif flow.container is not None:
+        hooks = (HookPoint(IP[version], "postrouting", oif=uplink, before=priority_of(EGRESS, "snat_egress")),)
+        yield RequiredFlow(outbound, hooks, f"{outbound.title} from {flow.container}", oif=uplink)
+    if uplink == "lo" and not path.end.is_host:
+        yield RequiredFlow(path.packet, received(version, bridge), f"{outbound.title} from {path.end.title}",
+                           iif=bridge)
+    elif flow.container or not path.end.is_host or (flow.is_back and not flow.frontend):
+        for packet, iif, oif in ((outbound, bridge, uplink), (outbound.reply, uplink, bridge)):
+            yield RequiredFlow(packet, forwarded(version, iif, oif), f"{packet.title} {FORWARDED}", iif=iif, oif=oif,
+                               is_from_client=flow.is_back and not packet.is_reply)
 
 
 def _ports(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:

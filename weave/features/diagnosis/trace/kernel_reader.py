@@ -150,7 +150,7 @@ class KernelReader:
 
     async def _host(self, end: End, other: End, flow: Flow) -> HostNetwork | None:
         report = self._report()
-        job = partial(kernel.host_network, report["Bridge"]["Name"], None if end.is_host else end.address,
+        job = partial(kernel.host_network, report["Bridge"]["Name"], flow.container if end.is_host else end.address,
                       underlay_of(report, other), other.address if other.endpoint is None else None,
                       reads_rules=not flow.is_healthy)
         try:

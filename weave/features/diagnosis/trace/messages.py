@@ -2,7 +2,8 @@
 
     request   "f": source IP; "t": destination IP; "p": protocol; "n": port; "c": whether the user chose the port;
               "b": whether this is the return path; "r": whether to repair first; "w": the user's names for both ends;
-              "d": whether to resolve the destination's name; "h": whether all probes have passed
+              "d": whether to resolve the destination's name; "h": whether all probes have passed;
+              "k": `Flow.container` or nil; "e": `Flow.frontend` as [IP, port] or nil
     response  "s": list of [step, state, text]; "d": for each step an empty list, or [cause, remedy, command, seen]
 
 Unknown keys are ignored. A request requires only the addresses. Strings that are shown to users must be printable and
@@ -46,21 +47,25 @@ class TraceRequest:
 
 def encode_request(request: TraceRequest) -> Mapping[str, Plain]:
     """Encode a trace request."""
-    flow = request.flow
+    flow, frontend = request.flow, request.flow.frontend
     return {"f": request.source.packed, "t": request.destination.packed, "p": flow.protocol, "n": flow.port,
             "c": flow.is_chosen, "b": flow.is_back, "r": flow.repairs, "d": flow.resolves,
+            "k": flow.container and flow.container.packed, "e": frontend and [frontend[0].packed, frontend[1]],
             "h": flow.is_healthy, "w": [arg[:MAX_TEXT] for arg in request.args]}
 
 
 def decode_request(body: Mapping[str, object]) -> TraceRequest:
     """Decode a peer's trace request; raise `WireError` if it is invalid."""
+    address, port = expect_list(body.get("e") or [None, 0], "a frontend", size=2)
     flow = Flow(expect_str(body.get("p", "tcp"), "a protocol", most=MAX_NAME),
                 expect_int(body.get("n", 0), "a port", high=MAX_PORT),
                 expect_bool(body.get("c", False), "whether a port was chosen"),
                 expect_bool(body.get("b", False), "whether it is a reply"),
                 expect_bool(body.get("r", False), "whether to repair"),
                 expect_bool(body.get("d", True), "whether to resolve the name"),
-                expect_bool(body.get("h", False), "whether the probes passed"))
+                expect_bool(body.get("h", False), "whether the probes passed"),
+                None if body.get("k") is None else decode_address(body["k"]),
+                None if address is None else (decode_address(address), expect_int(port, "a port", high=MAX_PORT)))
     one, other = expect_list(body.get("w", ["", ""]), "two names", size=2)
     args = expect_str(one, "a name", most=MAX_TEXT), expect_str(other, "a name", most=MAX_TEXT)
     return TraceRequest(decode_address(body.get("f")), decode_address(body.get("t")), flow, args)

@@ -11,8 +11,9 @@ from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.features.diagnosis.facts import ContainerFacts, HostNetwork, LossCauses, NamespaceState, ProcessFacts
+from weave.features.diagnosis.findings.host import lan_hosts
 from weave.features.diagnosis.firewall.evaluator import TracedPacket
-from weave.features.diagnosis.trace.endpoints import End, link_to, service_of
+from weave.features.diagnosis.trace.endpoints import End, bridge_of, egress_rule, is_external, link_to, service_of
 from weave.net import InsideState, NextHop
 
 VXLAN_PORT = 6784
@@ -35,6 +36,10 @@ class Flow:
     """The source also resolves the name of the destination."""
     is_healthy: bool = False
     """All probes have passed, so the trace skips what is slow to read: firewalls, tc filters, qdiscs and IPsec."""
+    container: IPAddress | None = None
+    """The container whose packets the traced host forwards, as the owner of a VIP or an egress IP."""
+    frontend: tuple[IPAddress, int] | None = None
+    """The address and port at which the request reaches the traced host from the LAN: a VIP, or the host's own IP."""
 
     @property
     def title(self) -> str:
@@ -75,6 +80,19 @@ def backend_flow(report: Report, arg: str, flow: Flow) -> Flow:
         return flow
     port = find_port(service, flow.protocol, flow.port if flow.is_chosen else 0)
     return replace(flow, protocol=port.protocol, port=port.target, is_chosen=True)
+
+
+def lan_sides(report: Report, src: End, dst: End, flow: Flow) -> list[tuple[End, End, Flow]]:
+    """Return what to trace on the owner of `src`'s egress IP, or on the other host whose LAN address is `dst`."""
+    rule, hosts = egress_rule(report, src, dst), lan_hosts(report)
+    end = bridge_of(report, rule["Holder"] if rule else hosts.get(dst.address, ""), src)
+    if end is None or not is_external(report, dst):
+        return []
+    if rule:
+        return [(end, dst, replace(flow, container=src.address))]
+    sources = [item for item, name in hosts.items() if name == src.host != end.host]  # the host masquerades `src`
+    return [(end, End(src.host, item, None), replace(flow, is_back=True, frontend=(dst.address, flow.port)))
+            for item in sources if item.version == dst.address.version][:1]
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from weave.api.egress import EgressReport
 from weave.api.report import Report
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.features.diagnosis.facts import HostNetwork, RouteLookup
-from weave.features.diagnosis.findings.host import route_to_host
+from weave.features.diagnosis.findings.host import forwarding_findings, route_to_host
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.findings.packets import UNREACHABLE
 from weave.features.diagnosis.trace.endpoints import egress_rule, is_external, underlay_of
@@ -25,7 +25,7 @@ def route_steps(path: TracePath) -> Iterator[StepReport]:
         yield from (as_step({**item, "Subject": "underlay"})
                     for item in route_to_host(remote, host.underlay, path.other.host, path.bridge))
     if host is not None and lookup is not None and path.other.endpoint is None and (
-            lookup.gateway in path.bridge_addresses):
+            path.flow.container or lookup.gateway in path.bridge_addresses):
         yield from _egress_steps(path, host)
 
 
@@ -66,25 +66,23 @@ def _route(path: TracePath, lookup: RouteLookup) -> StepReport:
 
 
 def _egress_steps(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
-    """Yield the steps that check IP forwarding from this host to an external address."""
-    if (egress := egress_rule(path.report, path.end)) is not None:
+    """Yield the steps that check IP forwarding between this host and an external address."""
+    address, route = path.other.address, host.egress_route
+    if route is not None and route.device == "lo":
+        yield step("forward", "ok", f"{address} is an address of this host")
+    elif (egress := egress_rule(path.report, path.end, path.other)) is not None:
         yield _egress_ip_step(egress, path.report)
-        return
-    version = path.other.address.version
-    setting = "ipv4.ip_forward" if version == 4 else "ipv6.conf.all.forwarding"
-    per_bridge = f"ipv4.conf.{path.bridge}.forwarding"
-    if not host.is_on(setting) or (version == 4 and host.settings.get(per_bridge) == "0"):
-        name = f"net.{setting if not host.is_on(setting) else per_bridge}"
-        yield step("forward", BROKEN, f"{name} is 0, so this host does not forward container traffic", "",
-                   f"sysctl -w {name}=1", safe=True)
-    elif host.egress_route is not None and not host.egress_route.device:
-        is_reverse = "cross-device" in host.egress_route.error.lower()
-        address = path.end.address if is_reverse else path.other.address
-        yield step("forward", BROKEN, f"this host does not forward packets from {path.end.title} to "
-                   f"{path.other.address} ({host.egress_route.error})", f"correct the route to {address}"
-                   + " for the reverse path filter (rp_filter)" * is_reverse, f"ip route get {address}")
-    elif host.egress_route is not None:
-        yield step("forward", "ok", f"this host forwards the packet via {host.egress_route.device}")
+    elif disabled := forwarding_findings(host, address.version):
+        yield as_step({**disabled[0], "Subject": "forward"})
+    elif route is not None and not route.device:
+        is_reverse, source = "cross-device" in route.error.lower(), path.flow.container or path.end.address
+        target = source if is_reverse else address
+        yield step("forward", BROKEN, f"this host does not forward {'replies' if path.flow.is_back else 'packets'} "
+                   f"from {path.flow.container or path.end.title} to {address} ({route.error})",
+                   f"correct the route to {target}" + " for the reverse path filter (rp_filter)" * is_reverse,
+                   f"ip route get {target}")
+    elif route is not None:
+        yield step("forward", "ok", f"this host has a route to {address} via {route.device}")
 
 
 def _egress_ip_step(rule: EgressReport, report: Report) -> StepReport:
@@ -92,7 +90,7 @@ def _egress_ip_step(rule: EgressReport, report: Report) -> StepReport:
         return step("forward", BROKEN, f"the container must use the egress IP {rule['Address']}, but its owner "
                     f"{rule['Holder']} is unreachable", "to see the reason, run", "weave check")
     if rule["Holder"]:
-        return step("forward", "ok", f"the packet is SNATed to the egress IP {rule['Address']} on {rule['Holder']}")
+        return step("forward", "ok", f"an egress rule assigns the egress IP {rule['Address']} on {rule['Holder']}")
     return step("forward", BROKEN,
                 f"the container must use the egress IP {rule['Address']}, but no host owns that address",
                 "to see the reason, run", "weave status")

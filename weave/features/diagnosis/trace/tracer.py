@@ -24,7 +24,7 @@ from weave.features.diagnosis.trace.messages import (
     encode_request,
     encode_steps,
 )
-from weave.features.diagnosis.trace.path import Flow, TracePath, as_step
+from weave.features.diagnosis.trace.path import Flow, TracePath, as_step, lan_sides
 from weave.features.diagnosis.trace.policy import PolicyController
 from weave.features.diagnosis.trace.steps import steps
 from weave.mesh.service import MeshService
@@ -35,6 +35,8 @@ from weave.wire import Plain
 
 REPAIRABLE = frozenset({"host", "container", "neighbour", "forwarding"})
 """The steps that the router can repair."""
+HOST_STEPS = frozenset({"firewall", "forward"})
+"""The steps that apply to a host which forwards or receives a connection on the LAN."""
 TIMEOUT_S = 5.0
 """The timeout for the remote router, which may need a second while it programs the kernel."""
 
@@ -53,8 +55,12 @@ class Tracer:
     async def between(self, report: Report, src: End, other: End, flow: Flow) -> TraceReport:
         """Trace the forward and return paths between two endpoints."""
         sides = [(src, other, flow), *([(other, src, replace(flow, is_back=True))] if other.endpoint else [])]
+        found = await gather(lambda side: self.direction(report, *side),
+                             [*sides, *([] if flow.is_healthy else lan_sides(report, src, other, flow))])
+        for extra in found[len(sides):]:
+            extra["Steps"] = [item for item in extra["Steps"] if item["Step"] in HOST_STEPS and item["State"] != "ok"]
         return {"From": src.report(), "To": other.report(),
-                DIRECTIONS: await gather(lambda side: self.direction(report, *side), sides)}
+                DIRECTIONS: found if found[-1]["Steps"] else found[:len(sides)]}
 
     async def direction(self, report: Report, end: End, other: End, flow: Flow) -> DirectionReport:
         """Trace the packets that one endpoint sends, on the host of that endpoint."""
