@@ -228,6 +228,8 @@ def test_check_probes_a_service_at_the_addresses_that_its_clients_use(place: Pla
             place.sees(f"ok: lan reaches shop ({vip})\ntried: lan ({underlay_address(3)})", "lan", "shop")
             with broken(place, filtered("", "h1", "forward", "tcp dport 9999 drop", "", "")):
                 place.sees(f"BROKEN firewall on h1: the external IP {vip} of shop does not work: a rule in chain c")
+            with broken(place, filtered("", "h1", "forward", f"ip saddr {underlay_address(90)} drop", "", "")):
+                place.sees("BROKEN firewall on h1: a rule in chain c", str(underlay_address(90)), "shop")
             with broken(place, filtered("", "h1", "forward", "tcp dport 9999 meta length > 1000 drop", "", "")):
                 place.sees("tcp/80: connections from h3 to shop open, but large packets are lost", "lan", "shop")
     finally:

@@ -1,12 +1,13 @@
 """Parse egress rules from commands and container labels, and report the rules as JSON or as a table."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import TypedDict
 
 from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
 from weave.api.flows import aligned
 from weave.api.text.ids import short_id
+from weave.api.trace import BROKEN, StepReport, step
 from weave.api.vip import ANY_OWNER, OwnerPolicy, check_vip, invalid_vip
 from weave.errors import LocalError
 from weave.labels import Labels, parse_labels
@@ -113,6 +114,18 @@ def labelled_addresses(labels: Labels) -> tuple[IPAddress, ...] | None:
         return tuple(check_egress_ip(parse_address(word.replace("-", ":"))) for word in labels[LABEL].split("_"))
     except LocalError:
         return ()
+
+
+def egress_step(rule: EgressReport, unreachable: Collection[str]) -> StepReport:
+    """Return the trace step for a container that this rule selects. `unreachable` are nicknames of hosts."""
+    address, owner = rule["Address"], rule["Holder"]
+    if not owner:
+        return step("forward", BROKEN, f"the container must use the egress IP {address}, but no host owns that address",
+                    "to see the reason, run", "weave status")
+    if owner in unreachable:
+        return step("forward", BROKEN, f"the container must use the egress IP {address}, but its owner {owner} is "
+                    "unreachable", "to see the reason, run", "weave check")
+    return step("forward", "ok", f"an egress rule assigns the egress IP {address} on {owner}")
 
 
 def render_egress(rules: Sequence[EgressReport]) -> str:

@@ -12,9 +12,9 @@ from typing import cast
 
 import click
 
-from weave.api.check import CheckReport, FindingReport, complete, is_well
+from weave.api.check import CheckReport, complete, is_well
 from weave.api.text.check import render_check
-from weave.api.trace import WARNING
+from weave.api.trace import WARNING, sentence
 from weave.cli import completion
 from weave.cli.common import client, print_json, printing, terminal
 from weave.cli.diagnosis.liveness import check_without_router, diagnose_router
@@ -54,16 +54,10 @@ def fix(report: CheckReport) -> int:
             continue
         click.echo(f"{item['Cause']}" + (f" (on {item['Host']})" if item["Host"] else ""))
         if not item["Safe"]:
-            click.echo(f"  fix this manually: {_by_hand(item)}")
+            click.echo(f"  fix this manually: {sentence('', item['Remedy'], item['Command']) or 'no fix is known'}")
         elif click.confirm(f"  run `{item['Command']}`?", default=False):
             fixed += _run(item["Command"])
     return fixed
-
-
-def _by_hand(item: FindingReport) -> str:
-    """Return the instruction for a finding that the user has to fix."""
-    command = f"`{item['Command']}`" if item["Command"] else ""
-    return ": ".join(filter(None, (item["Remedy"], command))) or "no fix is known"
 
 
 def _run(command: str) -> bool:

@@ -37,6 +37,7 @@ MAX_TRACED = 4
 """The number of backends that are traced."""
 BACKEND_STEPS = frozenset({"container", "admission", "policy", "firewall", "service", "router"})
 """The trace steps that apply to a backend, whichever host forwards the connection."""
+Blocks = Mapping[tuple[str, str], StepReport]  # by host and step name
 
 
 class LanPaths:
@@ -96,7 +97,7 @@ class LanPaths:
             if is_denied(traced):
                 result["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: policy denies {client.title}")
             elif (blocked := blocks(await trace(flow))) or not is_answered(result):
-                result["Verdict"] = client_verdict(result, (client.title, sender.title), blocked,
+                result["Verdict"] = client_verdict(result, client.title, sender.title, blocked,
                                                    blocks(await trace(flow, sender)))
         return await self._paths.explain(sender, dst, flows, lambda flow: trace(
             replace(flow, is_healthy=flow.is_healthy and not is_named)), path)  # a firewall may drop only the client
@@ -144,28 +145,21 @@ class LanPaths:
         return {}
 
 
-def blocks(trace: TraceReport) -> dict[tuple[str, str], StepReport]:
-    """Return the policy denials, firewall rules and routes that may block a packet, by host and step name."""
+def blocks(trace: TraceReport) -> Blocks:
+    """Return the policy denials, firewall rules and routes that may block a packet."""
     return {(direction["NickName"], item["Step"]): item for direction in reversed(trace[DIRECTIONS])
             for item in direction["Steps"]
             if (item["Step"] in HOST_STEPS and item["State"] != "ok") or is_denial(item["Step"], item["Text"])}
 
 
-def client_verdict(probes: PacketsReport, names: tuple[str, str], for_client: Mapping[tuple[str, str], StepReport],
-                   for_sender: Mapping[tuple[str, str], StepReport]) -> StepReport:
-    """Return the verdict for a client whose probes another host sent. `names` are the client and that sender.
-
-    The probes apply to the client, unless something (see `blocks`) blocks only the client or only the sender.
-    """
-    (client, sender), flow = names, probes["Flow"]
-    if probes["Verdict"]["State"] == BROKEN:
-        return probes["Verdict"] if not for_sender.keys() > for_client.keys() else step(
-            PACKETS, WARNING, f"{flow}: the rules and routes of {min(for_sender)[0]} allow {client}, but not the "
-            f"probes from {sender}", "test from the client")
-    for (host, name), item in sorted(for_client.items(), key=lambda pair: pair[1]["State"] != BROKEN):
-        if (host, name) not in for_sender:
-            return step(PACKETS, item["State"], f"{flow}: the probes came from {sender}; the rules or routes of {host} "
-                        f"{'block' if item['State'] == BROKEN else 'may block'} {client}", item["Text"])
+def client_verdict(probes: PacketsReport, client: str, sender: str, of_client: Blocks, of_sender: Blocks) -> StepReport:
+    """Return the verdict for a client: that of the sender's probes, unless something blocks only one of the two."""
+    cause = f"{probes['Flow']}: the probes came from {sender}, not from {client}"
+    own = sorted(of_client.keys() - of_sender.keys(), key=lambda key: (of_client[key]["State"] != BROKEN, key))
+    if probes["Verdict"]["State"] != BROKEN and own:
+        return step(PACKETS, of_client[own[0]]["State"], cause, f"on {own[0][0]}, {of_client[own[0]]['Text']}")
+    if probes["Verdict"]["State"] == BROKEN and of_sender.keys() > of_client.keys():
+        return step(PACKETS, WARNING, f"{cause}, and {min(of_sender)[0]} blocks only {sender}", "test from the client")
     return probes["Verdict"]
 
 

@@ -59,8 +59,8 @@ def first_fault(found: CheckReport, what: str) -> list[FindingReport]:
     is_complete = all(item["Subject"] != "router" for item in found["Findings"])  # a silent router may hide a denial
     for item in found["Findings"]:
         if item["State"] == BROKEN and item["Subject"] != "vip" and not is_denial(item["Subject"], item["Cause"]):
-            state, result = (WARNING, "was not tested") if BY_SOURCE in item["Cause"] else (BROKEN, "does not work")
-            return [finding(state if is_complete else WARNING, item["Subject"], item["Host"],
+            result = "was not tested" if (is_filtered := BY_SOURCE in item["Cause"]) else "does not work"
+            return [finding(BROKEN if is_complete and not is_filtered else WARNING, item["Subject"], item["Host"],
                             f"{what} {result}: {item['Cause']}", item["Remedy"], item["Command"], seen=item["Seen"])]
     return []
 

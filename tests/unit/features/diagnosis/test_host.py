@@ -54,6 +54,8 @@ def filtered(facts: HostFacts) -> HostFacts:
 
 BROKEN = [
     (replace(FINE, network=HostNetwork(settings={"ipv4.ip_forward": "0"})), "settings: net.ipv4.ip_forward is 0"),
+    (replace(FINE, network=HostNetwork(settings={"ipv4.ip_forward": "1", "ipv4.conf.eth0.forwarding": "0"})),
+     "settings: net.ipv4.conf.eth0.forwarding is 0"),
     (replace(FINE, network=HostNetwork(settings=conntrack(65000))),
      "settings: the conntrack table has 65000 of at most 65536 entries"),
     (replace(FINE, routes={H2: RouteLookup("tun0", on_link="eth0")}),

@@ -23,7 +23,8 @@ from weave.wire import Plain, WireError, expect_map, pack, unpack
 STEP: StepReport = {"Step": "link", "State": "doubt", "Text": "vxlan to 10.0.0.9"}
 
 
-@pytest.mark.parametrize("flow", [ANY_FLOW, Flow("icmp", 0, is_chosen=True, is_back=True)])
+@pytest.mark.parametrize("flow", [ANY_FLOW, Flow("icmp", 0, is_chosen=True, is_back=True),
+                                  Flow(container=ip_address("10.40.0.2"), frontend=(ip_address("192.0.2.50"), 443))])
 @pytest.mark.parametrize("address", ["10.32.0.1", "fd00::1"])
 def test_a_request_round_trips(address: str, flow: Flow) -> None:
     request = TraceRequest(ip_address(address), ip_address("10.40.0.1"), flow, ("web", "shop/db"))

@@ -304,7 +304,10 @@ def egress_route(answer: RouteLookup, **settings: str) -> KernelState:
 
 EGRESS = [
     (egress_route(RouteLookup("eth0"), ipv4_ip_forward="0"), "broken", "net.ipv4.ip_forward is 0"),
-    (egress_route(RouteLookup("eth0"), ipv4_ip_forward="1"), "ok", "forwards the packet via eth0"),
+    (egress_route(RouteLookup("eth0"), ipv4_ip_forward="1"), "ok", "has a route to 192.0.2.1 via eth0"),
+    (egress_route(RouteLookup("eth0"), ipv4_ip_forward="1", **{"ipv4_conf.eth0.forwarding": "0"}), "broken",
+     "net.ipv4.conf.eth0.forwarding is 0"),
+    (egress_route(RouteLookup("lo"), ipv4_ip_forward="0"), "ok", "192.0.2.1 is an address of this host"),
     (egress_route(RouteLookup(error="Invalid cross-device link"), ipv4_ip_forward="1"), "broken",
      "reverse path filter"),
 ]
@@ -318,7 +321,7 @@ def test_what_leaves_the_network_is_forwarded_by_the_host(kernel: KernelState, s
 
 
 @pytest.mark.parametrize(("owner", "state", "text"), [
-    ("h2", "ok", "SNATed to the egress IP 192.168.1.60 on h2"), ("", "broken", "no host owns that address"),
+    ("h2", "ok", "assigns the egress IP 192.168.1.60 on h2"), ("", "broken", "no host owns that address"),
     ("h9", "broken", "its owner h9 is unreachable")])
 def test_the_egress_ip_of_a_container_is_reported(owner: str, state: str, text: str) -> None:
     reported = network()

@@ -8,6 +8,7 @@ from weave.api.check import FindingReport, finding, plural
 from weave.api.report import MODE_VXLAN, LinkReport, Report
 from weave.api.trace import BROKEN, WARNING
 from weave.features.diagnosis.facts import HostFacts, ProcessFacts
+from weave.features.diagnosis.findings.host import process_problems
 from weave.system.router_command import LAUNCH
 
 CONTROL_PORT = 6783
@@ -46,8 +47,7 @@ def router_finding(host: str, found: ProcessFacts | None, socket: str, use: Proc
                        remedy or "fix that error, then start the router", "" if remedy else start,
                        seen=f"the end of {log}")
     if found.state in ("T", "t"):
-        return finding(BROKEN, "router", host, f"the router process {found.pid} is stopped (state T), for example by "
-                       "SIGSTOP", f"`kill -CONT {found.pid}` resumes it", f"kill -CONT {found.pid}", safe=True)
+        return {**next(process_problems(HostFacts(router=found))), "Host": host}
     seen = (f"in {use.elapsed:.0f} s, the process ran for {use.ran:.1f} s and waited for a CPU for {use.waited:.1f} s"
             if use.elapsed else "")
     if use.is_busy:

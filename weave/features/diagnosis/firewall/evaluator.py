@@ -69,8 +69,6 @@ class DroppedAt:
     """`drop`, `reject`, `notrack`, or one of `NAT_VERBS`."""
     is_certain: bool
     stage: HookPoint
-    is_by_source: bool = False
-    """A packet from another source address might be accepted."""
 
 
 @dataclass(slots=True)
@@ -81,7 +79,6 @@ class _Walk:
     table: tuple[str, str]
     """The family and name of the table in which named sets are looked up."""
     may_be_accepted: bool = False
-    is_by_source: bool = False
     partial_drop: DroppedAt | None = None
     """The first rule that drops a fraction of the packets, by rate limit or at random."""
 
@@ -95,7 +92,7 @@ def find_drops(rules: ListedRuleset, packet: TracedPacket,
             walk = _Walk(rules, packet, stage, (chain.family, chain.table))
             verdict = _run(walk, chain, 0)
             if verdict == "" and chain.policy == "drop":
-                verdict = DroppedAt(chain, None, "drop", not walk.may_be_accepted, stage, walk.is_by_source)
+                verdict = DroppedAt(chain, None, "drop", is_certain=not walk.may_be_accepted, stage=stage)
             partial = partial or walk.partial_drop
             if total is None and isinstance(verdict, DroppedAt):
                 total = verdict
@@ -106,7 +103,6 @@ def _run(walk: _Walk, chain: ListedChain, depth: int) -> DroppedAt | str:
     """Evaluate a chain. Return the drop, `accept`, or an empty string if the chain ends without a verdict."""
     for rule in chain.rules:
         matches = _matches(walk, rule)
-        walk.is_by_source |= _depends_on_source(walk, rule)
         if matches is False:
             continue
         for verb, target in _verdicts(walk, rule):
@@ -115,7 +111,7 @@ def _run(walk: _Walk, chain: ListedChain, depth: int) -> DroppedAt | str:
                     walk.partial_drop = walk.partial_drop or DroppedAt(chain, rule, verb, False, walk.stage)
                 walk.may_be_accepted |= verb in ("accept", "jump", "goto")
             elif verb in ("drop", "reject", "notrack", *NAT_VERBS):
-                return DroppedAt(chain, rule, verb, not walk.may_be_accepted, walk.stage, walk.is_by_source)
+                return DroppedAt(chain, rule, verb, not walk.may_be_accepted, walk.stage)
             elif verb in ("accept", "queue"):
                 return "accept"
             elif verb == "return":
@@ -160,13 +156,6 @@ def _matches(walk: _Walk, rule: Sequence[Json]) -> bool | None:
     return False if False in results else None if None in results else True
 
 
-def _depends_on_source(walk: _Walk, rule: Sequence[Json]) -> bool:
-    """Return whether a rule drops the packet, or fails to accept it, only because of the source address."""
-    others = [part for part in rule if "saddr" not in str(part.get("match", {}).get("left"))]
-    is_drop = any(verb in ("drop", "reject") for verb, _ in _verdicts(walk, rule))
-    return len(others) < len(rule) and _matches(walk, others) is True and _matches(walk, rule) is is_drop
-
-
 def _is_sampled(walk: _Walk, rule: Sequence[Json]) -> bool:
     """Return whether all unevaluated matches of a rule are rate limits, quotas or random matches."""
     unknown = [part for part in rule if _condition(walk, part) is None]
@@ -204,16 +193,11 @@ def _value(walk: _Walk, left: Json) -> str | int | bool | None:
         state = "established" if walk.packet.is_reply else "new"
         return state if left["ct"].get("key") == "state" else None
     if "meta" in left:
-        return _meta(walk, left["meta"].get("key"))
+        stage, version = walk.stage, walk.packet.destination.version
+        return {"iifname": stage.iif, "iif": stage.iif, "oifname": stage.oif, "oif": stage.oif,
+                "l4proto": walk.packet.protocol, "nfproto": f"ipv{version}",
+                "protocol": "ip" if version == 4 else "ip6"}.get(left["meta"].get("key"))
     return _payload(walk.packet, left["payload"]) if "payload" in left else None
-
-
-def _meta(walk: _Walk, key: str) -> str | int | None:
-    packet = walk.packet
-    version = packet.destination.version
-    return {"iifname": walk.stage.iif, "iif": walk.stage.iif, "oifname": walk.stage.oif,
-            "oif": walk.stage.oif, "l4proto": packet.protocol, "nfproto": f"ipv{version}",
-            "protocol": "ip" if version == 4 else "ip6"}.get(key)
 
 
 def _payload(packet: TracedPacket, field: Json) -> str | int | bool | None:
@@ -222,8 +206,8 @@ def _payload(packet: TracedPacket, field: Json) -> str | int | bool | None:
     if protocol == "ether":
         return family if name == "type" else None
     if protocol in ("ip", "ip6"):
-        values = {"saddr": str(packet.source), "daddr": str(packet.destination), "protocol": packet.protocol,
-                  "nexthdr": packet.protocol}
+        values = {"saddr": None if packet.source.is_unspecified else str(packet.source),  # any source
+                  "daddr": str(packet.destination), "protocol": packet.protocol, "nexthdr": packet.protocol}
         return values.get(name) if protocol == family else False
     if protocol not in (packet.protocol, "th") and not (protocol == "icmpv6" and packet.protocol == "icmp"):
         return False

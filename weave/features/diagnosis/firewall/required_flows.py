@@ -1,9 +1,9 @@
 """Find the host firewall rules that block weave's traffic, and build the fix for each rule. No I/O."""
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, address_at
 from weave.api.check import FindingReport, problem
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN, PLAIN, VXLAN_FAILED, LinkReport
 from weave.api.trace import BROKEN, WARNING
@@ -50,10 +50,10 @@ def drops(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> Iterator[Findi
         for drop in (partial, total):
             if drop is not None and (drop.chain.title, str(drop.rule)) not in reported:
                 reported.add((drop.chain.title, str(drop.rule)))
-                yield _finding(drop, flow, is_partial=drop is partial)
+                yield _finding(rules, drop, flow, is_partial=drop is partial)
 
 
-def _finding(drop: DroppedAt, flow: RequiredFlow, *, is_partial: bool) -> FindingReport:
+def _finding(rules: ListedRuleset, drop: DroppedAt, flow: RequiredFlow, *, is_partial: bool) -> FindingReport:
     what = f"a share of {flow.what}" if is_partial else flow.what
     cause = (f"in {flow.container}, " if flow.container else "") + explanation.cause(drop, what)
     fix = "allow this traffic", explanation.remedy(drop, flow.packet, flow.iif, flow.oif, flow.last_port)
@@ -61,7 +61,8 @@ def _finding(drop: DroppedAt, flow: RequiredFlow, *, is_partial: bool) -> Findin
         return problem(WARNING, LIMIT, cause, *fix, other=flow.other)
     if drop.verb not in ("drop", "reject"):
         fix = "remove the rule, or exclude this traffic from it", ""
-    elif drop.is_by_source and flow.is_from_client:
+    elif flow.is_from_client and drop.is_certain and not any(item and item.is_certain for item in find_drops(
+            rules, replace(flow.packet, source=address_at(flow.packet.source.version, 0)), flow.path)):
         cause += BY_SOURCE
         fix = (f"if {flow.packet.source} should have access, change the rules. To list them, run",
                f"{drop.chain.command}-save" if drop.chain.command else "nft list ruleset")
@@ -87,26 +88,15 @@ def forwarded(version: int, iif: str, oif: str) -> tuple[HookPoint, ...]:
 
 
 def tunnel_flows(link: LinkReport, host: IPAddress, device: str, port: int, vxlan_port: int) -> Iterator[RequiredFlow]:
-    """Yield the UDP flows of a link, in both directions."""
-    for number, name in _ports(link, port, vxlan_port):
-        packet = TracedPacket("udp", number, host, host)
-        is_critical = link["Mode"] != MODE_SLEEVE or name == MODE_SLEEVE
+    """Yield the UDP flows of a link, in both directions. A link that fell back from VXLAN to sleeve needs both."""
+    is_sleeve, peer = link["Mode"] == MODE_SLEEVE, link["NickName"]
+    tunnels = [(MODE_SLEEVE, port)] if is_sleeve else []
+    if link["Mode"] in PLAIN or (is_sleeve and VXLAN_FAILED in link["Reason"]):
+        tunnels.append((MODE_VXLAN, vxlan_port))
+    for name, number in tunnels:
+        is_critical = not is_sleeve or name == MODE_SLEEVE
         note = "" if is_critical else ", so container traffic uses the slower sleeve tunnel"
-        what, last_port = f"UDP {number} ({name})", vxlan_port + 1
-        yield RequiredFlow(packet, received(host.version, device), f"{what} from {link['NickName']}", note, is_critical,
-                           last_port=last_port, other=link["NickName"])
-        yield RequiredFlow(packet, sent(host.version, device), f"{what} to {link['NickName']}", note, is_critical,
-                           last_port=last_port, other=link["NickName"])
-
-
-def _ports(link: LinkReport, port: int, vxlan_port: int) -> list[tuple[int, str]]:
-    """Return the UDP ports that the firewall must accept for a link, each with its transport (VXLAN or sleeve).
-
-    A link that fell back to sleeve because VXLAN failed needs both ports.
-    """
-    vxlan = [(vxlan_port, MODE_VXLAN)]
-    if link["Mode"] in PLAIN:
-        return vxlan
-    if link["Mode"] != MODE_SLEEVE:
-        return []
-    return [(port, MODE_SLEEVE), *(vxlan if VXLAN_FAILED in link["Reason"] else [])]
+        for hooks, direction in ((received(host.version, device), "from"), (sent(host.version, device), "to")):
+            yield RequiredFlow(TracedPacket("udp", number, host, host), hooks,
+                               f"UDP {number} ({name}) {direction} {peer}", note, is_critical,
+                               last_port=vxlan_port + 1, other=peer)

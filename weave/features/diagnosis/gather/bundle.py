@@ -39,7 +39,9 @@ def collect(secrets: Collection[str]) -> dict[str, str]:
     files["settings.txt"] = "".join(f"{name} = {read_text(Path('/proc/sys/net') / name)}\n" for name in SETTINGS)
     files["versions.txt"] = _versions()
     files["router.log"] = _log()
-    return {name: _without(secrets, text) for name, text in files.items() if text}
+    for secret in secrets:
+        files = {name: text.replace(secret, REDACTED) for name, text in files.items()}
+    return {name: text for name, text in files.items() if text}
 
 
 def _run(command: tuple[str, ...]) -> str:
@@ -68,9 +70,3 @@ def _log() -> str:
         return read_tail(path, MAX_BYTES)
     except OSError as exc:
         return f"cannot read the log: {exc}\n"
-
-
-def _without(secrets: Collection[str], text: str) -> str:
-    for secret in secrets:
-        text = text.replace(secret, REDACTED)
-    return text

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from weave.api.trace import WARNING, StepReport, step
-from weave.features.diagnosis.facts import HostNetwork
+from weave.features.diagnosis.facts import HostNetwork, RouteLookup
 from weave.features.diagnosis.findings.host import BRIDGE_NF_CALL, port_findings
 from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket
 from weave.features.diagnosis.firewall.required_flows import (
@@ -37,18 +37,21 @@ def filter_steps(path: TracePath) -> Iterator[StepReport]:
     found = [*_ports(path, kernel.host)]
     if kernel.netns is not None and not path.end.is_host:
         found += [as_step({**item, "Command": path.inside(item["Command"])})
-                  for item in drops(kernel.netns.rules, _container_flows(path))]
-    found += map(as_step, drops(kernel.host.rules, [*_bridged(path, kernel.host), *_underlay(path, kernel.host)]))
+                  for item in drops(kernel.netns.rules, _endpoint_flows(path))]
+    uplink = (kernel.host.egress_route or RouteLookup()).device
+    flows = _bridged(path, kernel.host) if path.other.endpoint else _external(path, uplink) if uplink else ()
+    found += map(as_step, drops(kernel.host.rules, [*flows, *_underlay(path, kernel.host)]))
     yield from found or [step("firewall", "ok", f"no rule in {path.end.title} or on this host drops the packet")]
 
 
-def _container_flows(path: TracePath) -> list[RequiredFlow]:
-    """Return the packet that leaves the container, and the reply that enters it."""
-    packet, version = path.packet, path.end.address.version
-    return [RequiredFlow(packet, sent(version, path.interface),
-                         f"{packet.title} to {path.other.title}", container=path.end.title),
-            RequiredFlow(packet.reply, received(version, path.interface),
-                         f"{packet.reply.title} from {path.other.title}", container=path.end.title)]
+def _endpoint_flows(path: TracePath) -> list[RequiredFlow]:
+    """Return the packet that leaves the container or host, and the reply that enters it."""
+    packet, version, peer = path.packet, path.end.address.version, path.other.title
+    device, container = (path.bridge, "") if path.end.is_host else ("", path.end.title)
+    return [RequiredFlow(packet, sent(version, path.interface), f"{packet.title} to {peer}", oif=device,
+                         container=container),
+            RequiredFlow(packet.reply, received(version, path.interface), f"{packet.reply.title} from {peer}",
+                         iif=device, container=container)]
 
 
 # -- through the host -------------------------------------------------------------------------------------------------
@@ -56,11 +59,8 @@ def _container_flows(path: TracePath) -> list[RequiredFlow]:
 def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
     """Yield the simulated request and reply packets that traverse this host's bridge."""
     near = path.bridge if path.kernel.inside is None else path.kernel.inside.host_interface
-    far = path.kernel.exit_port
-    if path.other.endpoint is None:
-        yield from _external(path, host.egress_route.device) if host.egress_route and host.egress_route.device else ()
-        return
-    version = path.end.address.version
+    far, version = path.kernel.exit_port, path.end.address.version
+    yield from _endpoint_flows(path) if path.end.is_host else ()
     for packet, iif, oif in ((path.packet, near, far), (path.packet.reply, far, near)):
         what = f"{packet.title} between containers"
         hook = "output" if iif == path.bridge else "input" if oif == path.bridge else "forward"
@@ -68,13 +68,7 @@ def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
             HookPoint(("netdev",), "ingress", iif=iif), HookPoint(("bridge",), "prerouting", iif=iif),
             HookPoint(("bridge",), hook, iif=iif, oif=oif),
             HookPoint(("bridge",), "postrouting", oif=oif)), what)
-        if path.end.is_host and iif == near:
-            yield RequiredFlow(packet, sent(version, path.bridge), f"{packet.title} to {path.other.title}",
-                               oif=path.bridge)
-        elif path.end.is_host:
-            yield RequiredFlow(packet, received(version, path.bridge), f"{packet.title} from {path.other.title}",
-                               iif=path.bridge)
-        elif host.is_on(BRIDGE_NF_CALL[version]):
+        if not path.end.is_host and host.is_on(BRIDGE_NF_CALL[version]):
             yield RequiredFlow(packet, forwarded(version, path.bridge, path.bridge), what,
                                f", and {BRIDGE_NF_CALL[version].partition('.')[2]} is 1", iif=path.bridge,
                                oif=path.bridge)

@@ -153,10 +153,9 @@ class KernelReader:
         job = partial(kernel.host_network, report["Bridge"]["Name"], flow.container if end.is_host else end.address,
                       underlay_of(report, other), other.address if other.endpoint is None else None,
                       reads_rules=not flow.is_healthy)
-        try:
+        with suppress(WeaveError):
             return await trio.to_thread.run_sync(job)
-        except WeaveError:
-            return None
+        return None
 
 
 def _key(end: End) -> tuple[str, str]:

@@ -50,8 +50,8 @@ def encode_request(request: TraceRequest) -> Mapping[str, Plain]:
     flow, frontend = request.flow, request.flow.frontend
     return {"f": request.source.packed, "t": request.destination.packed, "p": flow.protocol, "n": flow.port,
             "c": flow.is_chosen, "b": flow.is_back, "r": flow.repairs, "d": flow.resolves,
-            "k": flow.container and flow.container.packed, "e": frontend and [frontend[0].packed, frontend[1]],
-            "h": flow.is_healthy, "w": [arg[:MAX_TEXT] for arg in request.args]}
+            "h": flow.is_healthy, "k": flow.container.packed if flow.container else None,
+            "e": frontend and [frontend[0].packed, frontend[1]], "w": [arg[:MAX_TEXT] for arg in request.args]}
 
 
 def decode_request(body: Mapping[str, object]) -> TraceRequest:

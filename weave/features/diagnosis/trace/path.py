@@ -1,6 +1,6 @@
 """The data types for one direction of a trace: the flow, both endpoints, and the sender's kernel state. No I/O."""
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from shlex import quote
 
 from weave.addresses import IPAddress, ip_interface
@@ -17,7 +17,6 @@ from weave.features.diagnosis.trace.endpoints import End, bridge_of, egress_rule
 from weave.net import InsideState, NextHop
 
 VXLAN_PORT = 6784
-NOTHING = LossCauses()
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,11 +117,11 @@ class KernelState:
     """The path of the container's network namespace; empty if it is unknown."""
     container: ContainerFacts | None = None
     is_guarded: bool = True
-    container_loss_causes: LossCauses = NOTHING
+    container_loss_causes: LossCauses = field(default_factory=LossCauses)
     """Causes of packet loss in the container, other than firewalls."""
     sleeve: ProcessFacts | None = None
     """The sleeve process; None if the link to the remote host does not use the sleeve."""
-    loss_causes: LossCauses = NOTHING
+    loss_causes: LossCauses = field(default_factory=LossCauses)
     """Causes of packet loss on this host, other than firewalls."""
 
 

@@ -4,8 +4,7 @@ from collections.abc import Iterator
 
 from weave.addresses import ip_interface
 from weave.api.clusters import joined_step
-from weave.api.egress import EgressReport
-from weave.api.report import Report
+from weave.api.egress import egress_step
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.features.diagnosis.facts import HostNetwork, RouteLookup
 from weave.features.diagnosis.findings.host import forwarding_findings, route_to_host
@@ -71,7 +70,7 @@ def _egress_steps(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
     if route is not None and route.device == "lo":
         yield step("forward", "ok", f"{address} is an address of this host")
     elif (egress := egress_rule(path.report, path.end, path.other)) is not None:
-        yield _egress_ip_step(egress, path.report)
+        yield egress_step(egress, unreachable_hosts(path.report))
     elif disabled := forwarding_findings(host, address.version):
         yield as_step({**disabled[0], "Subject": "forward"})
     elif route is not None and not route.device:
@@ -83,17 +82,6 @@ def _egress_steps(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
                    f"ip route get {target}")
     elif route is not None:
         yield step("forward", "ok", f"this host has a route to {address} via {route.device}")
-
-
-def _egress_ip_step(rule: EgressReport, report: Report) -> StepReport:
-    if rule["Holder"] and rule["Holder"] in unreachable_hosts(report):
-        return step("forward", BROKEN, f"the container must use the egress IP {rule['Address']}, but its owner "
-                    f"{rule['Holder']} is unreachable", "to see the reason, run", "weave check")
-    if rule["Holder"]:
-        return step("forward", "ok", f"an egress rule assigns the egress IP {rule['Address']} on {rule['Holder']}")
-    return step("forward", BROKEN,
-                f"the container must use the egress IP {rule['Address']}, but no host owns that address",
-                "to see the reason, run", "weave status")
 
 
 def address_step(path: TracePath) -> StepReport:

@@ -38,23 +38,16 @@ def steps(path: TracePath) -> Iterator[StepReport]:
     if other.endpoint is None:
         yield address_step(path)
     elif kernel.entries is not None:
-        yield from _forwarding_steps(path, kernel.entries, other.endpoint["MAC"])
+        mac = other.endpoint["MAC"]
+        yield from _static_neighbours(path, mac)
+        if other.is_local:
+            yield step("forwarding", "ok", f"{other.title} is also on this host, so the bridge forwards to it directly")
+        else:
+            yield from (_neighbour(path, kernel.entries, mac), _forwarding(path, kernel.entries, mac), _link(path))
     yield from filter_steps(path)
     yield from _loss_causes(path)
     if kernel.netns is not None and path.flow.needs_listener:
         yield _service(path, kernel.netns)
-
-
-def _forwarding_steps(path: TracePath, entries: NextHop, mac: str) -> Iterator[StepReport]:
-    """Yield the steps from the bridge to the local or remote destination, which has the MAC `mac`."""
-    yield from _static_neighbours(path, mac)
-    if path.other.is_local:
-        yield step("forwarding", "ok",
-                   f"{path.other.title} is also on this host, so the bridge forwards to it directly")
-        return
-    yield _neighbour(path, entries, mac)
-    yield _forwarding(path, entries, mac)
-    yield _link(path, path.link)
 
 
 def _loss_causes(path: TracePath) -> Iterator[StepReport]:
@@ -150,8 +143,8 @@ def _forwarding(path: TracePath, entries: NextHop, mac: str) -> StepReport:
     return step("forwarding", "ok", f"{mac} is forwarded via {entries.device}{towards}")
 
 
-def _link(path: TracePath, link: LinkReport | None) -> StepReport:
-    host = path.other.host
+def _link(path: TracePath) -> StepReport:
+    host, link = path.other.host, path.link
     if link is None:
         return step("link", BROKEN, f"{host} is no longer part of the mesh",
                     f"check that the router of {host} is running")

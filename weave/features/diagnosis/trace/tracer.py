@@ -55,12 +55,11 @@ class Tracer:
     async def between(self, report: Report, src: End, other: End, flow: Flow) -> TraceReport:
         """Trace the forward and return paths between two endpoints."""
         sides = [(src, other, flow), *([(other, src, replace(flow, is_back=True))] if other.endpoint else [])]
-        found = await gather(lambda side: self.direction(report, *side),
-                             [*sides, *([] if flow.is_healthy else lan_sides(report, src, other, flow))])
-        for extra in found[len(sides):]:
-            extra["Steps"] = [item for item in extra["Steps"] if item["Step"] in HOST_STEPS and item["State"] != "ok"]
-        return {"From": src.report(), "To": other.report(),
-                DIRECTIONS: found if found[-1]["Steps"] else found[:len(sides)]}
+        extra = [] if flow.is_healthy else lan_sides(report, src, other, flow)
+        found = await gather(lambda side: self.direction(report, *side), [*sides, *extra])
+        if extra:  # show that host only if it blocks the packet
+            found[1]["Steps"] = [row for row in found[1]["Steps"] if row["Step"] in HOST_STEPS and row["State"] != "ok"]
+        return {"From": src.report(), "To": other.report(), DIRECTIONS: found if found[-1]["Steps"] else found[:1]}
 
     async def direction(self, report: Report, end: End, other: End, flow: Flow) -> DirectionReport:
         """Trace the packets that one endpoint sends, on the host of that endpoint."""

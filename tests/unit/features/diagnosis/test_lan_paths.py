@@ -1,0 +1,92 @@
+"""What blocks a connection between the LAN and a container, and the verdict for a client that did not send the probes.
+
+    client 203.0.113.9 --> VIP 192.0.2.50:80 on h1 (here, eth0) --> backend 10.40.0.1:8080
+"""
+
+from dataclasses import replace
+from ipaddress import ip_address
+from typing import Any
+
+import pytest
+
+from tests.unit.features.diagnosis.test_conclusion import OPEN, SHUT, path
+from tests.unit.features.diagnosis.test_firewall import ACCEPT, DROP, port, source
+from tests.unit.features.diagnosis.test_trace_steps import KERNEL, found, network
+from weave.api.check import PacketsReport
+from weave.api.trace import step
+from weave.features.diagnosis.conclusion import path_report
+from weave.features.diagnosis.facts import HostNetwork, NamespaceState, RouteLookup
+from weave.features.diagnosis.firewall.required_flows import BY_SOURCE
+from weave.features.diagnosis.firewall.ruleset import ListedChain, ListedRuleset
+from weave.features.diagnosis.lan_check import blocks, client_verdict
+from weave.features.diagnosis.trace.endpoints import find_ends
+from weave.features.diagnosis.trace.path import Flow, KernelState, lan_sides
+from weave.features.diagnosis.vip_check import first_fault
+
+CLIENT, UPLINK = "203.0.113.9", RouteLookup("eth0")
+EGRESS = Flow("tcp", 443, container=ip_address("10.40.0.1"))
+VIP = replace(EGRESS, port=8080, is_back=True, frontend=(ip_address("192.0.2.50"), 80))
+
+
+def chain(hook: str, *rules: list[Any], **more: Any) -> ListedRuleset:
+    return ListedRuleset({("ip", "fw", "x"): ListedChain("ip", "fw", "x", rules, hook, **more)})
+
+
+def on_owner(flow: Flow, rules: ListedRuleset, route: RouteLookup = UPLINK) -> dict[str, tuple[str, str]]:
+    kernel = KernelState(None, None, netns=NamespaceState(route), host=HostNetwork(rules, egress_route=route))
+    return found(kernel, "host", CLIENT, flow=flow)
+
+
+@pytest.mark.parametrize(("rules", "is_by_source"), [
+    (chain("forward", [source(CLIENT), DROP]), True),
+    (chain("forward", [source("192.0.2.7"), ACCEPT], [port(8080, "tcp"), DROP]), True),
+    (chain("prerouting", [source(CLIENT), port(80, "tcp"), DROP], priority=-300), True),
+    (chain("forward", [port(8080, "tcp"), DROP]), False)])
+def test_a_drop_on_the_owner_of_a_vip_says_whether_the_source_matters(rules: ListedRuleset, is_by_source: bool) -> None:
+    state, text = on_owner(VIP, rules)["firewall"]
+    assert (state, BY_SOURCE in text) == ("broken", is_by_source)
+
+
+def test_the_owner_of_a_vip_needs_a_return_route() -> None:
+    state, text = on_owner(VIP, ListedRuleset(), RouteLookup(error="Network is unreachable"))["forward"]
+    assert (state, f"replies from 10.40.0.1 to {CLIENT}" in text) == ("broken", True)
+
+
+@pytest.mark.parametrize(("flow", "hook", "verb", "priority", "state"), [
+    (VIP, "prerouting", "redirect", -150, "broken"), (VIP, "prerouting", "dnat", -100, "ok"),
+    (EGRESS, "postrouting", "masquerade", 50, "broken"), (EGRESS, "postrouting", "masquerade", 100, "ok")])
+def test_foreign_nat_matters_only_before_the_nat_of_weave(flow: Flow, hook: str, verb: str, priority: int,
+                                                          state: str) -> None:
+    assert on_owner(flow, chain(hook, [{verb: None}], priority=priority, is_nat=True))["firewall"][0] == state
+
+
+@pytest.mark.parametrize(("hook", "state"), [("input", "broken"), ("forward", "ok")])
+def test_packets_to_the_lan_address_of_a_host_pass_its_input_hook(hook: str, state: str) -> None:
+    own = replace(KERNEL, entries=None, host=HostNetwork(chain(hook, [DROP]), egress_route=RouteLookup("lo")))
+    assert found(own, destination="192.0.2.1")["firewall"][0] == state
+    assert on_owner(replace(VIP, container=None), chain(hook, [DROP]))["firewall"][0] == state
+
+
+def test_the_owner_of_an_egress_ip_is_traced_only_for_external_destinations() -> None:
+    report = network()
+    report["Egress"].append({"Address": "192.0.2.60", "From": [], "Holder": "h1", "Problems": [],
+                             "Clients": [{"ContainerID": "c0ffee", "Address": "10.32.0.9", "NickName": "h1"}]})
+    assert [[(end.title, str(flow.container))
+             for end, _, flow in lan_sides(report, *find_ends(report, "10.32.0.9", to), Flow())]
+            for to in (CLIENT, "c2", "10.0.0.9")] == [[("h1", "10.32.0.9")], [], []]
+
+
+@pytest.mark.parametrize(("probes", "client", "sender", "state"), [
+    (OPEN, "broken", "ok", "broken"), (OPEN, "doubt", "ok", "doubt"), (OPEN, "ok", "ok", "ok"),
+    (OPEN, "broken", "broken", "ok"), (SHUT, "ok", "broken", "doubt"), (SHUT, "broken", "broken", "broken"),
+    (SHUT, "doubt", "ok", "broken"), (SHUT, "ok", "ok", "broken")])
+def test_the_probes_count_for_a_client_unless_a_rule_blocks_only_one_of_them(probes: PacketsReport, client: Any,
+                                                                             sender: Any, state: str) -> None:
+    of_client, of_sender = (blocks(path(cause=step("firewall", item, "a rule"))["Trace"]) for item in (client, sender))
+    assert client_verdict(probes, CLIENT, "192.0.2.3", of_client, of_sender)["State"] == state
+
+
+def test_a_vip_behind_an_allowlist_is_untested_rather_than_broken() -> None:
+    blocked = path(SHUT, cause=step("firewall", "broken", f"a rule drops tcp/80{BY_SOURCE}"))
+    [item] = first_fault(path_report([blocked]), "the VIP")
+    assert (item["State"], item["Cause"].partition(":")[0]) == ("doubt", "the VIP was not tested")
