@@ -182,7 +182,7 @@ def test_check_reports_the_root_cause(place: Place, what: Break) -> None:
      "? selector on h1: ingress from pods app=wep of its namespace in policy default/typo matches no container"),
     (policy("nobody", "dp", ingress=[]), "", "? selector on h1, h2, h3: podSelector app=dp in policy default/nobody"),
     (policy("names", "web", egress=[{"to": [{"podSelector": {"matchLabels": {"app": "db"}}}]}]), "db",
-     "? names on h1: network policy blocks DNS queries from {web} to {bridge} (udp/53)"),
+     "BROKEN names on h1: web cannot resolve db: network policy blocks DNS queries from {web} to {bridge} (udp/53)"),
 ], ids=["denied", "peer without pods", "policy without pods", "no names"])
 def test_check_reports_a_denying_policy(place: Place, rules: object, other: str, expected: str) -> None:
     place.running.set(rules)

@@ -34,6 +34,9 @@ def tried(path: PathReport) -> Iterable[str]:
     shown: Sequence[HopReport] = ()
     for packets in path["Packets"]:
         is_lossy = packets["Answered"] < packets["Sent"]
+        if packets["Flow"] == "icmp" and path["Packets"][0]["Answered"] > packets["Answered"] == 0:
+            yield "  icmp: no reply; network policy or a firewall may block ping"
+            continue
         if is_lossy and shown == packets["Hops"] != []:
             yield f"  {packets['Flow']}: lost at the same place"
             continue

@@ -17,7 +17,8 @@ from weave.api.check import (
     finding,
     read_finding,
 )
-from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport
+from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport, step
+from weave.features.diagnosis.findings.packets import PROXY, SIZE
 from weave.features.diagnosis.findings.underlay import FILTER, QUEUE
 from weave.features.diagnosis.findings.verdict import LINK, in_order
 from weave.features.diagnosis.firewall.required_flows import LIMIT
@@ -51,7 +52,7 @@ def path_report(paths: Sequence[PathReport]) -> CheckReport:
         findings.insert(0, finding(BROKEN, PACKETS, near, "no probe was answered, and the cause is unknown",
                                    "for more detail, run `weave check` without arguments, and `weave trace`"))
     hosts = sorted({direction["NickName"] for path in paths for direction in path["Trace"][DIRECTIONS]})
-    is_certain = any(item["Verdict"]["State"] == "ok" for item in paths[0]["Packets"]) and (
+    is_certain = any(item["Verdict"]["State"] == "ok" for item in _decisive(paths[0])) and (
         paths[0]["Trace"]["From"]["Peer"] or all(item["Subject"] != "router" for item in findings))
     verb = "reaches" if is_certain else "may reach"  # a silent router cannot evaluate policy for an external client
     summary = f"{source} does not reach {', '.join(lost)}" if lost else f"{source} {verb} {', '.join(reached)}"
@@ -59,6 +60,29 @@ def path_report(paths: Sequence[PathReport]) -> CheckReport:
     if report["Verdict"]["State"] == BROKEN:
         report["Verdict"]["Text"] = summary if lost else f"{summary}, with {report['Verdict']['Text']}"
     return report
+
+
+def weigh_pings(path: PathReport) -> list[StepReport]:
+    """Return the steps in `Names`, after comparing the results of ping with those of the TCP and UDP probes.
+
+    Firewalls often limit or block ICMP. So lost pings are only a warning if the ports work, and large packets are
+    untested if neither a ping nor a full-sized TCP segment was answered.
+    """
+    steps, ports = path["Names"], [item for item in _decisive(path) if item["Flow"] != "icmp"]
+    sizes = [item for item in steps if item["Step"] == SIZE]
+    if lost := [item for item in sizes if item["State"] == BROKEN]:
+        return [*(item for item in steps if item["Step"] not in (SIZE, QUALITY)), {**lost[0], "Step": QUALITY}]
+    if not ports or any(item["Verdict"]["State"] != "ok" for item in ports):
+        return steps
+    flows, target = ", ".join(item["Flow"] for item in ports), path["Trace"]["To"]["Word"]
+    if not sizes and any(item["Flow"] == "icmp" and not item["Answered"] for item in path["Packets"]):
+        return [*steps, step("probe", WARNING, f"{flows}: large packets were not tested, because {target} does not "
+                             "answer ping", "allow ICMP in network policy and firewalls, or test with a real client")]
+    return [step(QUALITY, WARNING, f"pings to {target} are lost, but the probes of {flows} are not",
+                 "check for a firewall rule that limits ICMP. To test the links, run", "weave check",
+                 seen=item.get("Seen", ""))
+            if (item["Step"], item["State"]) == (QUALITY, BROKEN) and all(map(is_answered, ports)) else item
+            for item in steps]
 
 
 def is_denial(subject: str, text: str) -> bool:
@@ -93,7 +117,11 @@ def failed_flows(path: PathReport) -> list[str]:
 
 
 def _decisive(path: PathReport) -> list[PacketsReport]:
-    return [item for item in path["Packets"] if item["Flow"] in path["Services"] or not path["Services"]]
+    """Return the probes of the served ports. If there are none, return all probes, or those that a proxy answered."""
+    proxied = [item for item in path["Packets"] if item["Answered"] and any(
+        hop["Place"] == PROXY for hop in item["Hops"])]
+    return [item for item in path["Packets"] if item["Flow"] in path["Services"]] if path["Services"] else (
+        proxied or path["Packets"])
 
 
 def is_partly_open(path: PathReport) -> bool:
@@ -115,10 +143,10 @@ def passes(path: PathReport) -> bool:
     Unanswered UDP probes, or a single lost probe, count as a failure only if the trace found a fault or a dead host.
     """
     answered = {item["Flow"] for item in _decisive(path) if is_answered(item)}
-    steps = [step for direction in path["Trace"][DIRECTIONS] for step in direction["Steps"]]
+    steps = [item for direction in path["Trace"][DIRECTIONS] for item in direction["Steps"]]
     return (bool(answered) and answered >= {*path["Services"]}) or (
         len(_decisive(path)) >= max(1, len(path["Services"])) and not failed_flows(path)
-        and all(step["State"] != BROKEN and HOST_DOWN not in step["Text"] for step in steps))
+        and all(item["State"] != BROKEN and HOST_DOWN not in item["Text"] for item in steps))
 
 
 def _findings(path: PathReport) -> Iterator[FindingReport]:
@@ -148,9 +176,8 @@ def _names_and_quality(path: PathReport, near: str, causes: Sequence[FindingRepo
     """Yield the DNS and link quality findings. Omit DNS failures caused by a broken container or router."""
     is_isolated = any(item["State"] == BROKEN and (item["Subject"] in ("router", "isolation") or (
         item["Subject"] == "container" and item["Host"] == near)) for item in causes)
-    for step in path["Names"]:
-        item = _finding(step, near)
-        if item is not None and not (is_isolated and item["Subject"] == "names"):
+    for item in filter(None, (_finding(found, near) for found in path["Names"])):
+        if not (is_isolated and item["Subject"] == "names"):
             yield {**item, "State": WARNING} if item["Subject"] == "router" and passes(path) else item
 
 
@@ -180,9 +207,9 @@ def _causes(path: PathReport, *, is_proven: bool) -> Iterator[FindingReport]:
     is_poor = any(item["Step"] == QUALITY for item in path["Names"])
     hosts = [direction["NickName"] for direction in path["Trace"][DIRECTIONS]]
     for direction, other in zip(path["Trace"][DIRECTIONS], reversed(hosts), strict=True):
-        for step in direction["Steps"]:
-            item = _finding(step, direction["NickName"], is_proven=is_proven, is_poor=is_poor)
-            if item is not None:
+        for found in direction["Steps"]:
+            item = _finding(found, direction["NickName"], is_proven=is_proven, is_poor=is_poor)
+            if item is not None and item["Subject"] != "names":  # real queries have tested DNS
                 yield {**item, "Other": other} if item["Subject"] == LINK else item
 
 

@@ -22,10 +22,9 @@ from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport, TraceReport
 from weave.controllers.part import Parts
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
-from weave.features.diagnosis.conclusion import QUALITY, is_answered, is_denial
+from weave.features.diagnosis.conclusion import QUALITY, is_answered, is_denial, weigh_pings
 from weave.features.diagnosis.findings.names import DnsResponse, ResolvConf, candidates, file_steps, names_steps
 from weave.features.diagnosis.findings.packets import unsent
-from weave.features.diagnosis.findings.quality import defects
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.prober import Prober
 from weave.features.diagnosis.trace import messages
@@ -78,9 +77,11 @@ class Paths:
         report = self._report()
         sent = await gather(send, flows)
         steps = [item for _, found in sent for item in found]
-        return {"Trace": untraced(src, dst, src.host), "Packets": [item for packets, _ in sent for item in packets],
-                "Names": [item for number, item in enumerate(steps) if item not in steps[:number]],
-                "Services": [flow.title for flow in served]}
+        path: PathReport = {
+            "Trace": untraced(src, dst, src.host), "Packets": [item for packets, _ in sent for item in packets],
+            "Names": [item for number, item in enumerate(steps) if item not in steps[:number]],
+            "Services": [flow.title for flow in served]}
+        return {**path, "Names": weigh_pings(path)}
 
     async def explain(self, src: End, dst: End, flows: Sequence[Flow], trace: Callable[[Flow], Awaitable[TraceReport]],
                       path: PathReport) -> PathReport:
@@ -148,26 +149,19 @@ class Paths:
 
     async def _from_here(self, report: Report, src: End, dst: End,
                          flow: Flow) -> tuple[list[PacketsReport], list[StepReport]]:
-        packets: list[PacketsReport] = []
-        steps: list[StepReport] = []
-
-        async def probe() -> None:
+        async def probe() -> list[StepReport]:
             try:
-                sent, quality = await self._prober.probe(report, src, dst, flow)
-                packets.append(sent)
-                steps.extend(as_step({**item, "Subject": QUALITY})
-                             for item in defects(quality, f"{src.title} and {dst.title}"))
-                if sent["Verdict"]["State"] == BROKEN and flow.port:  # such as the errors of failing reconcilers
-                    steps.extend(as_step(read_finding(WARNING, "router", "", text))
-                                 for text in report["Router"]["Warnings"])
+                sent, steps = await self._prober.probe(report, src, dst, flow)
             except (OSError, WeaveError) as exc:
-                steps.append(unsent(src.title, flow.title, exc))
+                return [unsent(src.title, flow.title, exc)]
+            packets.append(sent)
+            if sent["Verdict"]["State"] == BROKEN and flow.port:  # such as the errors of failing reconcilers
+                steps += [as_step(read_finding(WARNING, "router", "", text)) for text in report["Router"]["Warnings"]]
+            return steps
 
-        async def resolve_name() -> None:
-            steps.extend(await self._names(report, src, dst))
-
-        await gather(lambda job: job(), [probe, resolve_name] if flow.resolves else [probe])
-        return packets, steps
+        packets: list[PacketsReport] = []
+        jobs = [probe, partial(self._names, report, src, dst)] if flow.resolves else [probe]
+        return packets, [item for steps in await gather(lambda job: job(), jobs) for item in steps]
 
     async def respond(self, request: Body) -> Mapping[str, Plain]:
         """Check a path for another router."""
@@ -199,10 +193,9 @@ class Paths:
             return found
         responses = [] if files is None else await self._query(src, files.conf, name)
         lost = "" if any(row["Reachable"] for row in rows) or dst.endpoint is None else dst.endpoint["NickName"]
-        weave_dns = [str(ip_interface(text).ip)
-                     for text in report["Bridge"]["Addresses"]] + list(dns["SharedAddresses"])
-        return names_steps(src.title, name, None if files is None else files.conf, responses, known, weave_dns,
-                           is_requested=is_requested, lost=lost if rows else "")
+        return names_steps(src.title, name, files and files.conf, responses, known,
+                           [*_bridge_ips(report), *dns["SharedAddresses"]], is_requested=is_requested,
+                           lost=lost if rows else "", denial=await self._tracer.policy.dns_denial(report, src))
 
     async def resolve(self, report: Report, src: End, name: str) -> tuple[list[StepReport], list[IPAddress]]:
         """Resolve an external name as a local container would. Return the steps and the addresses."""
@@ -211,10 +204,9 @@ class Paths:
         found = [] if files is None else [*files.listed,
                                           *(text for response in responses for text in response.addresses)]
         addresses = [address for address in map(ip_address, found) if address.version == src.address.version]
-        weave_dns = [str(ip_interface(text).ip) for text in report["Bridge"]["Addresses"]]
         upstream = [] if report["DNS"] is None else report["DNS"]["Upstream"]
-        return names_steps(src.title, name, None if files is None else files.conf, responses, (), weave_dns,
-                           is_requested=True, upstream=upstream), addresses
+        return names_steps(src.title, name, files and files.conf, responses, (), _bridge_ips(report), is_requested=True,
+                           upstream=upstream, denial=await self._tracer.policy.dns_denial(report, src)), addresses
 
     async def _query(self, src: End, conf: ResolvConf, name: str) -> Sequence[DnsResponse]:
         tried = candidates(conf, name)
@@ -231,6 +223,10 @@ def untraced(src: End, dst: End, host: str) -> TraceReport:
 def is_denied(trace: TraceReport) -> bool:
     """Return whether network policy denies the traced packet."""
     return any(is_denial(item["Step"], item["Text"]) for direction in trace[DIRECTIONS] for item in direction["Steps"])
+
+
+def _bridge_ips(report: Report) -> list[str]:
+    return [str(ip_interface(text).ip) for text in report["Bridge"]["Addresses"]]
 
 
 def _unserved(dst: End, flow: Flow) -> list[StepReport]:

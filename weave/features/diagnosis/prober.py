@@ -21,23 +21,26 @@ import trio
 from weave.addresses import IPAddress, ip_address, is_address
 from weave.api.check import HopReport, PacketsReport
 from weave.api.report import Report
+from weave.api.trace import BROKEN, StepReport, step
 from weave.clock import sleep_about
 from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.part import Parts
 from weave.controllers.rpc import CAPTURE, Body, RpcChannel
-from weave.features.diagnosis.facts import Quality
+from weave.features.diagnosis.conclusion import QUALITY, is_answered
 from weave.features.diagnosis.findings.host import EXTERNAL, own_addresses, underlay_addresses
-from weave.features.diagnosis.findings.packets import ANSWERS, evaluate_probes, lan_fault, large_fault
+from weave.features.diagnosis.findings.packets import ANSWERS, PROXY, SIZE, evaluate_probes, lan_fault, large_fault
+from weave.features.diagnosis.findings.quality import LARGE_FIX, defects
 from weave.features.diagnosis.gather import kernel
-from weave.features.diagnosis.gather.bursts import EchoBurst
+from weave.features.diagnosis.gather.bursts import HEADERS, EchoBurst
 from weave.features.diagnosis.gather.frames import PacketCounter, ProbePacket
-from weave.features.diagnosis.gather.probes import Attempt, AttemptOutcome, is_syn_answered, open_attempts
+from weave.features.diagnosis.gather.probes import Attempt, AttemptOutcome, open_attempts, passes_large
 from weave.features.diagnosis.gather.process import run
 from weave.features.diagnosis.trace.endpoints import End, at_address, bridge_of, egress_rule, is_external
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import decode_address, decode_hop
-from weave.features.diagnosis.trace.path import Flow
+from weave.features.diagnosis.trace.path import Flow, as_step
 from weave.names import PeerName
+from weave.nft.hooks import HTTP_PROXY, LAN_PROBE
 from weave.system.concurrency import gather
 from weave.wire import Plain, WireError, expect_int, expect_list
 
@@ -50,6 +53,8 @@ CAPTURE_S = 5.0
 MAX_CAPTURES = 48
 MAX_MARKS = 8
 MAX_PLACES = 8
+HEADERS_BYTES = 60
+"""The size of an IPv6 header and a TCP header."""
 TRANSPORTS = ("tcp", "udp", "icmp")
 
 
@@ -70,7 +75,7 @@ class Captures:
         """Return the local interfaces that a probe passes, in order. Each key is a label, such as `tunnel DEVICE`."""
         port = self._reader.place_of(end)
         tunnels = {f"tunnel {device}": device for device in self._devices}
-        return {**port, **tunnels} if is_first else {**tunnels, **port}
+        return {**port, PROXY: HTTP_PROXY, **tunnels} if is_first else {**tunnels, PROXY: HTTP_PROXY, **port}
 
     async def respond(self, request: Body) -> Mapping[str, Plain]:
         """Start or stop a packet capture; raise `WireError` for any other operation."""
@@ -124,12 +129,14 @@ class Prober:
         self._reader = reader
         self._captures = captures
 
-    async def probe(self, report: Report, end: End, other: End, flow: Flow) -> tuple[PacketsReport, Quality]:
-        """Send probes from a local endpoint. If the user chose ICMP and a reply arrives, also send a probe burst."""
+    async def probe(self, report: Report, end: End, other: End, flow: Flow) -> tuple[PacketsReport, list[StepReport]]:
+        """Send probes from a local endpoint. If they are answered, also test large packets and the path's quality."""
         source = end.address if is_address(end.arg) and other.endpoint is not None else None
         if other.endpoint is None and other.server is None:  # the address may be in a joined cluster
             other = replace(other, endpoint=self._parts.locate(other.address))
         places, watched = self._reader.place_of(end), None if other.is_local else other
+        if other.server is None:  # a service's backends are probed one by one
+            places[PROXY] = HTTP_PROXY
         if other.endpoint is not None:
             places = places | self._reader.place_of(other) if other.is_local else self._captures.places(
                 end, is_first=True)
@@ -138,16 +145,31 @@ class Prober:
         elif other.server is None and is_external(report, other) and other.address not in (
                 *underlay_addresses(report), *own_addresses(report).values()):  # hosts are exempt from egress rules
             watched = _egress_owner(report, end)
-        attempts = await self._reader.inside(end, partial(open_attempts, flow.transport, other.address, flow.port,
-                                                          source, is_balanced=other.is_balanced))
-        outcomes, hops, far_mtu = await self._run(attempts, flow, end, watched, places)
+        opened = partial(self._reader.inside, end, partial(open_attempts, flow.transport, other.address, flow.port,
+                                                           source, is_balanced=other.is_balanced))
+        outcomes, hops, far_mtu = await self._run(await opened(), flow, end, watched, places)
         packets = _report(flow, (end.title, other.title), outcomes, hops, end.host if other.server else other.host)
-        if flow.protocol != "icmp" or not flow.is_chosen or not packets["Answered"]:
-            return packets, Quality()
+        is_ping = flow.protocol == "icmp" and flow.is_chosen and packets["Answered"]
+        if not (is_ping or (flow.protocol == "tcp" and other.server is None and is_answered(packets))):
+            return packets, []
         mtus = kernel.device_mtus()  # a container may be attached with a smaller MTU
         mtu = min(filter(None, (report["Bridge"]["MTU"], far_mtu, *map(mtus.get, places.values()))))
+        if not is_ping:
+            size = min(item.mss for item in outcomes) or mtu - HEADERS_BYTES
+            passes = await self._reader.inside(end, partial(passes_large, source, other.address, flow.port, size))
+            return packets, [] if passes is None else [
+                step(SIZE, "ok", f"{flow.title}: segments with {size} bytes pass") if passes
+                else {**large_fault(flow.title, (end.title, other.title), size), "Step": SIZE}]
         with closing(await self._reader.inside(end, partial(EchoBurst, [other.address], mtu, source))) as burst:
-            return packets, (await burst.measure())[other.address]
+            quality = (await burst.measure())[other.address]
+        if quality.small_replies == quality.small and not quality.large_replies:  # TCP probes test only one direction
+            outcomes, hops, _ = await self._run(await opened(), flow, end, watched, places,
+                                                padding=mtu - HEADERS[other.address.version])
+            if hops and hops[-1]["Back"] and not any(item.answer for item in outcomes):
+                return packets, [step(SIZE, BROKEN, f"large packets from {other.title} to {end.title} are lost, but "
+                                      "small packets pass", LARGE_FIX, seen=f"the replies left {other.title}")]
+        return packets, [as_step({**item, "Subject": QUALITY})
+                         for item in defects(quality, f"{end.title} and {other.title}")]
 
     async def _bypasses_bridge(self, end: End, other: End) -> bool:
         """Return whether packets from `end` to a service or external address `other` might skip `end`'s bridge port."""
@@ -181,12 +203,13 @@ class Prober:
         size = min(item.mss for item in outcomes)
         if fault := lan_fault(packets, other.address, ingress.host if ingress.is_host else "", is_overlay=is_overlay):
             packets["Verdict"] = fault
-        elif size and flow.resolves and not is_overlay and await _drops_large(route.source, other, flow.port, size):
+        elif size and flow.resolves and not is_overlay and await trio.to_thread.run_sync(
+                passes_large, route.source, other.address, flow.port, size, LAN_PROBE) is False:
             packets["Verdict"] = large_fault(flow.title, (host, other.title), size)
         return packets, route.source
 
     async def _run(self, attempts: Sequence[Attempt], flow: Flow, end: End, watched: End | None,
-                   places: Mapping[str, str], *,
+                   places: Mapping[str, str], *, padding: int = 0,
                    is_reply_filtered: bool = False) -> tuple[list[AttemptOutcome], list[HopReport], int]:
         """Send probes and close their sockets. Count them on the local interfaces `places` and on `watched`'s host.
 
@@ -201,9 +224,11 @@ class Prober:
                 stack.enter_context(attempt.socket)
             counter = stack.enter_context(closing(PacketCounter(probe, places)))
             capture, mtu = await self._start_capture(watched, probe) if watched else (None, 0)
-            outcomes = await _send(attempts)
+            outcomes = await _send(attempts, padding)
             here = _without_idle_tunnels(counter.counts(end.host))
-        if is_reply_filtered:
+        # The load balancer drops a backend's reset, so that the client retries at another backend.
+        is_refused = flow.is_chosen and {*counter.answers.values()} == {"refused"}
+        if is_reply_filtered or is_refused:
             outcomes = [item if item.answer else AttemptOutcome(counter.answers.get(mark, ""))
                         for mark, item in zip(probe.marks, outcomes, strict=True)]
         far = [] if watched is None or capture is None else await self._counted(watched, capture)
@@ -244,24 +269,14 @@ def _egress_owner(report: Report, end: End) -> End | None:
     return replace(owner, address=ip_address(rule["Address"])) if rule and owner else None
 
 
-async def _send(attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
+async def _send(attempts: Sequence[Attempt], padding: int) -> list[AttemptOutcome]:
     """Send all probes concurrently. Return their outcomes once all are answered or the timeout has expired."""
     async def send(attempt: Attempt) -> AttemptOutcome:
         with trio.move_on_after(TIMEOUT_S):
-            return await attempt.send()
+            return await attempt.send(padding)
         return AttemptOutcome()
 
     return await gather(send, attempts)
-
-
-async def _drops_large(source: IPAddress, other: End, port: int, size: int) -> bool:
-    """Return whether TCP segments of `size` bytes are lost while a 2-byte segment gets through."""
-    async def send(payload: int) -> bool:
-        with trio.move_on_after(TIMEOUT_S):
-            return await is_syn_answered(source, other.address, port, payload)
-        return False
-
-    return not await send(size) and await gather(send, (2, size)) == [True, False]
 
 
 def _report(flow: Flow, ends: tuple[str, str], outcomes: Sequence[AttemptOutcome], hops: list[HopReport],

@@ -151,7 +151,7 @@ def capture(*received: bytes | OSError) -> PacketCounter:
     """Return a counter of the TCP source ports 4000 to 4002 whose packet socket receives these frames and errors."""
     with patch("socket.socket") as opened:
         opened.return_value.recv.side_effect = received
-        return PacketCounter(ProbePacket("tcp", A, B, (4000, 4001, 4002)), {"the tunnel": "sleeve"})
+        return PacketCounter(ProbePacket("tcp", A, B, (4000, 4001, 4002)), {"the tunnel": "lo"})
 
 
 def segment(source_port: int, destination_port: int, flags: int) -> bytes:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from weave.api.check import FindingReport, finding
-from weave.api.trace import BROKEN, WARNING, State, StepReport, step
+from weave.api.trace import BROKEN, WARNING, StepReport, step
 
 DEFAULT_NDOTS = 1
 SLOW_UPSTREAM_S = 1.0
@@ -108,40 +108,43 @@ def candidates(conf: ResolvConf, name: str) -> list[str]:
 
 def names_steps(title: str, name: str, conf: ResolvConf | None, responses: Sequence[DnsResponse],
                 known: Collection[str], weave_dns: Collection[str], *, is_requested: bool,
-                lost: str = "", upstream: Collection[str] = ()) -> list[StepReport]:
+                lost: str = "", upstream: Collection[str] = (), denial: str = "") -> list[StepReport]:
     """Return the trace steps that report whether a container can resolve a name.
 
     `known` has the addresses that are registered for the name, and `weave_dns` the addresses of weave DNS.
     `is_requested` means that the user gave this name as the destination, so a failure is an error rather than a
     warning. `lost` names the host that registered the name, if that host is unreachable. `upstream` has the upstream
-    DNS servers if the name is external.
+    DNS servers if the name is external. `denial` explains that network policy blocks queries to weave DNS.
     """
+    def failed(why: str) -> list[StepReport]:
+        return [_step(BROKEN if is_requested else WARNING, f"{title} cannot resolve {name}: {why}")]
+
     if conf is None:
         return [_step(WARNING, f"the resolv.conf of {title} could not be found, so DNS was not checked")]
     if not conf.servers:
         return [_step(WARNING, f"the resolv.conf of {title} lists no nameserver; {DNS_ARGS_FIX}")]
-    severity: State = BROKEN if is_requested else WARNING
     silent = [response.server for response in responses if response.failure and response.failure != "NXDOMAIN"]
     slow = next((response for response in responses if response.seconds >= SLOW_S), None)
     found = next((response for response in responses if response.addresses), None)
     foreign = "" if set(conf.servers) & set(weave_dns) else (
         f", and it is not weave DNS ({', '.join(weave_dns) or 'disabled on this host'})")
     if found is None and silent:
+        if denial and not foreign:
+            return failed(denial)
         if upstream and not foreign:
-            return [_step(severity, f"{title} cannot resolve {name}: the host's upstream DNS server "
-                          f"{', '.join(upstream)} does not respond or has no such record; {UPSTREAM_FIX}")]
+            return failed(f"the host's upstream DNS server {', '.join(upstream)} does not respond or has no such "
+                          f"record; {UPSTREAM_FIX}")
         why = next(response.failure for response in responses if response.server == silent[0] and response.failure)
         fix = DNS_ARGS_FIX if foreign else NO_ROUTE_FIX if "Network is unreachable" in why else (
             "to search the hosts' firewalls for the cause, run: `weave check`")
-        return [_step(severity, f"{title} cannot resolve {name}: its nameserver {silent[0]} does not respond "
-                      f"({why}){foreign}; {fix}")]
+        return failed(f"its nameserver {silent[0]} does not respond ({why}){foreign}; {fix}")
     if found is None and lost:
-        return [_step(severity, f"{title} cannot resolve {name}: its host {lost} is unreachable, and weave DNS omits "
-                      "the records of unreachable hosts; to find the cause, run: `weave check`")]
+        return failed(f"its host {lost} is unreachable, and weave DNS omits the records of unreachable hosts; to find "
+                      "the cause, run: `weave check`")
     if found is None:
         fix = DNS_ARGS_FIX if foreign else "use the fully qualified name, or add its domain to `search` in resolv.conf"
-        return [_step(severity, f"{title} cannot resolve {name}: its nameserver {', '.join(conf.servers)} has no "
-                      f"record for {' or '.join(candidates(conf, name))}{foreign}; {fix}")]
+        return failed(f"its nameserver {', '.join(conf.servers)} has no record for "
+                      f"{' or '.join(candidates(conf, name))}{foreign}; {fix}")
     late = [] if slow is None else [_step(WARNING, f"the DNS server {slow.server} takes {slow.seconds:.1f} s to "
                                           f"respond to {title}; check that server, or use another")]
     late += [_step(WARNING, f"the first nameserver of {title}, {server}, does not respond, so every lookup takes "
@@ -156,7 +159,8 @@ def upstream_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[F
     if dead:
         what = "external names do not resolve" if len(dead) == len(responses) else "some lookups take seconds"
         yield finding(BROKEN if len(dead) == len(responses) else WARNING, "names", host,
-                      f"the upstream DNS server {', '.join(dead)} of {host} does not respond, so {what}", UPSTREAM_FIX)
+                      f"the upstream DNS server {', '.join(dead)} of {host} does not respond, so {what}", UPSTREAM_FIX,
+                      seen="weave DNS has forwarded client queries upstream, and a test query got no response")
     for response in responses:
         if not response.failure and response.seconds >= SLOW_UPSTREAM_S:
             yield finding(WARNING, "names", host, f"the upstream DNS server {response.server} of {host} takes "

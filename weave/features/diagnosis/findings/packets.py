@@ -13,6 +13,7 @@ from typing import NamedTuple
 from weave.addresses import IPAddress
 from weave.api.check import PACKETS, HopReport, PacketsReport
 from weave.api.trace import BROKEN, WARNING, StepReport, step
+from weave.api.virtual_servers import VirtualServer
 from weave.features.diagnosis.findings.quality import milliseconds
 
 ANSWERS = frozenset({"answered", "refused"})
@@ -21,6 +22,10 @@ UNREACHABLE = "Network is unreachable"
 """The text of the error ENETUNREACH."""
 NO_ROUTE = "route"
 """The name of the step which reports that the sender has no route, so that no probe was sent."""
+PROXY = "the HTTP proxy"
+"""The `Place` of the probe counters at the bridge port of the proxy for HTTP rules."""
+SIZE = "size"
+"""The name of the steps that report whether full-sized packets pass."""
 _CHECK = "check `nft list ruleset`, `ip rule` and `ip route` in"
 _step = partial(step, PACKETS)
 _NO_PORT = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
@@ -51,9 +56,16 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
                      "check that the server is running, that it listens on all addresses, and that no firewall rule "
                      "rejects the port")
     if answered == sent:
-        refused = ", which refused the connections" if "refused" in outcomes else ""
-        return _step("ok", f"{flow}: {sent} packets reached {ends[1]}{refused}; RTT "
-                     f"{milliseconds((rtt_ms or 0) / 1000)}")
+        note = ", which refused the connections" if "refused" in outcomes else ""
+        if not note and (proxy := next((hop for hop in hops if hop["Place"] == PROXY), None)):
+            if hops[-1] is proxy or hops[-1]["Host"] != far_host or not hops[-1]["There"]:
+                return _step(WARNING, f"{flow}: the probes reached only {_place(proxy)}, so the path from the proxy to "
+                             f"{ends[1]} was not tested", f"send a request from {ends[0]} that the HTTP rules allow")
+            if not hops[-1]["Back"]:  # a server on the proxy's host gets a copy of each SYN
+                return _step(BROKEN, f"{flow}: {ends[1]} received the packets but sent no reply, and only {PROXY} "
+                             "answered", f"{_CHECK} {ends[1]}")
+            note = " (HTTP rules filter the requests)"
+        return _step("ok", f"{flow}: {sent} packets reached {ends[1]}{note}; RTT {milliseconds((rtt_ms or 0) / 1000)}")
     if answered:  # TCP has retransmitted, so even a lossy link rarely costs two connections
         return _step(BROKEN if is_served and flow.startswith("tcp/") and sent - answered > 1 else WARNING,
                      f"{flow}: {sent - answered} of {sent} probes from {ends[0]} to {ends[1]} got no reply",
@@ -99,6 +111,12 @@ def large_fault(flow: str, ends: tuple[str, str], size: int) -> StepReport:
     return _step(BROKEN, f"{flow}: connections from {ends[0]} to {ends[1]} open, but large packets are lost",
                 "check the MTU of the NICs and switches on the path, and firewall rules that match the packet length",
                 seen=f"a segment with 2 bytes was answered, and segments with {size} bytes were not")
+
+
+def untested_ports(server: VirtualServer) -> list[StepReport]:
+    """Return a warning for each port range of a service, of which a check without a port probes only the first port."""
+    return [step("probe", WARNING, f"only the first port of {protocol}/{ports[0]}-{ports[-1]} was tested",
+                 "to test another port, specify it") for protocol, ports in server.ranges]
 
 
 def unsent(title: str, flow: str, exc: Exception) -> StepReport:

@@ -18,6 +18,7 @@ SLOW_S = 0.3
 """The RTT that triggers a latency warning. Even an intercontinental RTT is lower."""
 SLOW_BITS_PER_S = 3e6
 """The throughput of a probe burst below which a rate limit is reported."""
+LARGE_FIX = "the path MTU is too small: raise it, or start one router with a smaller --mtu"
 
 
 def defects(found: Quality, ends: str) -> Iterator[FindingReport]:
@@ -37,8 +38,7 @@ def defects(found: Quality, ends: str) -> Iterator[FindingReport]:
                       f"{round(100 * share)}% of the packets between {ends} are lost", LOSS_FIX,
                       seen=f"{small} were answered")
     elif found.large and not found.large_replies and not found.burst_replies:
-        yield problem(BROKEN, LINK, f"large packets between {ends} are lost, but small packets pass",
-                      "the path MTU is too small: raise it, or start one router with a smaller --mtu",
+        yield problem(BROKEN, LINK, f"large packets between {ends} are lost, but small packets pass", LARGE_FIX,
                       seen=f"{small} and none of {found.large + found.burst} large packets were answered")
     elif found.burst and found.burst - found.burst_replies >= WARNING_BURST_LOSS * found.burst:
         yield problem(WARNING, LINK, f"packets between {ends} are lost in bursts of traffic",

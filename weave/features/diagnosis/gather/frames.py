@@ -16,6 +16,7 @@ import trio
 from weave.addresses import IPAddress, ip_address
 from weave.api.check import HopReport
 from weave.features.diagnosis.facts import SpoofedSource
+from weave.features.diagnosis.findings.packets import PROXY
 from weave.system.sockets import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF, RETURN, Instruction, attach_filter
 
 ETH_P_ALL = 3
@@ -53,12 +54,13 @@ class PacketCounter:
         """After `counts`: the outcome of each probe whose reply was captured, by mark. A TCP reset is `refused`."""
         self._sockets: dict[str, socket.socket] = {}
         for place, device in devices.items():
-            with suppress(OSError):  # the device has just been removed
+            with suppress(OSError):  # the device does not exist
                 self._sockets[place] = _listen(device, probe)
 
     def counts(self, host: str) -> list[HopReport]:
-        """Return the current probe and reply counts of each interface of `host`, in the order of `devices`."""
-        return [self._count(host, place) for place in self._sockets]
+        """Return the counts of each interface of `host`, in order. Omit the HTTP proxy unless it answered a probe."""
+        hops = [self._count(host, place) for place in self._sockets]
+        return [hop for hop in hops if hop["Place"] != PROXY or (hop["There"] and hop["Back"])]
 
     def close(self) -> None:
         """Stop counting. Closing a packet socket blocks for an RCU grace period, so a thread closes the sockets."""
@@ -88,6 +90,7 @@ def receive_frames(sniffer: socket.socket, seconds: float) -> Iterator[tuple[byt
 
 
 def _listen(device: str, probe: ProbePacket) -> socket.socket:
+    socket.if_nametoindex(device or "lo")  # fail early: closing a packet socket blocks
     sniffer = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0 if device else socket.htons(ETH_P_ALL))
     try:
         attach_filter(sniffer, _filter(probe))

@@ -6,20 +6,20 @@ A socket stays in the network namespace of the thread that opens it, so any thre
 import errno
 import os
 import socket
-from contextlib import suppress
 from dataclasses import dataclass
 from secrets import randbelow
 from struct import Struct
 
 import trio
 
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, ip_address
 from weave.nft.hooks import LAN_PROBE
 from weave.system.checksum import with_checksum
+from weave.system.sockets import JUMP_IF_EQUAL, LOAD_HALF, RETURN, attach_filter
 
 ATTEMPTS, BALANCED_ATTEMPTS = 3, 8
 """A load-balanced address gets more probes, because each probe tests only one backend."""
-RESEND_S = 0.4
+RESEND_S, SYNS = 0.4, 4
 _ECHO, _TCP = Struct("!BBHHH"), Struct("!HHIIHHHH")
 _SYN, _RST = 0x5002, 0x5004
 """The data offset and the flags of TCP segments without options."""
@@ -57,11 +57,11 @@ class Attempt:
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, LAN_PROBE)
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
 
-    async def send(self) -> AttemptOutcome:
-        """Send the probe and return the result. The caller sets the deadline."""
+    async def send(self, padding: int = 0) -> AttemptOutcome:
+        """Send the probe and return the result. The caller sets the deadline. Only an echo request has `padding`."""
         started = trio.current_time()
         try:
-            code = await (self._ping() if self.socket.type == socket.SOCK_RAW else self._connect())
+            code = await (self._ping(padding) if self.socket.type == socket.SOCK_RAW else self._connect())
         except OSError as exc:
             code = exc.errno or errno.EIO
         outcome = {0: "answered", errno.ECONNREFUSED: "refused"}.get(code) or os.strerror(code)
@@ -80,8 +80,8 @@ class Attempt:
             return code
         return self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
 
-    async def _ping(self) -> int:
-        self.socket.sendto(echo(self.mark, 0, is_v4=self._is_v4), (self._target[0], 0))
+    async def _ping(self, padding: int) -> int:
+        self.socket.sendto(echo(self.mark, padding, is_v4=self._is_v4), (self._target[0], 0))
         while True:
             await trio.lowlevel.wait_readable(self.socket)
             answer, sender = self.socket.recvfrom(64)
@@ -96,33 +96,48 @@ def open_attempts(protocol: str, destination: IPAddress, port: int, source: IPAd
     return [Attempt(protocol, destination, port, source) for _ in range(BALANCED_ATTEMPTS if is_balanced else ATTEMPTS)]
 
 
-async def is_syn_answered(source: IPAddress, destination: IPAddress, port: int, size: int) -> bool:
-    """Send a SYN with `size` bytes of padding from the LAN until it is answered. The caller sets the deadline.
+def passes_large(source: IPAddress | None, destination: IPAddress, port: int, size: int, mark: int = 0) -> bool | None:
+    """Return whether TCP segments of `size` bytes are answered; None if a 2-byte segment is lost too. Blocking.
 
-    The handshake ends with a reset, so the server process never receives the padding (RFC 9293, 3.5).
+    The segments are padded SYNs with the packet mark `mark`. Each handshake ends with a reset, so the server process
+    never receives the padding (RFC 9293, 3.5).
     """
-    family = socket.AF_INET if source.version == 4 else socket.AF_INET6
-    with socket.socket(family) as reserved, trio.socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
-        reserved.bind((str(source), 0))
-        raw.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, LAN_PROBE)
-        await raw.bind((str(source), 0))
-        await raw.connect((str(destination), 0))
-        mark, sequence = reserved.getsockname()[1], randbelow(1 << 31)
+    def is_answered(padding: int) -> bool:
+        family = socket.AF_INET if destination.version == 4 else socket.AF_INET6
+        with socket.socket(family) as reserved, socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
+            reserved.bind(("", 0))
+            raw.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark)
+            raw.bind((str(source or ""), 0))
+            raw.connect((str(destination), 0))
+            return _handshake(raw, destination, (reserved.getsockname()[1], port), padding & ~1)  # whole 16-bit words
 
-        async def send(flags: int, number: int, padding: int) -> None:
-            segment = _TCP.pack(mark, port, number, 0, flags, 0xFFFF, 0, 0) + bytes(padding & ~1)  # whole 16-bit words
-            pseudo = source.packed + destination.packed + socket.IPPROTO_TCP.to_bytes(2) + len(segment).to_bytes(2)
-            await raw.send(with_checksum(segment, at=16, pseudo=pseudo))
+    return is_answered(size) or (is_answered(size) if is_answered(2) else None)
 
-        with suppress(OSError):  # an ICMP error, such as "packet too big", is an answer too
-            while True:
-                await send(_SYN, sequence, size)
-                with trio.move_on_after(RESEND_S):
-                    while _body(await raw.recv(64), source.version)[:4] != port.to_bytes(2) + mark.to_bytes(2):
-                        pass
-                    break
-            await send(_RST, sequence + 1, 0)
+
+def _handshake(raw: socket.socket, destination: IPAddress, ports: tuple[int, int], size: int) -> bool:
+    """Send a SYN with `size` bytes of padding on a connected raw socket. Return whether the SYN was answered."""
+    def send(flags: int, number: int, padding: int) -> None:
+        segment = _TCP.pack(*ports, number, 0, flags, 0xFFFF, 0, 0) + bytes(padding)
+        pseudo = source.packed + destination.packed + socket.IPPROTO_TCP.to_bytes(2) + len(segment).to_bytes(2)
+        raw.send(with_checksum(segment, at=16, pseudo=pseudo))
+
+    source, sequence = ip_address(raw.getsockname()[0]), randbelow(1 << 31)
+    attach_filter(raw, [(LOAD_HALF, 0, 0, 22 if source.version == 4 else 2), (JUMP_IF_EQUAL, 0, 1, ports[0]),
+                        (RETURN, 0, 0, 64), (RETURN, 0, 0, 0)])  # other connections would overflow the buffer
+    if source.version == 6:
+        raw.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_DONTFRAG, 1)
+    raw.settimeout(RESEND_S)
+    for _ in range(SYNS):
+        try:
+            send(_SYN, sequence, size)
+            while int.from_bytes(_body(raw.recv(64), source.version)[2:4]) != ports[0]:
+                pass
+            send(_RST, sequence + 1, 0)
+        except OSError as exc:
+            if exc.errno != errno.EMSGSIZE:  # "packet too big" is an answer: TCP would send smaller segments
+                continue
         return True
+    return False
 
 
 def _body(packet: bytes, version: int) -> bytes:

@@ -30,6 +30,7 @@ from weave.api.trace import TraceEndReport
 from weave.api.virtual_servers import VirtualServer
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.errors import LocalError
+from weave.features.diagnosis.findings.containers import display_name
 from weave.features.diagnosis.findings.host import lan_hosts
 from weave.labels import namespaced
 
@@ -170,10 +171,12 @@ def at_address(report: Report, address: IPAddress, arg: str = "") -> End:
 
 
 def named_end(report: Report, address: IPAddress) -> End:
-    """Return the trace endpoint with this address, titled with its DNS name if it has one."""
+    """Return the trace endpoint with this address, titled with a DNS name of its own, or else with its short id."""
     rows = [] if report["DNS"] is None else report["DNS"]["Entries"]
-    return at_address(report, address, next(
-        (row["Hostname"].partition(".")[0] for row in rows if row["Address"] == str(address)), ""))
+    own = [row for row in rows if row["Address"] == str(address)]
+    shared = {row["Hostname"] for row in rows if own and row["ContainerID"] != own[0]["ContainerID"]}
+    names = [row["Hostname"].partition(".")[0] for row in own if row["Hostname"] not in shared]
+    return at_address(report, address, names[0] if names else display_name(own[0]["ContainerID"], {}) if own else "")
 
 
 def names_container(arg: str, container: ContainerRef) -> bool:

@@ -7,12 +7,14 @@ from pathlib import Path
 
 import trio
 
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, ip_interface
 from weave.api.client import Client
+from weave.api.report import Report
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.diagnosis.conclusion import DENIED
 from weave.features.diagnosis.findings.host import NPC_FIX, NPC_STOPPED
+from weave.features.diagnosis.trace.endpoints import End
 from weave.features.diagnosis.trace.path import Flow
 from weave.net.containers.admission import is_guarded
 
@@ -27,25 +29,30 @@ class PolicyController:
     def __init__(self, socket: Path) -> None:
         self._client = Client(socket)
 
-    async def steps(self, source: IPAddress, destination: IPAddress, flow: Flow,
-                    names: IPAddress | None) -> list[StepReport]:
-        """Return the trace steps with the local policy verdicts for the packet and for DNS queries."""
+    async def steps(self, report: Report, end: End, other: End, flow: Flow) -> list[StepReport]:
+        """Return the trace steps with the local policy verdicts for the packet from `end` and for DNS queries."""
         if not await trio.to_thread.run_sync(_is_guarded):
             return []
-        ends = (destination, source) if flow.is_back else (source, destination)
+        ends = (other.address, end.address) if flow.is_back else (end.address, other.address)
         verdict = await self._verdict(*ends, flow.protocol, flow.port)
         if verdict is None:
             return [step("policy", BROKEN, NPC_STOPPED, NPC_FIX)]
         found = [_step(verdict, flow, ends)]
         if not flow.is_back:
-            found += [step("selector", WARNING, text) for text in await self.unmatched(source, destination)]
-        if names is not None and not flow.is_back:
-            dns = await self._verdict(source, names, "udp", 53)
-            if dns is not None and _denial(dns, "egress") is not None:
-                found.append(step("names", WARNING, f"network policy blocks DNS queries from {source} to {names} "
-                                  f"(udp/53), so names do not resolve: {_denial(dns, 'egress')}; allow udp/53 in an "
-                                  "egress rule"))
+            found += [step("selector", WARNING, text) for text in await self.unmatched(*ends)]
+            found += [step("names", WARNING, text) for text in [await self.dns_denial(report, end)] if text]
         return found
+
+    async def dns_denial(self, report: Report, end: End) -> str:
+        """Return the cause and the fix if policy blocks a container's queries to weave DNS. IPv4 is preferred."""
+        pairs = [(ip_interface(text), ip_interface(server).ip) for text in (end.endpoint or {}).get("Addresses", ())
+                 for server in report["Bridge"]["Addresses"] if report["DNS"] is not None]
+        for own, server in sorted((pair for pair in pairs if pair[1] in pair[0].network),
+                                  key=lambda pair: pair[1].version)[:1]:
+            if policies := _denial(await self._verdict(own.ip, server, "udp", 53) or {}, "egress"):
+                return (f"network policy blocks DNS queries from {own.ip} to {server} (udp/53): {policies}; allow "
+                        "udp/53 in an egress rule")
+        return ""
 
     async def is_stopped(self) -> bool:
         """Return whether weave-npc's rules are loaded although weave-npc is not running."""

@@ -8,7 +8,6 @@ from dataclasses import replace
 
 import trio
 
-from weave.addresses import IPAddress, ip_interface
 from weave.api.report import Report
 from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, StepReport, TraceReport, step
 from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
@@ -49,7 +48,7 @@ class Tracer:
         self.calls = RpcChannel(mesh, TRACE, self._respond, 2 * MAX_CONCURRENT)
         self._mesh = mesh
         self._reader = reader
-        self._policy = policy
+        self.policy = policy
         self._report = report
 
     async def between(self, report: Report, src: End, other: End, flow: Flow) -> TraceReport:
@@ -82,7 +81,7 @@ class Tracer:
         path = TracePath(report, await self._reader.read(end, other, flow), end, other, flow)
         if end.is_host or (flow.is_back and other.is_host and other.is_local):  # a host may call its own containers
             return list(steps(path))
-        return [*steps(path), *await self._policy.steps(end.address, other.address, flow, _name_server(report, end))]
+        return [*steps(path), *await self.policy.steps(report, end, other, flow)]
 
     async def _remote(self, peer: PeerName, nickname: str, request: TraceRequest) -> list[StepReport]:
         """Request the steps of one direction from a remote router."""
@@ -119,11 +118,3 @@ def _is_repairable(item: StepReport) -> bool:
     """
     is_inside = item["Step"] == "container" and item.get("Safe", False)
     return item["State"] == BROKEN and item["Step"] in REPAIRABLE and not is_inside
-
-
-def _name_server(report: Report, end: End) -> IPAddress | None:
-    """Return the address of the name server that containers of this host use."""
-    if report["DNS"] is None:
-        return None
-    found = (ip_interface(text).ip for text in report["Bridge"]["Addresses"])
-    return next((address for address in found if address.version == end.address.version), None)
