@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from weave.addresses import IPAddress, IPNetwork
+from weave.api.trace import WARNING, StepReport, step
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +36,11 @@ class VirtualServer:
         """Return the backend port to which a port of this virtual server is DNATed; None if it is not forwarded."""
         is_in_range = any(protocol == name and port in ports for name, ports in self.ranges)
         return port if is_in_range else self.ports.get((protocol, port))
+
+    def untested_ports(self) -> list[StepReport]:
+        """Return a warning for each port range, because probing `ports` tests only the first port of a range."""
+        return [step("probe", WARNING, f"only the first port of {protocol}/{ports[0]}-{ports[-1]} was tested",
+                     "to test another port, specify it") for protocol, ports in self.ranges]
 
     def backends_for(self, client: IPAddress, subnet: IPNetwork | None) -> list[IPAddress]:
         """Return the backends that a client in `subnet` can probe directly. The client itself is omitted."""

@@ -42,7 +42,6 @@ from weave.features.diagnosis.facts import ArpReplies, SharedSettings
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.findings.network import denials, outdated, overview, titled, unresponsive_router
-from weave.features.diagnosis.findings.packets import untested_ports
 from weave.features.diagnosis.findings.underlay import mismatch_findings, neighbour_findings
 from weave.features.diagnosis.findings.verdict import in_order, without_harmless
 from weave.features.diagnosis.host_check import HostChecker
@@ -195,7 +194,7 @@ class Checker:
         if server is None:
             return [await self._paths.check(src, dst, flows if not flow.port else [*flows, PING], served)]
         path = await self._paths.check(src, dst, flows, served)
-        path["Names"] += [] if flow.is_chosen else untested_ports(server)
+        path["Names"] += [] if flow.is_chosen else server.untested_ports()
         is_working = all(map(is_answered, path["Packets"]))
         if path["Trace"][DIRECTIONS][0]["Steps"] or (is_working and (server.is_pinned or not is_thorough)):
             return [path]

@@ -117,11 +117,10 @@ def failed_flows(path: PathReport) -> list[str]:
 
 
 def _decisive(path: PathReport) -> list[PacketsReport]:
-    """Return the probes of the served ports. If there are none, return all probes, or those that a proxy answered."""
-    proxied = [item for item in path["Packets"] if item["Answered"] and any(
-        hop["Place"] == PROXY for hop in item["Hops"])]
-    return [item for item in path["Packets"] if item["Flow"] in path["Services"]] if path["Services"] else (
-        proxied or path["Packets"])
+    """Return the probes of the served ports. If there are none, return those that a proxy answered, or else all."""
+    if path["Services"]:
+        return [item for item in path["Packets"] if item["Flow"] in path["Services"]]
+    return [item for item in path["Packets"] if any(hop["Place"] == PROXY for hop in item["Hops"])] or path["Packets"]
 
 
 def is_partly_open(path: PathReport) -> bool:
@@ -182,8 +181,12 @@ def _names_and_quality(path: PathReport, near: str, causes: Sequence[FindingRepo
 
 
 def _explain(causes: Sequence[FindingReport], symptom: FindingReport) -> bool:
-    """Attach a symptom as evidence to the most likely root cause; return False if no cause was found."""
-    cause = _most_likely(causes)
+    """Attach a symptom as evidence to the most likely root cause; return False if no cause was found.
+
+    The most likely cause is the first `BROKEN` finding, or else the first that is about a link or a fixable suspect.
+    """
+    cause = next((item for item in causes if item["State"] == BROKEN), None) or next(
+        (item for item in causes if item["Subject"] == LINK or (item["Subject"] in SUSPECTS and item["Command"])), None)
     if cause is None:
         return False
     if cause["State"] == WARNING:
@@ -211,16 +214,6 @@ def _causes(path: PathReport, *, is_proven: bool) -> Iterator[FindingReport]:
             item = _finding(found, direction["NickName"], is_proven=is_proven, is_poor=is_poor)
             if item is not None and item["Subject"] != "names":  # real queries have tested DNS
                 yield {**item, "Other": other} if item["Subject"] == LINK else item
-
-
-def _most_likely(causes: Sequence[FindingReport]) -> FindingReport | None:
-    """Return the finding that most likely explains packet loss, or None.
-
-    Prefer the first `BROKEN` finding. Otherwise return the first finding that is about a link, or that has a category
-    in `SUSPECTS` and a command that fixes the problem.
-    """
-    return next((item for item in causes if item["State"] == BROKEN), None) or next(
-        (item for item in causes if item["Subject"] == LINK or (item["Subject"] in SUSPECTS and item["Command"])), None)
 
 
 def _finding(step: StepReport, host: str, *, is_proven: bool = False, is_poor: bool = False) -> FindingReport | None:

@@ -23,7 +23,7 @@ from weave.controllers.part import Parts
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
 from weave.features.diagnosis.conclusion import QUALITY, is_answered, is_denial, weigh_pings
-from weave.features.diagnosis.findings.names import DnsResponse, ResolvConf, candidates, file_steps, names_steps
+from weave.features.diagnosis.findings.names import candidates, file_steps, names_steps
 from weave.features.diagnosis.findings.packets import unsent
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.prober import Prober
@@ -159,9 +159,15 @@ class Paths:
                 steps += [as_step(read_finding(WARNING, "router", "", text)) for text in report["Router"]["Warnings"]]
             return steps
 
+        async def resolve() -> list[StepReport]:
+            if flow.resolves and not src.is_host and (name := _name_of(report, dst)):
+                with suppress(WeaveError):  # the probes report that the network namespace is unknown
+                    return (await self.resolve(report, src, name, dst))[0]
+            return []
+
         packets: list[PacketsReport] = []
-        jobs = [probe, partial(self._names, report, src, dst)] if flow.resolves else [probe]
-        return packets, [item for steps in await gather(lambda job: job(), jobs) for item in steps]
+        probed, resolved = await gather(lambda job: job(), [probe, resolve])
+        return packets, [*probed, *resolved]
 
     async def respond(self, request: Body) -> Mapping[str, Plain]:
         """Check a path for another router."""
@@ -177,41 +183,28 @@ class Paths:
         return replace(at_address(report, request.destination, request.args[1]), server=next(
             (item for item in self._servers() if item.address == request.destination), None))
 
-    async def _names(self, report: Report, src: End, dst: End) -> list[StepReport]:
-        """Resolve the destination's name as the source container's resolver would, and report problems."""
-        name, dns = _name_of(report, dst), report["DNS"]
-        if src.is_host or not name or dns is None:
-            return []
+    async def resolve(self, report: Report, src: End, name: str,
+                      dst: End | None = None) -> tuple[list[StepReport], list[IPAddress]]:
+        """Resolve the name of `dst`, or else an external name, as a local container would. Also return its IPs."""
+        dns, is_requested = report["DNS"], dst is None or name == dst.arg
+        assert dns is not None, "without weave DNS, a destination has no name"
         full = spellings(dns, name)
-        try:
-            files = await trio.to_thread.run_sync(names.find_files, self._reader.namespace_of(src), [name, *full])
-        except WeaveError:
-            files = None
+        files = await trio.to_thread.run_sync(names.find_files, self._reader.namespace_of(src), [name, *full])
+        if files is None:
+            return [step("names", WARNING, f"the resolv.conf of {src.title} could not be found, so DNS was not "
+                         "checked")], []
         rows = [row for row in dns["Entries"] if row["Hostname"].rstrip(".") in full]
-        known, is_requested = [row["Address"] for row in rows], name == dst.arg
-        if files is not None and (found := file_steps(src.title, name, files, known, is_requested=is_requested)):
-            return found
-        responses = [] if files is None else await self._query(src, files.conf, name)
-        lost = "" if any(row["Reachable"] for row in rows) or dst.endpoint is None else dst.endpoint["NickName"]
-        return names_steps(src.title, name, files and files.conf, responses, known,
-                           [*_bridge_ips(report), *dns["SharedAddresses"]], is_requested=is_requested,
-                           lost=lost if rows else "", denial=await self._tracer.policy.dns_denial(report, src))
-
-    async def resolve(self, report: Report, src: End, name: str) -> tuple[list[StepReport], list[IPAddress]]:
-        """Resolve an external name as a local container would. Return the steps and the addresses."""
-        files = await trio.to_thread.run_sync(names.find_files, self._reader.namespace_of(src), [name])
-        responses = [] if files is None or files.listed else await self._query(src, files.conf, name)
-        found = [] if files is None else [*files.listed,
-                                          *(text for response in responses for text in response.addresses)]
-        addresses = [address for address in map(ip_address, found) if address.version == src.address.version]
-        upstream = [] if report["DNS"] is None else report["DNS"]["Upstream"]
-        return names_steps(src.title, name, files and files.conf, responses, (), _bridge_ips(report), is_requested=True,
-                           upstream=upstream, denial=await self._tracer.policy.dns_denial(report, src)), addresses
-
-    async def _query(self, src: End, conf: ResolvConf, name: str) -> Sequence[DnsResponse]:
-        tried = candidates(conf, name)
-        return await gather(lambda pair: trio.to_thread.run_sync(names.query, *pair, tried, src.address.version),
-                            await self._reader.inside(src, partial(names.connect_all, conf)))
+        known = [row["Address"] for row in rows]
+        if found := file_steps(src.title, name, files, known, is_requested=is_requested):
+            return found, [item for item in map(ip_address, files.listed) if item.version == src.address.version]
+        responses = await gather(lambda server: self._reader.inside(
+            src, partial(names.query, server, candidates(files.conf, name), src.address.version)), files.conf.servers)
+        lost = dst.host if dst and rows and not any(row["Reachable"] for row in rows) else ""
+        weave_dns = [*(str(ip_interface(text).ip) for text in report["Bridge"]["Addresses"]), *dns["SharedAddresses"]]
+        steps = names_steps(src.title, name, files.conf, responses, known, weave_dns, is_requested=is_requested,
+                            lost=lost, upstream=() if dst else dns["Upstream"],
+                            denial=await self._tracer.policy.dns_denial(report, src))
+        return steps, [ip_address(text) for response in responses for text in response.addresses]
 
 
 def untraced(src: End, dst: End, host: str) -> TraceReport:
@@ -223,10 +216,6 @@ def untraced(src: End, dst: End, host: str) -> TraceReport:
 def is_denied(trace: TraceReport) -> bool:
     """Return whether network policy denies the traced packet."""
     return any(is_denial(item["Step"], item["Text"]) for direction in trace[DIRECTIONS] for item in direction["Steps"])
-
-
-def _bridge_ips(report: Report) -> list[str]:
-    return [str(ip_interface(text).ip) for text in report["Bridge"]["Addresses"]]
 
 
 def _unserved(dst: End, flow: Flow) -> list[StepReport]:

@@ -227,8 +227,8 @@ class Prober:
             outcomes = await _send(attempts, padding)
             here = _without_idle_tunnels(counter.counts(end.host))
         # The load balancer drops a backend's reset, so that the client retries at another backend.
-        is_refused = flow.is_chosen and {*counter.answers.values()} == {"refused"}
-        if is_reply_filtered or is_refused:
+        is_refused = {*counter.answers.values()} == {"refused"} and not any(item.answer for item in outcomes)
+        if is_reply_filtered or (is_refused and flow.is_chosen):
             outcomes = [item if item.answer else AttemptOutcome(counter.answers.get(mark, ""))
                         for mark, item in zip(probe.marks, outcomes, strict=True)]
         far = [] if watched is None or capture is None else await self._counted(watched, capture)

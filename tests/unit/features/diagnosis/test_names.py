@@ -43,7 +43,6 @@ FOREIGN = ResolvConf(("192.0.2.53",))
 
 @pytest.mark.parametrize(("conf", "responses", "state", "text"), [
     (CONF, [FOUND, SILENT], "ok", "web resolves db to 10.40.0.1 via 10.32.0.1"),
-    (None, [], "doubt", "the resolv.conf of web could not be found"),
     (ResolvConf(), [], "doubt", "lists no nameserver"),
     (FOREIGN, [SILENT], "broken",
      "its nameserver 192.0.2.53 does not respond (nothing within 0.9 s), and it is not weave DNS"),
@@ -56,7 +55,7 @@ FOREIGN = ResolvConf(("192.0.2.53",))
     (CONF, [DnsResponse(WEAVE_DNS, "db.", ("203.0.113.7",))], "broken",
      "but its address on the weave network is 10.40.0.1"),
 ])
-def test_what_a_container_gets_for_a_name(conf: ResolvConf | None, responses: list[DnsResponse], state: str,
+def test_what_a_container_gets_for_a_name(conf: ResolvConf, responses: list[DnsResponse], state: str,
                                           text: str) -> None:
     step = names_steps("web", "db", conf, responses, ["10.40.0.1"], [WEAVE_DNS], is_requested=True)[-1]
     assert step["State"] == state
@@ -78,10 +77,10 @@ def test_a_dns_failure_is_a_warning_unless_the_user_specified_the_name() -> None
     ("NOERROR", ("10.48.0.1",), ""), ("NXDOMAIN", (), "SERVFAIL")])
 def test_the_search_continues_after_a_servfail(second: str, addresses: tuple[str, ...], failure: str) -> None:
     client, server = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
-    with server, ThreadPoolExecutor(1) as pool:
+    with client, server, ThreadPoolExecutor(1) as pool:
         for sock in (client, server):
             sock.settimeout(10)
-        result = pool.submit(names.query, WEAVE_DNS, client, ["db.east.", "db.east.weave.local."], 4)
+        result = pool.submit(names.search, WEAVE_DNS, client, ["db.east.", "db.east.weave.local."], 4)
         for rcode in ("SERVFAIL", second):
             reply = DNSRecord.parse(server.recv(512)).reply()
             reply.header.rcode = getattr(RCODE, rcode)

@@ -9,6 +9,7 @@ from functools import partial
 
 from weave.api.check import FindingReport, finding
 from weave.api.trace import BROKEN, WARNING, StepReport, step
+from weave.dns.resolv_conf import name_servers
 
 DEFAULT_NDOTS = 1
 SLOW_UPSTREAM_S = 1.0
@@ -59,12 +60,11 @@ class DnsResponse:
 def read_resolv_conf(text: str) -> ResolvConf:
     """Parse a resolv.conf."""
     lines = [line.split() for line in text.splitlines()]
-    servers = [tokens[1] for tokens in lines if tokens[:1] == ["nameserver"] and len(tokens) > 1]
     search = next((tokens[1:] for tokens in reversed(lines) if tokens[:1] in (["search"], ["domain"])), [])
     options = [token for tokens in lines if tokens[:1] == ["options"] for token in tokens[1:]]
     ndots = next((token[6:] for token in options if token.startswith("ndots:") and token[6:].isdecimal()),
                  DEFAULT_NDOTS)
-    return ResolvConf(tuple(servers[:MAX_SERVERS]), tuple(search), int(ndots))
+    return ResolvConf(name_servers(text)[:MAX_SERVERS], tuple(search), int(ndots))
 
 
 def read_hosts(text: str, names: Collection[str]) -> tuple[str, ...]:
@@ -106,7 +106,7 @@ def candidates(conf: ResolvConf, name: str) -> list[str]:
     return [f"{name}.", *searched] if name.count(".") >= conf.ndots else [*searched, f"{name}."]
 
 
-def names_steps(title: str, name: str, conf: ResolvConf | None, responses: Sequence[DnsResponse],
+def names_steps(title: str, name: str, conf: ResolvConf, responses: Sequence[DnsResponse],
                 known: Collection[str], weave_dns: Collection[str], *, is_requested: bool,
                 lost: str = "", upstream: Collection[str] = (), denial: str = "") -> list[StepReport]:
     """Return the trace steps that report whether a container can resolve a name.
@@ -119,8 +119,6 @@ def names_steps(title: str, name: str, conf: ResolvConf | None, responses: Seque
     def failed(why: str) -> list[StepReport]:
         return [_step(BROKEN if is_requested else WARNING, f"{title} cannot resolve {name}: {why}")]
 
-    if conf is None:
-        return [_step(WARNING, f"the resolv.conf of {title} could not be found, so DNS was not checked")]
     if not conf.servers:
         return [_step(WARNING, f"the resolv.conf of {title} lists no nameserver; {DNS_ARGS_FIX}")]
     silent = [response.server for response in responses if response.failure and response.failure != "NXDOMAIN"]

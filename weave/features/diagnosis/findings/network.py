@@ -50,4 +50,4 @@ def denials(flows: Sequence[FlowReport]) -> Iterator[FindingReport]:
     reason = f" by {first['Policy']}" if first["Policy"] else ""
     yield finding("note", "policy", "", f"network policy has denied connections between {plural(len(pairs), 'pair')} "
                   f"of endpoints, such as {ends} {first['Protocol']}/{first['Port']}{reason}",
-                  "this includes the probes of weave check. To list the denied connections, run", "weave flows --denied")
+                  "this includes the probes of weave check. To list the connections, run", "weave flows --denied")

@@ -13,7 +13,6 @@ from typing import NamedTuple
 from weave.addresses import IPAddress
 from weave.api.check import PACKETS, HopReport, PacketsReport
 from weave.api.trace import BROKEN, WARNING, StepReport, step
-from weave.api.virtual_servers import VirtualServer
 from weave.features.diagnosis.findings.quality import milliseconds
 
 ANSWERS = frozenset({"answered", "refused"})
@@ -111,12 +110,6 @@ def large_fault(flow: str, ends: tuple[str, str], size: int) -> StepReport:
     return _step(BROKEN, f"{flow}: connections from {ends[0]} to {ends[1]} open, but large packets are lost",
                 "check the MTU of the NICs and switches on the path, and firewall rules that match the packet length",
                 seen=f"a segment with 2 bytes was answered, and segments with {size} bytes were not")
-
-
-def untested_ports(server: VirtualServer) -> list[StepReport]:
-    """Return a warning for each port range of a service, of which a check without a port probes only the first port."""
-    return [step("probe", WARNING, f"only the first port of {protocol}/{ports[0]}-{ports[-1]} was tested",
-                 "to test another port, specify it") for protocol, ports in server.ranges]
 
 
 def unsent(title: str, flow: str, exc: Exception) -> StepReport:

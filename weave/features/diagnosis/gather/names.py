@@ -10,14 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from weave.addresses import ip_address
-from weave.features.diagnosis.findings.names import (
-    DnsResponse,
-    ResolvConf,
-    ResolverFiles,
-    read_hosts,
-    read_resolv_conf,
-    uses_dns,
-)
+from weave.features.diagnosis.findings.names import DnsResponse, ResolverFiles, read_hosts, read_resolv_conf, uses_dns
 from weave.features.diagnosis.gather.process import read_text
 
 TIMEOUT_S, AFTER_SERVFAIL_S = 5.0, 0.5
@@ -26,8 +19,6 @@ NAMED = Path("/run/netns")
 ETC_NETNS = Path("/etc/netns")
 """The directory of per-namespace configuration files, such as NAME/resolv.conf (ip-netns(8))."""
 _RCODES = {2: "SERVFAIL", 3: "NXDOMAIN", 5: "REFUSED"}
-DnsSocket = socket.socket | OSError
-"""A connected socket, or the error that prevented connecting it."""
 
 
 def find_files(namespace: Path, names: Sequence[str]) -> ResolverFiles | None:
@@ -51,37 +42,29 @@ def _of_processes(namespace: Path) -> Iterator[Path]:
                     yield Path(f"/proc/{name}/root/etc")
 
 
-def connect_all(conf: ResolvConf) -> list[tuple[str, DnsSocket]]:
-    """Connect to each name server from the calling thread's network namespace; return a socket or error for each."""
-    return [(server, _connect(server)) for server in conf.servers]
-
-
-def _connect(server: str) -> DnsSocket:
+def query(server: str, names: Sequence[str], version: int) -> DnsResponse:
+    """Resolve a name with one nameserver, from the network namespace of the calling thread."""
     try:
-        family = socket.AF_INET6 if ip_address(server.partition("%")[0]).version == 6 else socket.AF_INET
-        made = socket.socket(family, socket.SOCK_DGRAM)
-        made.settimeout(TIMEOUT_S)
-        made.connect((server, 53))
-    except (OSError, ValueError) as exc:
-        return exc if isinstance(exc, OSError) else OSError(str(exc))
-    return made
+        with socket.socket(socket.AF_INET6 if ":" in server else socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            sock.settimeout(TIMEOUT_S)
+            sock.connect((server, 53))
+            return search(server, sock, names, version)
+    except OSError as exc:
+        return DnsResponse(server, names[0], failure=exc.strerror or str(exc))
 
 
-def query(server: str, sock: DnsSocket, names: Sequence[str], version: int) -> DnsResponse:
+def search(server: str, sock: socket.socket, names: Sequence[str], version: int) -> DnsResponse:
     """Query each name of the search list until one resolves. As in glibc, SERVFAIL does not end the search."""
-    if isinstance(sock, OSError):
-        return DnsResponse(server, names[0], failure=sock.strerror or str(sock))
     response, servfail, started = DnsResponse(server, names[0]), None, time.monotonic()
-    with sock:
-        for name in names:
-            response = _exchange(server, sock, name, version)
-            if response.addresses:
-                return replace(response, seconds=time.monotonic() - started)
-            if response.failure == "SERVFAIL":
-                servfail = servfail or response
-                sock.settimeout(AFTER_SERVFAIL_S)
-            elif response.failure not in ("NXDOMAIN", ""):
-                break
+    for name in names:
+        response = _exchange(server, sock, name, version)
+        if response.addresses:
+            return replace(response, seconds=time.monotonic() - started)
+        if response.failure == "SERVFAIL":
+            servfail = servfail or response
+            sock.settimeout(AFTER_SERVFAIL_S)
+        elif response.failure not in ("NXDOMAIN", ""):
+            break
     return servfail or response
 
 
@@ -110,8 +93,7 @@ def probe_upstream(server: str, name: str) -> DnsResponse | None:
 
     Return None if the host has no route to the server, which is normal in an isolated network.
     """
-    sock = _connect(server)
-    if isinstance(sock, OSError) and sock.errno == errno.ENETUNREACH:
+    response = query(server, [name], 4)
+    if response.failure == os.strerror(errno.ENETUNREACH):
         return None
-    response = query(server, sock, [name], 4)
     return replace(response, failure="") if response.failure in _RCODES.values() else response

@@ -7,6 +7,7 @@ import errno
 import os
 import socket
 from dataclasses import dataclass
+from functools import partial
 from secrets import randbelow
 from struct import Struct
 
@@ -102,41 +103,38 @@ def passes_large(source: IPAddress | None, destination: IPAddress, port: int, si
     The segments are padded SYNs with the packet mark `mark`. Each handshake ends with a reset, so the server process
     never receives the padding (RFC 9293, 3.5).
     """
-    def is_answered(padding: int) -> bool:
-        family = socket.AF_INET if destination.version == 4 else socket.AF_INET6
-        with socket.socket(family) as reserved, socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
-            reserved.bind(("", 0))
-            raw.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark)
-            raw.bind((str(source or ""), 0))
-            raw.connect((str(destination), 0))
-            return _handshake(raw, destination, (reserved.getsockname()[1], port), padding & ~1)  # whole 16-bit words
-
-    return is_answered(size) or (is_answered(size) if is_answered(2) else None)
+    send = partial(_is_syn_answered, source, destination, port, mark)
+    return send(size) or (send(size) if send(2) else None)
 
 
-def _handshake(raw: socket.socket, destination: IPAddress, ports: tuple[int, int], size: int) -> bool:
-    """Send a SYN with `size` bytes of padding on a connected raw socket. Return whether the SYN was answered."""
+def _is_syn_answered(source: IPAddress | None, destination: IPAddress, port: int, mark: int, size: int) -> bool:
     def send(flags: int, number: int, padding: int) -> None:
-        segment = _TCP.pack(*ports, number, 0, flags, 0xFFFF, 0, 0) + bytes(padding)
-        pseudo = source.packed + destination.packed + socket.IPPROTO_TCP.to_bytes(2) + len(segment).to_bytes(2)
-        raw.send(with_checksum(segment, at=16, pseudo=pseudo))
+        segment = _TCP.pack(own_port, port, number, 0, flags, 0xFFFF, 0, 0) + bytes(padding & ~1)  # whole 16-bit words
+        addresses = ip_address(raw.getsockname()[0]).packed + destination.packed
+        raw.send(with_checksum(segment, at=16, pseudo=addresses + raw.proto.to_bytes(2) + len(segment).to_bytes(2)))
 
-    source, sequence = ip_address(raw.getsockname()[0]), randbelow(1 << 31)
-    attach_filter(raw, [(LOAD_HALF, 0, 0, 22 if source.version == 4 else 2), (JUMP_IF_EQUAL, 0, 1, ports[0]),
-                        (RETURN, 0, 0, 64), (RETURN, 0, 0, 0)])  # other connections would overflow the buffer
-    if source.version == 6:
-        raw.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_DONTFRAG, 1)
-    raw.settimeout(RESEND_S)
-    for _ in range(SYNS):
-        try:
-            send(_SYN, sequence, size)
-            while int.from_bytes(_body(raw.recv(64), source.version)[2:4]) != ports[0]:
-                pass
-            send(_RST, sequence + 1, 0)
-        except OSError as exc:
-            if exc.errno != errno.EMSGSIZE:  # "packet too big" is an answer: TCP would send smaller segments
-                continue
-        return True
+    family, port_at = (socket.AF_INET, 22) if destination.version == 4 else (socket.AF_INET6, 2)
+    with socket.socket(family) as reserved, socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
+        reserved.bind(("", 0))
+        own_port, sequence = reserved.getsockname()[1], randbelow(1 << 31)
+        attach_filter(raw, [(LOAD_HALF, 0, 0, port_at), (JUMP_IF_EQUAL, 0, 1, own_port), (RETURN, 0, 0, 64),
+                            (RETURN, 0, 0, 0)])  # other connections would overflow the receive buffer
+        if destination.version == 6:
+            raw.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_DONTFRAG, 1)
+        raw.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark)
+        raw.settimeout(RESEND_S)
+        raw.bind((str(source or ""), 0))
+        raw.connect((str(destination), 0))
+        for _ in range(SYNS):
+            try:
+                send(_SYN, sequence, size)
+                while int.from_bytes(_body(raw.recv(64), destination.version)[2:4]) != own_port:
+                    pass
+                send(_RST, sequence + 1, 0)
+            except OSError as exc:
+                if exc.errno != errno.EMSGSIZE:  # "packet too big" is an answer: TCP would send smaller segments
+                    continue
+            return True
     return False
 
 

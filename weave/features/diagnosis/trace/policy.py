@@ -45,14 +45,13 @@ class PolicyController:
 
     async def dns_denial(self, report: Report, end: End) -> str:
         """Return the cause and the fix if policy blocks a container's queries to weave DNS. IPv4 is preferred."""
-        pairs = [(ip_interface(text), ip_interface(server).ip) for text in (end.endpoint or {}).get("Addresses", ())
-                 for server in report["Bridge"]["Addresses"] if report["DNS"] is not None]
-        for own, server in sorted((pair for pair in pairs if pair[1] in pair[0].network),
-                                  key=lambda pair: pair[1].version)[:1]:
-            if policies := _denial(await self._verdict(own.ip, server, "udp", 53) or {}, "egress"):
-                return (f"network policy blocks DNS queries from {own.ip} to {server} (udp/53): {policies}; allow "
-                        "udp/53 in an egress rule")
-        return ""
+        servers = [] if report["DNS"] is None else [ip_interface(text).ip for text in report["Bridge"]["Addresses"]]
+        addresses = sorted(end.endpoint["Addresses"] if end.endpoint else (), key=lambda text: ":" in text)
+        pairs = [(own.ip, ip) for own in map(ip_interface, addresses) for ip in servers if ip in own.network]
+        if not pairs or not (policies := _denial(await self._verdict(*pairs[0], "udp", 53) or {}, "egress")):
+            return ""
+        return (f"network policy blocks DNS queries from {pairs[0][0]} to {pairs[0][1]} (udp/53): {policies}; allow "
+                "udp/53 in an egress rule")
 
     async def is_stopped(self) -> bool:
         """Return whether weave-npc's rules are loaded although weave-npc is not running."""
