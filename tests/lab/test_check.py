@@ -72,6 +72,8 @@ BREAKS = [
              "`tcp dport 80 drop`"),
     filtered("a firewall on the bridge", "h1", "forward", "ip daddr {db} drop", "web db",
              "BROKEN firewall on h1: a rule in chain c (bridge userfw) drops tcp/80 between", family="bridge"),
+    filtered("large TCP segments are dropped", "db", "input", "tcp dport 80 meta length > 1000 drop", "web db",
+             "tcp/80: connections from web to db open, but large packets are lost"),
     filtered("DNS queries are dropped", "h1", "input", "udp dport 53 drop", "web db",
              "BROKEN names on h1: web cannot resolve db: its nameserver {bridge} does not respond"),
     filtered("routers are rejected", "h2", "input", "tcp dport 6783 reject", "",

@@ -78,7 +78,7 @@ def weigh_pings(path: PathReport) -> list[StepReport]:
     if not sizes and any(item["Flow"] == "icmp" and not item["Answered"] for item in path["Packets"]):
         return [*steps, step("probe", WARNING, f"{flows}: large packets were not tested, because {target} does not "
                              "answer ping", "allow ICMP in network policy and firewalls, or test with a real client")]
-    return [step(QUALITY, WARNING, f"pings to {target} are lost, but the probes of {flows} are not",
+    return [step(QUALITY, WARNING, f"{flows} works, but some pings to {target} are lost",
                  "check for a firewall rule that limits ICMP. To test the links, run", "weave check",
                  seen=item.get("Seen", ""))
             if (item["Step"], item["State"]) == (QUALITY, BROKEN) and all(map(is_answered, ports)) else item

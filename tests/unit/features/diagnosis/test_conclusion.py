@@ -5,11 +5,14 @@
 
 from typing import Any
 
+import pytest
+
 from tests.unit.api.fake import a_trace
 from weave.api.check import PacketsReport, PathReport
 from weave.api.text.check import tried
 from weave.api.trace import StepReport, step
-from weave.features.diagnosis.conclusion import HOST_DOWN, path_report, tolerate_denials
+from weave.features.diagnosis.conclusion import HOST_DOWN, path_report, tolerate_denials, weigh_pings
+from weave.features.diagnosis.findings.packets import PROXY, SIZE
 from weave.features.diagnosis.lan_check import unevaluated
 from weave.features.diagnosis.trace.path import Flow
 from weave.features.diagnosis.vip_check import first_fault
@@ -160,6 +163,40 @@ def test_quality_is_the_evidence_where_its_cause_is_known() -> None:
     assert outcome(path(OPEN, cause=small, names=(lossy,)))[2] == [("broken", "container", "0 of 29 came back")]
     assert outcome(path(OPEN, names=(lossy,)))[1:] == (
         "c1 reaches c3 (10.40.0.1), with 1 problem", [("broken", "quality", "0 of 29 came back")])
+
+
+LOST_PINGS = step("quality", "broken", "90% of the packets are lost", "check the NICs", seen="6 of 60")
+LARGE_PASS, LARGE_LOST = step(SIZE, "ok", "segments pass"), step(SIZE, "broken", "lost", "check the MTU", seen="1398")
+
+
+@pytest.mark.parametrize(("found", "expected"), [
+    (path(OPEN, sent("icmp", 3), names=(LARGE_PASS, LOST_PINGS)), [("doubt", "quality", "6 of 60")]),
+    (path(OPEN, sent("icmp", 3), names=(LARGE_LOST, LOST_PINGS)), [("broken", "quality", "1398")]),
+    (path(sent("icmp", 3), names=(LOST_PINGS,), services=("icmp",)), [("broken", "quality", "6 of 60")]),
+    (path(OPEN, sent("icmp", 0), names=(LARGE_PASS,)), []),
+    (path(OPEN, sent("icmp", 0), names=(LARGE_LOST,)), [("broken", "quality", "1398")]),
+    (path(sent("udp/53", 3), sent("icmp", 0), services=("udp/53",)), [("doubt", "probe", "")]),
+], ids=["ICMP is limited", "TCP confirms", "ICMP was asked about", "no ping", "no ping, black hole", "untested"])
+def test_the_requested_protocol_outweighs_ping(found: PathReport, expected: list[Any]) -> None:
+    assert outcome({**found, "Names": weigh_pings(found)})[2] == expected
+
+
+def test_probes_that_reach_only_the_http_proxy_prove_nothing() -> None:
+    proxied: PacketsReport = {**OPEN, "Hops": [{"Host": "h1", "Place": PROXY, "There": 3, "Back": 3}],
+                              "Verdict": step("packets", "doubt", "only the proxy")}
+    for services in (("tcp/5432",), ()):
+        assert outcome(path(proxied, sent("icmp", 0), services=services))[:2] == (
+            "doubt", "c1 may reach c3 (10.40.0.1); 1 warning")
+    assert outcome(path(proxied, cause=DROP))[0] == "broken"
+
+
+def test_a_trace_does_not_repeat_or_contradict_the_dns_queries() -> None:
+    assert outcome(path(OPEN, cause=step("names", "doubt", "network policy blocks DNS queries")))[2] == []
+
+
+def test_a_blocked_ping_is_not_shown_as_a_loss() -> None:
+    assert list(tried(path(OPEN, sent("icmp", 0))))[2:] == [
+        "  icmp: no reply; network policy or a firewall may block ping"]
 
 
 def test_a_link_that_carries_nothing_is_one_finding_for_both_directions() -> None:

@@ -100,6 +100,12 @@ def test_names_of_a_host_that_cannot_be_reached_are_left_out() -> None:
     assert "web cannot resolve db: its host h2 is unreachable" in step["Text"]
 
 
+def test_a_policy_that_blocks_dns_is_the_cause_only_if_the_queries_fail() -> None:
+    assert [names_steps("web", "db", CONF, [response], (), [WEAVE_DNS], is_requested=True, upstream=["192.0.2.53"],
+                        denial="policy blocks DNS")[0]["Text"] for response in (SILENT, FOUND)] == [
+        "web cannot resolve db: policy blocks DNS", "web resolves db to 10.40.0.1 via 10.32.0.1"]
+
+
 def test_an_external_name_depends_on_the_upstream_server() -> None:
     failed = DnsResponse(WEAVE_DNS, "www.example.", failure="SERVFAIL")
     [step] = names_steps("web", "www.example", CONF, [failed], (), [WEAVE_DNS], is_requested=True,

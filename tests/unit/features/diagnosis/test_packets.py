@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from weave.api.check import HopReport, PacketsReport
-from weave.features.diagnosis.findings.packets import NO_ROUTE, evaluate_probes, lan_fault
+from weave.features.diagnosis.findings.packets import NO_ROUTE, PROXY, evaluate_probes, lan_fault
 from weave.features.diagnosis.gather.frames import PacketCounter, ProbePacket, read_mark
 from weave.features.diagnosis.gather.probes import echo
 from weave.features.diagnosis.path_check import used_ports
@@ -81,6 +81,22 @@ def test_a_loss_is_located_before_or_after_the_egress_ip(there: int, back: int, 
     seen: list[HopReport] = [hops(1, 0)[0],
                              {"Host": "h2", "Place": "the egress IP 192.0.2.60", "There": there, "Back": back}]
     assert error in evaluate_probes("tcp/443", ("web", "203.0.113.9"), ["", "", ""], None, seen, "")["Text"]
+
+
+def proxy(host: str) -> HopReport:
+    return {"Host": host, "Place": PROXY, "There": 3, "Back": 3}
+
+
+@pytest.mark.parametrize(("seen", "far_host", "state", "text"), [
+    ([hops(4, 4)[0], proxy("h1")], "", "doubt", "the probes reached only the HTTP proxy on h1"),
+    ([hops(4, 4)[0], proxy("h1"), *hops(0, 0)[1:]], "h2", "doubt", "the probes reached only the HTTP proxy on h1"),
+    ([*hops(4, 4)[:3], proxy("h2"), hops(4, 0)[3]], "h2", "broken", "db received the packets but sent no reply"),
+    ([*hops(4, 4)[:3], proxy("h2"), hops(4, 4)[3]], "h2", "ok", "reached db (HTTP rules filter the requests)")])
+def test_a_reply_from_the_http_proxy_is_no_reply_from_the_server(seen: list[HopReport], far_host: str, state: str,
+                                                                 text: str) -> None:
+    verdict = evaluate_probes("tcp/80", ENDS, ["answered"] * 3, 0.25, seen, far_host, is_served=True)
+    assert verdict["State"] == state
+    assert text in verdict["Text"]
 
 
 def test_missing_remote_counters_are_reported() -> None:
