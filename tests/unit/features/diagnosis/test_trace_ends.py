@@ -11,7 +11,7 @@ from weave.api.report import EndpointReport, Report
 from weave.api.text.completion import refuse_extra
 from weave.api.virtual_servers import VirtualServer
 from weave.errors import LocalError
-from weave.features.diagnosis.trace.endpoints import find_ends, find_pairs
+from weave.features.diagnosis.trace.endpoints import find_ends, find_pairs, named_end
 from weave.features.diagnosis.trace.path import backend_flow, read_flow
 
 
@@ -165,3 +165,18 @@ def test_a_name_stands_for_all_interfaces_of_its_container() -> None:
 def test_a_check_needs_one_end_on_the_weave_network() -> None:
     with pytest.raises(LocalError, match=r"neither lan nor 192\.0\.2\.1 is on the weave network"):
         find_pairs(network(), "lan", "192.0.2.1", SERVERS)
+
+
+def test_a_backend_is_titled_with_a_name_that_no_other_container_has() -> None:
+    reported = network()
+    assert reported["DNS"] is not None
+    row = reported["DNS"]["Entries"][0]
+    reported["DNS"]["Entries"] = [
+        {**row, "Hostname": f"{name}.weave.local.", "ContainerID": f"web{number}", "Address": f"10.40.0.{number}"}
+        for name, number in (("web", 1), ("web", 2), ("canary", 2))]
+    assert [named_end(reported, ip_address(f"10.40.0.{number}")).arg for number in (1, 2)] == ["web1", "canary"]
+
+
+def test_a_port_range_is_reported_as_sampled() -> None:
+    [found] = VirtualServer("shop", ip_address("10.32.0.9"), ranges=(("tcp", range(8080, 8091)),)).untested_ports()
+    assert (found["State"], found["Cause"]) == ("doubt", "only the first port of tcp/8080-8090 was tested")
