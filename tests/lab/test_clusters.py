@@ -25,7 +25,13 @@ from weave.lab.lab import Lab
 from weave.lab.names import SWITCH, UNDERLAY, namespace, underlay_address, underlay_mac
 from weave.lab.state import HostState, LabState, directory
 
-pytestmark = [*LAB, pytest.mark.compat]
+pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("haproxy")]
+HTTP_STATUS = """
+import http.client, sys
+connection = http.client.HTTPConnection(sys.argv[1], 8080, timeout=5)
+connection.request(sys.argv[2], "/")
+print(connection.getresponse().status)
+"""
 HUB = str(underlay_address(1))
 SITES = {"h2": ("west", "192.168.1.2"), "h3": ("west", "192.168.1.3"), "h4": ("east", "192.168.1.2")}
 GATEWAYS = {"west": 101, "east": 102}
@@ -200,7 +206,9 @@ def check_old_router(net: World, web: str, old: str) -> None:
 def check_policy(net: World, controllers: Controllers) -> None:
     """A container that allows `world` admits only the containers of the other cluster that a selector names."""
     ingress = [{"fromEntities": ["world"]},
-               {"fromEndpoints": [{"matchLabels": {"app": "client", "io.cilium.k8s.policy.cluster": "east"}}]}]
+               {"fromEndpoints": [{"matchLabels": {"app": "client", "io.cilium.k8s.policy.cluster": "east"}}]},
+               {"fromEndpoints": [{"matchLabels": {"io.cilium.k8s.policy.cluster": "east"}}],
+                "toPorts": [{"ports": [{"port": "8080", "protocol": "TCP"}], "rules": {"http": [{"method": "GET"}]}}]}]
     controllers.directory.mkdir()
     (controllers.directory / "server.json").write_text(json.dumps({
         "apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": "server"},
@@ -212,6 +220,10 @@ def check_policy(net: World, controllers: Controllers) -> None:
     net.until(lambda: net.reaches("client", server), bool, "the selected container of east is denied")
     assert not net.reaches("db", server)
     assert "in clusters io.cilium.k8s.policy.cluster=east" in net.weave("h2", "policy", "trace", client, server)
+    with probes.background(net.lab, "server", sys.executable, "-m", "http.server", "8080"):
+        net.until(lambda: [net.lab.execute("db", sys.executable, "-ISc", HTTP_STATUS, server, method).stdout.strip()
+                           for method in ("GET", "POST")], lambda statuses: statuses == ["200", "403"],
+                  "the HTTP proxy does not filter the requests from east")
 
 
 def check_leaving(net: World, db: str) -> None:

@@ -40,6 +40,7 @@ class JoinedEndpointReport(TypedDict):
 
     cluster: str
     """The cluster of the router that announces the interface."""
+    mac: str
     addresses: list[str]
     labels: dict[str, str]
     host: bool

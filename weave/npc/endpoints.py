@@ -111,7 +111,7 @@ def read_joined(value: object) -> tuple[int | None, tuple[JoinedEndpoint, ...] |
         return None if generation is None else int(generation), None if listed is None else tuple(JoinedEndpoint(
             str(item["cluster"]), tuple(ip_address(str(one)) for one in item["addresses"]),
             {str(key): str(text) for key, text in item["labels"].items()}, bool(item["host"]),
-            read_pod_labels(item.get("kubernetes_labels"))) for item in listed)
+            read_pod_labels(item.get("kubernetes_labels")), str(item.get("mac", ""))) for item in listed)
     except (AssertionError, AttributeError, KeyError, TypeError, ValueError) as exc:
         raise RemoteError(f"the router sent an invalid endpoint of another cluster ({exc!r}); run the same version of "
                           "the router and weave-npc") from exc

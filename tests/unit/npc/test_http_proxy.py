@@ -14,6 +14,7 @@ from weave.npc.http.config import configuration
 from weave.npc.http.denial_log import DeniedRequest, parse_denial
 from weave.npc.http.host import require_version
 from weave.npc.http.proxy import HttpProxy, host_ips, server_ports, static_routes
+from weave.npc.policy.model import JoinedEndpoint
 from weave.npc.ruleset.requests import PortRequests, RequestPlan
 
 PLAN = RequestPlan({(ip_address("10.32.0.1"), 80): PortRequests("x/a", {}, ())}, {})
@@ -49,7 +50,9 @@ async def test_a_disabled_proxy_steers_nothing_and_names_the_chart_value(
 def test_proxy_gets_static_neighbours_for_remote_endpoints() -> None:
     far = RouterEndpoint("02:00:00:00:00:01", "c", (ip_address("10.32.0.9"), ip_address("fd00::9")), is_local=False,
                          host="h2", networks=("10.32.0.0/12",))
-    assert static_routes([far]) == {
+    east = JoinedEndpoint("east", (ip_address("10.48.0.1"),), {}, mac="02:00:00:00:00:02")
+    assert static_routes([far], [east]) == {
+        "route 10.48.0.1", "neigh 10.48.0.1 lladdr 02:00:00:00:00:02 nud permanent",
         "route 10.32.0.0/12", "neigh 10.32.0.9 lladdr 02:00:00:00:00:01 nud permanent",
         "neigh fd00::9 lladdr 02:00:00:00:00:01 nud permanent"}
 

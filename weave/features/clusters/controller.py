@@ -142,7 +142,7 @@ class Clusters:
         table, peers = self._host.imports.endpoints, self.state.joined_peers()
         table.reachable(self._host.linked.reachable())
         return [{"cluster": peers[one.peer].name, "addresses": [str(address.ip) for address in one.addresses],
-                 "labels": dict(one.labels), "host": one.container == EXPOSE_IDENT,
+                 "mac": one.mac, "labels": dict(one.labels), "host": one.container == EXPOSE_IDENT,
                  "kubernetes_labels": self._importer.pod_labels(one.peer, one.mac).value}
                 for one in table.endpoints() if one.peer in peers]
 

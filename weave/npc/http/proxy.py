@@ -32,7 +32,7 @@ from weave.npc.http.host import is_privileged, list_links, require_programs, req
 from weave.npc.http.maps import Maps, as_mapping, latest_generation, map_text, maps_of, steps
 from weave.npc.http.namespace import DENIAL_LOG, FILES_DIRECTORY, PID, WATCHDOG_PID, ended, start_proxy
 from weave.npc.http.sidecar import request_proxy
-from weave.npc.policy.model import Direction
+from weave.npc.policy.model import Direction, JoinedEndpoint
 from weave.npc.ruleset.model import Steering
 from weave.npc.ruleset.requests import RequestPlan
 from weave.system.commands import first_line, run_program
@@ -49,14 +49,17 @@ MACS = "macs"
 """The file that stores the MACs of the proxy and the bridge for the next controller process."""
 
 
-def static_routes(endpoints: Sequence[RouterEndpoint]) -> frozenset[str]:
+def static_routes(endpoints: Sequence[RouterEndpoint], joined: Sequence[JoinedEndpoint]) -> frozenset[str]:
     """Return the static routes and neighbour entries through which the HTTP proxy reaches all endpoints.
 
-    The proxy cannot use ARP, because other hosts have no forwarding entry for its MAC and could not reply.
+    The proxy cannot use ARP, because other hosts have no forwarding entry for its MAC and could not reply. The
+    endpoints of `joined` clusters are in no local subnet, so each of their addresses gets a host route.
     """
+    remote = [(address, one.mac) for one in joined if one.mac for address in one.addresses]
+    neighbours = [*((address, one.mac) for one in endpoints for address in one.addresses), *remote]
     return frozenset([*(f"route {network}" for one in endpoints for network in one.networks),
-                      *(f"neigh {address} lladdr {one.mac} nud permanent" for one in endpoints
-                        for address in one.addresses)])
+                      *(f"route {address}" for address, _ in remote),
+                      *(f"neigh {address} lladdr {mac} nud permanent" for address, mac in neighbours)])
 
 
 def host_ips(endpoints: Sequence[RouterEndpoint]) -> dict[str, str]:
@@ -150,7 +153,8 @@ class HttpProxy:
             self.changed()
             await trio.sleep(backoff_s * random.uniform(0.5, 1))  # noqa: S311 - jitter
 
-    async def follow(self, plan: RequestPlan, endpoints: Sequence[RouterEndpoint]) -> Steering | None:
+    async def follow(self, plan: RequestPlan, endpoints: Sequence[RouterEndpoint],
+                     joined: Sequence[JoinedEndpoint] = ()) -> Steering | None:
         """Load the HTTP rules into haproxy; return the connections to redirect, or None if haproxy is down.
 
         When the first HTTP rule appears, this method waits for haproxy to start. Without that wait, the kernel would
@@ -169,7 +173,7 @@ class HttpProxy:
             if sources != self._host_ips:
                 await self._control.replace(HOST_IPS, tuple(sources.items()))
                 self._host_ips = sources
-            await self._set_routes(static_routes(endpoints))
+            await self._set_routes(static_routes(endpoints, joined))
             links = await self._other_ports()
             self._ports = _ifindexes(links)
         except (EnvironmentFailure, OSError) as exc:  # the plan may be half loaded; a new proxy loads all of it

@@ -430,6 +430,8 @@ class JoinedEndpoint:
     """The labels that the endpoint's router announces. For a Kubernetes pod, these only identify the pod."""
     is_host: bool = False
     kubernetes_labels: PodLabels = UNKNOWN_LABELS
+    mac: str = ""
+    """Only the HTTP proxy needs the MAC, so `GET /policy/state` omits it."""
 
 
 @dataclass(frozen=True, slots=True)

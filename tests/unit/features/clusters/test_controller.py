@@ -123,7 +123,7 @@ async def test_clusters_share_endpoints_and_names_but_a_router_without_a_name_re
         assert {entry.owner for entry in e1.mesh.core.entries("ipam")} == {e1.me}
         assert not old.core.refused
         assert w2.clusters.endpoints() == [{"cluster": "east", "addresses": ["10.40.0.1"], "labels": {}, "host": False,
-                                            "kubernetes_labels": {}}]
+                                            "kubernetes_labels": {}, "mac": "02:00:0a:28:00:01"}]
 
 
 async def test_the_cluster_peer_is_the_rendezvous_relay_and_sends_no_tcp_keepalives() -> None:
