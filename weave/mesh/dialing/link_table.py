@@ -61,18 +61,17 @@ class LinkTable:
         return frozenset(link.peer for link in self._links.values())
 
     def reached(self) -> Reached:
-        """Return the connected peers and the addresses at which they are reachable.
+        """Return the connected peers and the addresses at which they are reachable."""
+        return Reached(self.peers(), frozenset(key for link in self._links.values() for key in self.keys_of(link)))
 
-        A peer could publish false addresses. So a published address counts only if its IP matches the remote IP of a
-        connection to that peer.
+    def keys_of(self, link: LiveConnection) -> set[str]:
+        """Return the addresses that a connection proves to belong to its peer.
+
+        A peer could publish false addresses. So a published address counts only if its IP matches the remote IP of the
+        connection.
         """
-        keys: set[str | None] = set()
-        for link in self._links.values():
-            keys.add(link.key)
-            if link.address is None:
-                continue
-            if link.is_outbound:
-                keys.add(link.address)
+        keys = {link.key, link.address if link.is_outbound else None}
+        if link.address is not None:
             host = key_host(link.address)
             keys.update(key for key in self._addresses_of(link.peer) if key_host(key) == host)
-        return Reached(self.peers(), frozenset(key for key in keys if key is not None))
+        return {key for key in keys if key is not None}

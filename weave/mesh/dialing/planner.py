@@ -193,9 +193,11 @@ class Planner:
         self._replan(now)
         if link.peer in self._links.peers():
             return
-        uptime = now - link.since
+        uptime, keys = now - link.since, self._links.keys_of(link)
         for target in self._targets.values():
-            if target.key == link.key or target.peer == link.peer:
+            if target.key in keys:
+                target.connected(link.peer)  # if the peer dialled first, no dial has identified the target yet
+            if target.peer == link.peer:
                 target.disconnected(reason, uptime, now, self._rng)
         candidate = self._discovery.find(link.peer)
         if candidate is not None:

@@ -342,8 +342,10 @@ def test_a_restarting_peer_is_dialled_only_at_its_last_address(is_configured: bo
     assert dialled.index(other) in dials
 
 
-def test_a_restarting_neighbour_that_had_dialled_in_is_dialled_only_at_that_address() -> None:
+@pytest.mark.parametrize("is_configured", [False, True])
+def test_a_restarting_neighbour_that_had_dialled_in_is_dialled_only_at_that_address(is_configured: bool) -> None:
     one, other = planner(), "[2001:db8::2]:6783"
+    one.add_targets([address(2)] if is_configured else [], 0.0)
     one.connected(7, name(2), address(2), False, None, 0.0)  # before gossip has announced the peer
     one.peers_known({name(2): (other, address(2))}, 0.0)
     one.plan(0.0)
