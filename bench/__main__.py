@@ -30,8 +30,13 @@ def main(argv: Sequence[str]) -> int:
 def _list(rest: Sequence[str]) -> int:
     rows = [(bench.name, bench.measured, bench.goal) for bench in benches().values()]
     if "--json" in rest:
-        print(json.dumps([{"name": name, "measured": measured, "goal": goal} for name, measured, goal in rows],
-                         indent=1, ensure_ascii=False))
+        print(
+            json.dumps(
+                [{"name": name, "measured": measured, "goal": goal} for name, measured, goal in rows],
+                indent=1,
+                ensure_ascii=False,
+            )
+        )
         return 0
     width = max(len(name) for name, _, _ in rows)
     for name, measured, goal in rows:

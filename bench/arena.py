@@ -47,8 +47,11 @@ class Arena:
 
     def hosts(self) -> list[str]:
         """Return the namespaces that hang on the underlay."""
-        return [name for name in kernel.namespaces(namespace(self.lab, ""))
-                if "eth0" in kernel.device_names(name) and ".p" not in name]
+        return [
+            name
+            for name in kernel.namespaces(namespace(self.lab, ""))
+            if "eth0" in kernel.device_names(name) and ".p" not in name
+        ]
 
 
 @contextmanager
@@ -66,8 +69,12 @@ def arena(name: str, *, with_nebula: bool = True, with_relayed: bool = False) ->
         lab.up(3 if with_relayed else 2, options=OPTIONS)
         lab.run("h1", "p1")
         address = lab.run("h2", "p2")[0].partition("/")[0]
-        probes.wait_for(lambda: lab.execute("p1", "ping", "-c1", "-W1", address).returncode,
-                        lambda status: status == 0, "no ping through the sleeve", SETTLE_DEADLINE_S)
+        probes.wait_for(
+            lambda: lab.execute("p1", "ping", "-c1", "-W1", address).returncode,
+            lambda status: status == 0,
+            "no ping through the sleeve",
+            SETTLE_DEADLINE_S,
+        )
         pids = tuple(_sleeve(namespace(lab.name, host)) for host in ("h1", "h2"))
         sides = {SLEEVE: Side(SLEEVE, namespace(lab.name, "h1", "p1"), namespace(lab.name, "h2", "p2"), address, pids)}
         if with_relayed:
@@ -88,18 +95,30 @@ def _relayed(lab: Lab) -> Side:
     address = lab.run("h3", "p3")[0].partition("/")[0]
     lab.cut("h1", "h3")
     for here, there in (("h1", "h3"), ("h3", "h1")):
-        probes.wait_for(lambda here=here: lab.report(here)["Links"],  # type: ignore[misc]
-                        lambda links, there=there: ("via h2", there) in [  # type: ignore[misc]
-                            (link["Address"], link["NickName"]) for link in links],
-                        f"{here} does not reach {there} through h2", RELAY_DEADLINE_S)
+        probes.wait_for(
+            lambda here=here: lab.report(here)["Links"],  # type: ignore[misc]
+            lambda links, there=there: (
+                ("via h2", there)
+                in [  # type: ignore[misc]
+                    (link["Address"], link["NickName"]) for link in links
+                ]
+            ),
+            f"{here} does not reach {there} through h2",
+            RELAY_DEADLINE_S,
+        )
     pids = tuple(_sleeve(namespace(lab.name, host)) for host in ("h1", "h2", "h3"))
     return Side(RELAYED, namespace(lab.name, "h1", "p1"), namespace(lab.name, "h3", "p3"), address, pids)
 
 
 def round_trip_us(side: Side, count: int = 200) -> float:
     """Return the mean round trip of a ping, in microseconds."""
-    done = subprocess.run(kernel.inside(side.client, "ping", "-q", "-i0.005", "-c", str(count), side.address),
-                          capture_output=True, text=True, timeout=60.0, check=False)
+    done = subprocess.run(
+        kernel.inside(side.client, "ping", "-q", "-i0.005", "-c", str(count), side.address),
+        capture_output=True,
+        text=True,
+        timeout=60.0,
+        check=False,
+    )
     found = re.search(r"= [\d.]+/([\d.]+)/", done.stdout)
     if found is None:
         raise CannotMeasure(f"no ping from {side.client} to {side.address}")

@@ -31,8 +31,10 @@ from weave.lab.lab import Lab, temporary
 from weave.lab.names import namespace
 
 NAME = "attach"
-MEASURED = ("one container attach inside the router; whole CNI ADD process ÷ Debian's bridge + host-local; 50 at once: "
-            "containers/s ÷ theirs")
+MEASURED = (
+    "one container attach inside the router; whole CNI ADD process ÷ Debian's bridge + host-local; 50 at once: "
+    "containers/s ÷ theirs"
+)
 GOAL = "≤ 3 ms; ≤ 0.4; ≥ 2.5"
 
 LAB = "benchattach"
@@ -87,10 +89,13 @@ def measure(given: argparse.Namespace) -> Result:
         inside = trio.run(_datapath, handmade.bare_host(lab.name, 2), containers)
         router = _router(lab, containers)
         plugins_of = _plugins(lab, Host(handmade.bare_host(lab.name, 3)), plugins, place)
-        processes = interleaved({side: partial(plugin.add_one, containers[0]) for side, plugin in plugins_of.items()},
-                                given.processes)
-        bursts = interleaved({side: partial(plugins_of[side].add_all, containers[:TOGETHER])
-                              for side in (PROGRAM, REFERENCE)}, given.bursts)
+        processes = interleaved(
+            {side: partial(plugin.add_one, containers[0]) for side, plugin in plugins_of.items()}, given.processes
+        )
+        bursts = interleaved(
+            {side: partial(plugins_of[side].add_all, containers[:TOGETHER]) for side in (PROGRAM, REFERENCE)},
+            given.bursts,
+        )
     return _result(inside, router, processes, bursts)
 
 
@@ -99,8 +104,9 @@ def plugin_directory() -> Path:
     for directory in map(Path, CNI_DIRECTORIES):
         if (directory / "bridge").exists() and (directory / "host-local").exists():
             return directory
-    raise CannotMeasure("the CNI plugins bridge and host-local are not installed "
-                        "(Debian package containernetworking-plugins)")
+    raise CannotMeasure(
+        "the CNI plugins bridge and host-local are not installed (Debian package containernetworking-plugins)"
+    )
 
 
 # -- inside the router ---------------------------------------------------------------------------------------------
@@ -116,8 +122,9 @@ async def _datapath(host: str, containers: Sequence[str]) -> tuple[list[float], 
         config = DatapathConfig(peer=parse_peer_name("7a:00:00:00:00:01"))
         async with Datapath.open(config, netns=where.fileno()) as datapath:
             for number, container in enumerate(containers):
-                request = AttachRequest(container, kernel.NETNS_DIR / container,
-                                        (ip_interface(f"10.40.{number >> 8}.{number & 255}/12"),))
+                request = AttachRequest(
+                    container, kernel.NETNS_DIR / container, (ip_interface(f"10.40.{number >> 8}.{number & 255}/12"),)
+                )
                 began = time.perf_counter()
                 await datapath.attach(request)
                 attached.append(time.perf_counter() - began)
@@ -142,8 +149,12 @@ def _router(lab: Lab, containers: Sequence[str]) -> tuple[list[float], list[floa
 
 def attach(client: Client, container: str) -> None:
     """Have the router attach a container of a lab, with a name."""
-    client.value("PUT", "attachment", container, body={
-        "netns": str(kernel.NETNS_DIR / container), "fqdns": [f"{container.rpartition('.')[2]}.weave.local."]})
+    client.value(
+        "PUT",
+        "attachment",
+        container,
+        body={"netns": str(kernel.NETNS_DIR / container), "fqdns": [f"{container.rpartition('.')[2]}.weave.local."]},
+    )
 
 
 def _each(act: Callable[[str], None], containers: Sequence[str]) -> list[float]:
@@ -185,8 +196,12 @@ class Plugin:
         return rate
 
     def _together(self, command: str, containers: Sequence[str]) -> float:
-        return together(self.host.namespace, self.program,
-                        [self.environment(command, container) for container in containers], self.configuration)
+        return together(
+            self.host.namespace,
+            self.program,
+            [self.environment(command, container) for container in containers],
+            self.configuration,
+        )
 
 
 def _plugins(lab: Lab, other: Host, directory: Path, place: Path) -> dict[str, Plugin]:
@@ -204,38 +219,61 @@ def _plugins(lab: Lab, other: Host, directory: Path, place: Path) -> dict[str, P
 def compiled(place: Path) -> Path:
     """Build our CNI executable and return its path."""
     program = place / "weave-net"
-    done = subprocess.run([REPOSITORY / "scripts" / "cni-program.sh", program], capture_output=True, text=True,
-                          check=False)
+    done = subprocess.run(
+        [REPOSITORY / "scripts" / "cni-program.sh", program], capture_output=True, text=True, check=False
+    )
     if done.returncode:
         raise CannotMeasure(done.stderr.strip()[-200:])
     return program
 
 
 def _configuration(place: Path) -> dict[str, object]:
-    return {"cniVersion": "1.0.0", "name": "bench", "type": "bridge", "bridge": "cni0", "isGateway": True,
-            "ipam": {"type": "host-local", "subnet": "10.77.0.0/16", "dataDir": str(place / "host-local"),
-                     "routes": [{"dst": "0.0.0.0/0"}]}}
+    return {
+        "cniVersion": "1.0.0",
+        "name": "bench",
+        "type": "bridge",
+        "bridge": "cni0",
+        "isGateway": True,
+        "ipam": {
+            "type": "host-local",
+            "subnet": "10.77.0.0/16",
+            "dataDir": str(place / "host-local"),
+            "routes": [{"dst": "0.0.0.0/0"}],
+        },
+    }
 
 
 def cni_environment(command: str, container: str, plugins: Path) -> dict[str, str]:
     """Return the variables of a runtime's request."""
-    return {"CNI_COMMAND": command, "CNI_CONTAINERID": container, "CNI_NETNS": str(kernel.NETNS_DIR / container),
-            "CNI_IFNAME": "eth0", "CNI_PATH": str(plugins), "PATH": os.environ.get("PATH", "")}
+    return {
+        "CNI_COMMAND": command,
+        "CNI_CONTAINERID": container,
+        "CNI_NETNS": str(kernel.NETNS_DIR / container),
+        "CNI_IFNAME": "eth0",
+        "CNI_PATH": str(plugins),
+        "PATH": os.environ.get("PATH", ""),
+    }
 
 
-def _timed_process(words: Sequence[str], environment: dict[str, str],
-                   stdin: str) -> tuple[float, subprocess.CompletedProcess[str]]:
+def _timed_process(
+    words: Sequence[str], environment: dict[str, str], stdin: str
+) -> tuple[float, subprocess.CompletedProcess[str]]:
     began = time.perf_counter()
-    done = subprocess.run(words, env=environment, input=stdin, capture_output=True, text=True, check=False,
-                          timeout=PROCESS_DEADLINE_S)
+    done = subprocess.run(
+        words, env=environment, input=stdin, capture_output=True, text=True, check=False, timeout=PROCESS_DEADLINE_S
+    )
     return time.perf_counter() - began, done
 
 
 # -- the result ----------------------------------------------------------------------------------------------------
 
 
-def _result(inside: tuple[list[float], list[float]], router: tuple[list[float], list[float]],
-            processes: dict[str, list[float]], bursts: dict[str, list[float]]) -> Result:
+def _result(
+    inside: tuple[list[float], list[float]],
+    router: tuple[list[float], list[float]],
+    processes: dict[str, list[float]],
+    bursts: dict[str, list[float]],
+) -> Result:
     rows = [
         *_rows("datapath attach", inside[0]),
         *_rows("datapath detach", inside[1]),
@@ -247,13 +285,16 @@ def _result(inside: tuple[list[float], list[float]], router: tuple[list[float], 
     verdicts = [
         Verdict("datapath", median(inside[0]) * MILLI, 3, AT_MOST, "ms"),
         Verdict("router", median(router[0]) * MILLI, 3, AT_MOST, "ms"),
-        *(Verdict(side, paired_ratio(processes[side], processes[REFERENCE]), 0.4, AT_MOST)
-          for side in (SCRIPT, PROGRAM)),
+        *(
+            Verdict(side, paired_ratio(processes[side], processes[REFERENCE]), 0.4, AT_MOST)
+            for side in (SCRIPT, PROGRAM)
+        ),
         Verdict("together", paired_ratio(bursts[PROGRAM], bursts[REFERENCE]), 2.5, AT_LEAST),
     ]
     return Result(NAME, rows, verdicts, [])
 
 
 def _rows(what: str, seconds: Sequence[float]) -> list[Row]:
-    return [Row.of(what, [value * MILLI for value in seconds], "ms",
-                   note=f"p99 {percentile(seconds, 99) * MILLI:.3g} ms")]
+    return [
+        Row.of(what, [value * MILLI for value in seconds], "ms", note=f"p99 {percentile(seconds, 99) * MILLI:.3g} ms")
+    ]

@@ -21,8 +21,10 @@ def together(host: str, program: Path, environments: Sequence[dict[str, str]], c
         if failed:
             output.seek(0)
             error = re.search(r'"msg": ".*?"', output.read())
-            raise CannotMeasure(f"{failed} of {len(environments)} requests to {program.name} failed: "
-                                f"{error[0] if error else 'without a word'}")
+            raise CannotMeasure(
+                f"{failed} of {len(environments)} requests to {program.name} failed: "
+                f"{error[0] if error else 'without a word'}"
+            )
     return len(environments) / took
 
 
@@ -34,7 +36,8 @@ def _run(program: Path, environments: Sequence[dict[str, str]], configuration: s
         began, processes = time.perf_counter(), []
         for environment in environments:
             with open(file.name, "rb") as source:
-                processes.append(subprocess.Popen([program], env=environment, stdin=source, stdout=output,
-                                                  stderr=output))
+                processes.append(
+                    subprocess.Popen([program], env=environment, stdin=source, stdout=output, stderr=output)
+                )
         failed = sum(process.wait(DEADLINE_S) != 0 for process in processes)
         return time.perf_counter() - began, failed

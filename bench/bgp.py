@@ -57,5 +57,8 @@ def measure(given: argparse.Namespace) -> Result:
         return time.process_time() - start
 
     times = interleaved({"all routes": announce, "one more": change}, given.rounds)
-    return Result(NAME, [Row.of(name, samples, "s") for name, samples in times.items()], [
-        Verdict("time", median(times["all routes"]), 0.2, AT_MOST, "s")])
+    return Result(
+        NAME,
+        [Row.of(name, samples, "s") for name, samples in times.items()],
+        [Verdict("time", median(times["all routes"]), 0.2, AT_MOST, "s")],
+    )

@@ -47,31 +47,53 @@ def measure(given: argparse.Namespace) -> Result:
         outage_s = _cut(lab, addresses["h3"])
         paths = [Path(namespace(lab.name, "h1", "p1"), addresses[host]) for host in ("h2", "h3")]
         with servers([namespace(lab.name, "h2", "p2"), namespace(lab.name, "h3", "p3")]):
-            direct, relayed = zip(*([path.bits_per_second(given.seconds) / GIGA for path in paths]
-                                    for _ in range(given.rounds)), strict=True)
+            direct, relayed = zip(
+                *([path.bits_per_second(given.seconds) / GIGA for path in paths] for _ in range(given.rounds)),
+                strict=True,
+            )
     unnamed, alone, joined, relay = idle_traffic(CLUSTERS, given.hosts)
-    return Result(NAME, [
-        Row.of("direct, encrypted", direct, "Gb/s"), Row.of("through the relay", relayed, "Gb/s"),
-        *(Row(f"idle host {what}", idle.total, "B/s", note=str(idle)) for what, idle in (
-            ("without --cluster-name", unnamed), ("of one named cluster", alone),
-            (f"with {CLUSTERS} clusters of {given.hosts} hosts", joined))),
-        Row("idle rendezvous relay, sleeve alone", relay, "B/s"),
-        Row("idle growth of the mesh messages alone", joined.messages / alone.messages),
-        Row("idle traffic of a named cluster ÷ an unnamed cluster", alone.total / unnamed.total),
-    ], [Verdict("relayed_over_direct", paired_ratio(relayed, direct), 0.4),
-        Verdict("outage", outage_s, 6, AT_MOST, "s"),
-        Verdict("idle_growth", joined.total / alone.total, 1.5, AT_MOST)],
-        ["idle bytes are IPv4 packets sent: mesh messages and the sleeve are simulated; TCP is calculated"])
+    return Result(
+        NAME,
+        [
+            Row.of("direct, encrypted", direct, "Gb/s"),
+            Row.of("through the relay", relayed, "Gb/s"),
+            *(
+                Row(f"idle host {what}", idle.total, "B/s", note=str(idle))
+                for what, idle in (
+                    ("without --cluster-name", unnamed),
+                    ("of one named cluster", alone),
+                    (f"with {CLUSTERS} clusters of {given.hosts} hosts", joined),
+                )
+            ),
+            Row("idle rendezvous relay, sleeve alone", relay, "B/s"),
+            Row("idle growth of the mesh messages alone", joined.messages / alone.messages),
+            Row("idle traffic of a named cluster ÷ an unnamed cluster", alone.total / unnamed.total),
+        ],
+        [
+            Verdict("relayed_over_direct", paired_ratio(relayed, direct), 0.4),
+            Verdict("outage", outage_s, 6, AT_MOST, "s"),
+            Verdict("idle_growth", joined.total / alone.total, 1.5, AT_MOST),
+        ],
+        ["idle bytes are IPv4 packets sent: mesh messages and the sleeve are simulated; TCP is calculated"],
+    )
 
 
 def _join(lab: Lab) -> dict[str, str]:
     """Start one cluster on each host; return the address of each host's container."""
     addresses = {}
     for number in (1, 2, 3):
-        lab.up(number, options=[
-            "--password", "bench bench bench", f"--cluster-name=c{number}", "--network-range=10.32.0.0/11",
-            f"--ipalloc-range=10.{32 + number}.0.0/16", "--ipalloc-init=consensus=1",
-            f"--cluster-peer={underlay_address(1)}"])
+        lab.up(
+            number,
+            options=[
+                "--password",
+                "bench bench bench",
+                f"--cluster-name=c{number}",
+                "--network-range=10.32.0.0/11",
+                f"--ipalloc-range=10.{32 + number}.0.0/16",
+                "--ipalloc-init=consensus=1",
+                f"--cluster-peer={underlay_address(1)}",
+            ],
+        )
         addresses[f"h{number}"] = lab.run(f"h{number}", f"p{number}")[0].partition("/")[0]
     for place, host in (("p1", "h2"), ("p1", "h3"), ("p2", "h3")):
         _await_ping(lab, place, addresses[host])
@@ -87,5 +109,9 @@ def _cut(lab: Lab, address: str) -> float:
 
 
 def _await_ping(lab: Lab, place: str, address: str) -> None:
-    probes.wait_for(lambda: lab.execute(place, "ping", "-c1", "-i0.1", "-w1", address).returncode,
-                    lambda status: status == 0, f"{place} does not reach {address}", DEADLINE_S)
+    probes.wait_for(
+        lambda: lab.execute(place, "ping", "-c1", "-i0.1", "-w1", address).returncode,
+        lambda status: status == 0,
+        f"{place} does not reach {address}",
+        DEADLINE_S,
+    )

@@ -115,15 +115,18 @@ def idle_traffic(clusters: int, hosts: int) -> tuple[Idle, Idle, Idle, float]:
         world.run(world.now + IDLE_S)
 
     def per_host(meters: Sequence[Meter], sleeve: Mapping[PeerName, float]) -> Idle:
-        return Idle(sum(meter.messages for meter in meters) / hosts / IDLE_S,
-                    sum(meter.tcp for meter in meters) / hosts / IDLE_S,
-                    sum(sleeve[host.name] for host in measured.hosts) / hosts)
+        return Idle(
+            sum(meter.messages for meter in meters) / hosts / IDLE_S,
+            sum(meter.tcp for meter in meters) / hosts / IDLE_S,
+            sum(sleeve[host.name] for host in measured.hosts) / hosts,
+        )
 
     start_and_idle([measured])
     sleeve = sleeve_bytes([measured], frozenset())
     unnamed, alone = per_host([own], sleeve), per_host([own, inter], sleeve)
     start_and_idle([site for site in sites.joined if site is not measured])
-    relays = rendezvous_relays(measured.observer.node.core.peers(),
-                               {host.name: site.cluster for site in sites.joined for host in site.hosts})
+    relays = rendezvous_relays(
+        measured.observer.node.core.peers(), {host.name: site.cluster for site in sites.joined for host in site.hosts}
+    )
     sleeve = sleeve_bytes(sites.joined, relays)
     return unnamed, alone, per_host([own, inter], sleeve), max(sleeve[relay] for relay in relays)

@@ -69,8 +69,9 @@ def measure(given: argparse.Namespace) -> Result:
                 for host in hosts:
                     _set_offloads(namespace(lab.name, host), offloads, "eth0")
                 _set_offloads(namespace(lab.name, SWITCH), offloads, *hosts)
-                found = interleaved({name: partial(_processor_time, path, given.seconds)
-                                     for name, path in pairs.items()}, given.rounds)
+                found = interleaved(
+                    {name: partial(_processor_time, path, given.seconds) for name, path in pairs.items()}, given.rounds
+                )
                 rows += [Row.of(f"{name}, {card}", samples, "s/GB") for name, samples in found.items()]
                 ratio = paired_ratio(found[DIRECT], found[VXLAN])
                 verdicts.append(Verdict("offloads" if not offloads else "none", ratio, 0.8, AT_MOST))
@@ -83,13 +84,19 @@ def _path(lab: Lab, number: int, mode: str) -> Path:
     client, server = f"p{number}", f"p{number + 1}"
     lab.run(here, client)
     address = lab.run(there, server)[0]
-    probes.wait_for(lambda: lab.report(here), lambda seen: any(
-        link["Mode"] == mode for link in probes.rows(seen, "Links") if link["NickName"] == there),
-        f"{here} has no link to {there} in mode {mode}", SETTLE_DEADLINE_S)
+    probes.wait_for(
+        lambda: lab.report(here),
+        lambda seen: any(link["Mode"] == mode for link in probes.rows(seen, "Links") if link["NickName"] == there),
+        f"{here} has no link to {there} in mode {mode}",
+        SETTLE_DEADLINE_S,
+    )
     if mode == "direct":
-        probes.wait_for(lambda: lab.execute(here, "nft", "list", "map", *str(TABLE).split(), "remote4").stdout,
-                        lambda seen: f" {address} " in seen, f"{here} does not send directly to {address}",
-                        SETTLE_DEADLINE_S)
+        probes.wait_for(
+            lambda: lab.execute(here, "nft", "list", "map", *str(TABLE).split(), "remote4").stdout,
+            lambda seen: f" {address} " in seen,
+            f"{here} does not send directly to {address}",
+            SETTLE_DEADLINE_S,
+        )
     return Path(namespace(lab.name, here, client), address)
 
 
@@ -103,8 +110,12 @@ def _processor_time(path: Path, seconds: int) -> float:
     The kernel does a part of the work in threads of its own, which do not belong to iperf3.
     """
     before_s = _softirq_seconds()
-    done = subprocess.run(kernel.inside(path.client, "iperf3", "-J", "-c", path.address, "-t", str(seconds)),
-                          capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        kernel.inside(path.client, "iperf3", "-J", "-c", path.address, "-t", str(seconds)),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     try:
         end = json.loads(done.stdout)["end"]
         use, received = end["cpu_utilization_percent"], end["sum_received"]

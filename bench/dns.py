@@ -68,7 +68,8 @@ def measure(given: argparse.Namespace) -> Result:
         for name, command in _commands(place).items():
             process = stack.enter_context(_server(name, command))
             sides[name] = lambda name=name, pid=process.pid: _ask(  # type: ignore[misc]
-                PORTS[name], pid, queries, given.seconds)
+                PORTS[name], pid, queries, given.seconds
+            )
             perf(HOST, PORTS[name], queries, 0.3)
         samples = interleaved(sides, given.rounds)
     rows, verdicts = [], []
@@ -90,10 +91,21 @@ def _commands(place: Path) -> dict[str, list[str]]:
     unbound.write_text(_unbound_conf(place))
     commands = {
         "weave": [sys.executable, "-c", "from bench.dns import serve; serve()"],
-        "dnsmasq": [need_program("dnsmasq", "dnsmasq-base"), "--keep-in-foreground", "--conf-file=/dev/null",
-                    "--no-resolv", "--no-hosts", f"--addn-hosts={hosts}", f"--port={PORTS['dnsmasq']}",
-                    f"--listen-address={HOST}", "--bind-interfaces", f"--local=/{DOMAIN}/", "--pid-file=",
-                    "--user=root", "--log-facility=/dev/null"],
+        "dnsmasq": [
+            need_program("dnsmasq", "dnsmasq-base"),
+            "--keep-in-foreground",
+            "--conf-file=/dev/null",
+            "--no-resolv",
+            "--no-hosts",
+            f"--addn-hosts={hosts}",
+            f"--port={PORTS['dnsmasq']}",
+            f"--listen-address={HOST}",
+            "--bind-interfaces",
+            f"--local=/{DOMAIN}/",
+            "--pid-file=",
+            "--user=root",
+            "--log-facility=/dev/null",
+        ],
     }
     try:
         commands["unbound"] = [need_program("unbound", "unbound"), "-d", "-c", str(unbound)]
@@ -104,9 +116,17 @@ def _commands(place: Path) -> dict[str, list[str]]:
 
 def _unbound_conf(place: Path) -> str:
     options = [
-        f"interface: {HOST}@{PORTS['unbound']}", "num-threads: 1", "do-daemonize: no", "use-syslog: no",
-        'username: ""', 'chroot: ""', 'pidfile: ""', f'directory: "{place}"', f'logfile: "{place}/unbound.log"',
-        "access-control: 127.0.0.0/8 allow", f'local-zone: "{DOMAIN}." static',
+        f"interface: {HOST}@{PORTS['unbound']}",
+        "num-threads: 1",
+        "do-daemonize: no",
+        "use-syslog: no",
+        'username: ""',
+        'chroot: ""',
+        'pidfile: ""',
+        f'directory: "{place}"',
+        f'logfile: "{place}/unbound.log"',
+        "access-control: 127.0.0.0/8 allow",
+        f'local-zone: "{DOMAIN}." static',
         *(f'local-data: "{name}. 1 IN A {address}"' for name, address in NAMES.items()),
     ]
     return "server:\n" + "".join(f"  {option}\n" for option in options) + "remote-control:\n  control-enable: no\n"
@@ -150,14 +170,32 @@ def _ask(port: int, pid: int, queries: Path, seconds: float) -> Sample:
     return Sample(output["rate"], spent / output["count"] * MICRO, lonely["latency"] * MICRO)
 
 
-def perf(server: str, port: int, queries: Path, seconds: float, *options: str,
-         inside: Sequence[str] = ()) -> dict[str, float]:
+def perf(
+    server: str, port: int, queries: Path, seconds: float, *options: str, inside: Sequence[str] = ()
+) -> dict[str, float]:
     """Let dnsperf ask for some seconds; return what it says. `inside` is the command that runs it somewhere else."""
-    command = [*inside, "dnsperf", "-s", server, "-p", str(port), "-d", str(queries), "-l", f"{seconds:g}", "-T", "1",
-               *(options or ("-c", "4", "-q", "100"))]
+    command = [
+        *inside,
+        "dnsperf",
+        "-s",
+        server,
+        "-p",
+        str(port),
+        "-d",
+        str(queries),
+        "-l",
+        f"{seconds:g}",
+        "-T",
+        "1",
+        *(options or ("-c", "4", "-q", "100")),
+    ]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=seconds + SLACK_S)
-    patterns = {"rate": r"Queries per second:\s+([\d.]+)", "count": r"Queries completed:\s+(\d+)",
-                "latency": r"Average Latency \(s\):\s+([\d.]+)", "good": r"Response codes:\s+NOERROR (\d+)"}
+    patterns = {
+        "rate": r"Queries per second:\s+([\d.]+)",
+        "count": r"Queries completed:\s+(\d+)",
+        "latency": r"Average Latency \(s\):\s+([\d.]+)",
+        "good": r"Response codes:\s+NOERROR (\d+)",
+    }
     found = {name: re.search(pattern, done.stdout) for name, pattern in patterns.items()}
     output = {name: float(match[1]) for name, match in found.items() if match is not None}
     if output.keys() != patterns.keys() or output["good"] != output["count"]:

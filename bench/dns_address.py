@@ -51,15 +51,26 @@ def measure(given: argparse.Namespace) -> Result:
         queries = place / "queries"
         queries.write_text("p1.weave.local A\n")
         for server in (own, FIRST, SECOND):
-            probes.wait_for(partial(lab.execute, "p1", "dig", f"@{server}", "+short", "+tries=1", "p1.weave.local"),
-                            lambda done: "10." in done.stdout, f"{server} does not answer", READY_DEADLINE_S)
+            probes.wait_for(
+                partial(lab.execute, "p1", "dig", f"@{server}", "+short", "+tries=1", "p1.weave.local"),
+                lambda done: "10." in done.stdout,
+                f"{server} does not answer",
+                READY_DEADLINE_S,
+            )
         inside = kernel.inside(namespace(lab.name, "h1", "p1"))
-        sides = {server: partial(perf, server, DNS_PORT, queries, ROUND_S, "-q", "1", "-c", "1", inside=inside)
-                 for server in (own, FIRST, SECOND)}
-        taken = {server: [output["latency"] * MICRO for output in rounds]
-                 for server, rounds in interleaved(sides, given.rounds).items()}
+        sides = {
+            server: partial(perf, server, DNS_PORT, queries, ROUND_S, "-q", "1", "-c", "1", inside=inside)
+            for server in (own, FIRST, SECOND)
+        }
+        taken = {
+            server: [output["latency"] * MICRO for output in rounds]
+            for server, rounds in interleaved(sides, given.rounds).items()
+        }
     longer = median([shared - direct for shared, direct in zip(taken[FIRST], taken[own], strict=True)])
     titles = {own: "the router's own address", FIRST: "the shared address", SECOND: "the second one, another host"}
-    return Result(NAME, [Row.of(titles[server], rounds, "µs") for server, rounds in taken.items()],
-                  [Verdict("longer", longer, 200, AT_MOST, "µs")],
-                  [f"{given.rounds} rounds of {ROUND_S:g} s in turns, one query at a time"])
+    return Result(
+        NAME,
+        [Row.of(titles[server], rounds, "µs") for server, rounds in taken.items()],
+        [Verdict("longer", longer, 200, AT_MOST, "µs")],
+        [f"{given.rounds} rounds of {ROUND_S:g} s in turns, one query at a time"],
+    )

@@ -56,8 +56,12 @@ def measure(given: argparse.Namespace) -> Result:
         samples = trio.run(_measure, handmade.bare_host(lab.name, 1), baseline.host, given.endpoints, given.rounds)
     rows = [Row.of(what, [value * 1000 for value in values], "ms") for what, values in samples.items()]
     programmed = median(samples["all made"]) * 1000
-    return Result(NAME, rows, [Verdict("programmed", programmed, 20, AT_MOST, "ms")],
-                  [f"{given.endpoints} endpoints behind {PEERS} hosts, three kernel entries each"])
+    return Result(
+        NAME,
+        rows,
+        [Verdict("programmed", programmed, 20, AT_MOST, "ms")],
+        [f"{given.endpoints} endpoints behind {PEERS} hosts, three kernel entries each"],
+    )
 
 
 async def _measure(ours: str, theirs: str, count: int, rounds: int) -> dict[str, list[float]]:
@@ -104,11 +108,16 @@ def _vtep(number: int) -> IPv4Address:
 def _endpoints(count: int, generation: int) -> list[Endpoint]:
     from weave.net import Endpoint
 
-    return [Endpoint(
-        mac=f"02:{generation:02x}:00:{number >> 16:02x}:{number >> 8 & 255:02x}:{number & 255:02x}",
-        addresses=(ip_interface(f"10.32.{1 + (number >> 8)}.{number & 255}/12"),), container=f"c{number}",
-        interface="ethwe", peer=_peer(number % PEERS),
-    ) for number in range(count)]
+    return [
+        Endpoint(
+            mac=f"02:{generation:02x}:00:{number >> 16:02x}:{number >> 8 & 255:02x}:{number & 255:02x}",
+            addresses=(ip_interface(f"10.32.{1 + (number >> 8)}.{number & 255}/12"),),
+            container=f"c{number}",
+            interface="ethwe",
+            peer=_peer(number % PEERS),
+        )
+        for number in range(count)
+    ]
 
 
 def _moved(endpoints: Sequence[Endpoint]) -> list[Endpoint]:
@@ -128,13 +137,17 @@ def _by_batch(namespace: str, endpoints: Sequence[Endpoint]) -> float:
     vteps: dict[PeerName | None, IPv4Address] = {_peer(number): _vtep(number) for number in range(PEERS)}
     forwarding = "".join(
         f"fdb replace {item.mac} dev vx0 dst {vteps[item.peer]} self permanent\n"
-        f"fdb replace {item.mac} dev vx0 master static\n" for item in endpoints)
-    neighbours = "".join(f"neigh replace {item.addresses[0].ip} lladdr {item.mac} dev br0 nud permanent\n"
-                         for item in endpoints)
+        f"fdb replace {item.mac} dev vx0 master static\n"
+        for item in endpoints
+    )
+    neighbours = "".join(
+        f"neigh replace {item.addresses[0].ip} lladdr {item.mac} dev br0 nud permanent\n" for item in endpoints
+    )
     began = time.perf_counter()
     for tool, batch in (("bridge", forwarding), ("ip", neighbours)):
-        done = subprocess.run([tool, "-n", namespace, "-batch", "-"], input=batch, capture_output=True, text=True,
-                              check=False)
+        done = subprocess.run(
+            [tool, "-n", namespace, "-batch", "-"], input=batch, capture_output=True, text=True, check=False
+        )
         if done.returncode:
             raise CannotMeasure(f"`{tool} -batch`: {done.stderr.strip()[:200]}")
     return time.perf_counter() - began

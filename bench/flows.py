@@ -141,18 +141,26 @@ def measure(given: argparse.Namespace) -> Result:
         Client(side.lab.socket("h1")).value("GET", "flows")
         grown = usage(side.router).own_mib - before
         shown = [_denial(side, place) for _ in range(3)]
-    return Result(NAME, [
-        *(Row.of(f"connections/s, {name}", found, "/s") for name, found in rates.items()),
-        *(Row.of(f"one TCP stream, {name}", [speed / GIGA for speed in found], "Gb/s")
-          for name, found in speeds.items()),
-        Row.of(f"router at {RATE} connections/s", [measured], "% of a core"),
-        Row.of("conntrack -E at the same", [conntrack], "% of a core"),
-    ], [
-        Verdict("processor", measured, 0.5, AT_MOST, "%"), Verdict("memory", grown, 20, AT_MOST, "MiB"),
-        Verdict("rate", paired_ratio(rates[COUNTED], rates[NOT_COUNTED]), 0.95),
-        Verdict("throughput", paired_ratio(speeds[COUNTED], speeds[NOT_COUNTED]), 0.95),
-        Verdict("denial", median(shown), 2, AT_MOST, "s"),
-    ], [f"{PAIRS} pairs of client and port; the router's idle time is deducted"])
+    return Result(
+        NAME,
+        [
+            *(Row.of(f"connections/s, {name}", found, "/s") for name, found in rates.items()),
+            *(
+                Row.of(f"one TCP stream, {name}", [speed / GIGA for speed in found], "Gb/s")
+                for name, found in speeds.items()
+            ),
+            Row.of(f"router at {RATE} connections/s", [measured], "% of a core"),
+            Row.of("conntrack -E at the same", [conntrack], "% of a core"),
+        ],
+        [
+            Verdict("processor", measured, 0.5, AT_MOST, "%"),
+            Verdict("memory", grown, 20, AT_MOST, "MiB"),
+            Verdict("rate", paired_ratio(rates[COUNTED], rates[NOT_COUNTED]), 0.95),
+            Verdict("throughput", paired_ratio(speeds[COUNTED], speeds[NOT_COUNTED]), 0.95),
+            Verdict("denial", median(shown), 2, AT_MOST, "s"),
+        ],
+        [f"{PAIRS} pairs of client and port; the router's idle time is deducted"],
+    )
 
 
 def _processor(side: Side, seconds: int) -> tuple[float, float]:
@@ -161,8 +169,12 @@ def _processor(side: Side, seconds: int) -> tuple[float, float]:
     time.sleep(seconds)
     began = cpu_seconds(side.router)
     idle = began - idle
-    events = subprocess.Popen(kernel.inside(namespace(side.lab.name, "h1", "db"), "conntrack", "-E"),
-                              stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    events = subprocess.Popen(
+        kernel.inside(namespace(side.lab.name, "h1", "db"), "conntrack", "-E"),
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+    )
     try:
         side.connect(RATE * seconds, rate=RATE)
         return (100 * (cpu_seconds(side.router) - began - idle) / seconds, 100 * cpu_seconds(events.pid) / seconds)
@@ -181,8 +193,13 @@ def _denial(side: Side, place: Path) -> float:
     client = Client(side.lab.socket("h1"))
     count = _denied(client)
     began = time.monotonic()
-    side.lab.execute("web", sys.executable, "-ISc", "import socket, sys\ns = socket.socket()\ns.settimeout(0.2)\n"
-                     f"s.connect_ex((sys.argv[1], {CLOSED}))", side.address)
+    side.lab.execute(
+        "web",
+        sys.executable,
+        "-ISc",
+        f"import socket, sys\ns = socket.socket()\ns.settimeout(0.2)\ns.connect_ex((sys.argv[1], {CLOSED}))",
+        side.address,
+    )
     while _denied(client) <= count:
         if time.monotonic() > began + DEADLINE_S:
             raise CannotMeasure("a denied connection is never shown")
@@ -198,9 +215,15 @@ def _denied(client: Client) -> int:
 
 
 def _closed() -> object:
-    return {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "closed"},
-            "spec": {"podSelector": {"matchLabels": {"app": "db"}},
-                     "ingress": [{"ports": [{"port": 1, "endPort": CLOSED - 1}]}]}}
+    return {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {"name": "closed"},
+        "spec": {
+            "podSelector": {"matchLabels": {"app": "db"}},
+            "ingress": [{"ports": [{"port": 1, "endPort": CLOSED - 1}]}],
+        },
+    }
 
 
 @contextmanager
@@ -219,8 +242,13 @@ def _side() -> Iterator[Side]:
 
 @contextmanager
 def _ready(inside: str, script: str, *words: str) -> Iterator["subprocess.Popen[str]"]:
-    process = subprocess.Popen(kernel.inside(inside, sys.executable, "-ISc", script, *words), cwd=REPOSITORY, text=True,
-                               stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    process = subprocess.Popen(
+        kernel.inside(inside, sys.executable, "-ISc", script, *words),
+        cwd=REPOSITORY,
+        text=True,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    )
     try:
         assert process.stdout is not None
         if process.stdout.readline() != "ready\n":

@@ -59,11 +59,21 @@ def measure(given: argparse.Namespace) -> Result:
             count = size
             time.sleep(SETTLE_S)
             taken[size] = _one_more(lab, client, given.rounds)
-    rows = [Row.of(f"{what}, {size} containers", [value * MILLI for value in taken[size][what]], "ms")
-            for what in BOUNDS for size in sizes]
+    rows = [
+        Row.of(f"{what}, {size} containers", [value * MILLI for value in taken[size][what]], "ms")
+        for what in BOUNDS
+        for size in sizes
+    ]
     few, many = sizes
-    return Result(NAME, rows, [Verdict(what, median(taken[many][what]) / median(taken[few][what]), bound, AT_MOST)
-                               for what, bound in BOUNDS.items()], [])
+    return Result(
+        NAME,
+        rows,
+        [
+            Verdict(what, median(taken[many][what]) / median(taken[few][what]), bound, AT_MOST)
+            for what, bound in BOUNDS.items()
+        ],
+        [],
+    )
 
 
 def _one_more(lab: Lab, client: Client, rounds: int) -> dict[str, list[float]]:

@@ -51,8 +51,13 @@ def bare_host(lab: str, number: int) -> str:
     name = host_name(number)
     host = namespace(lab, name)
     kernel.add_namespace(host)
-    kernel.plug(namespace(lab, SWITCH), host, port=name, mac=underlay_mac(number),
-                address=f"{underlay_address(number)}/{UNDERLAY.prefixlen}")
+    kernel.plug(
+        namespace(lab, SWITCH),
+        host,
+        port=name,
+        mac=underlay_mac(number),
+        address=f"{underlay_address(number)}/{UNDERLAY.prefixlen}",
+    )
     return host
 
 

@@ -25,15 +25,23 @@ WINDOW = "1024"
 def wireguard(host: str, number: int, other: int) -> tuple[str, str]:
     """Have VXLAN travel in WireGuard."""
     inner = [f"fd00:99::{each}" for each in (number, other)]
-    for words in (f"link add {DEVICE} type wireguard", f"address add {inner[0]}/64 dev {DEVICE} nodad",
-                  f"link set {DEVICE} up"):
+    for words in (
+        f"link add {DEVICE} type wireguard",
+        f"address add {inner[0]}/64 dev {DEVICE} nodad",
+        f"link set {DEVICE} up",
+    ):
         kernel.run("ip", "-n", host, *words.split())
-    peer = WireGuardPeer(_key(other).public, endpoint=(ip_address(str(underlay_address(other))), PORT),
-                         allowed=frozenset({ip_network(inner[1])}))
+    peer = WireGuardPeer(
+        _key(other).public,
+        endpoint=(ip_address(str(underlay_address(other))), PORT),
+        allowed=frozenset({ip_network(inner[1])}),
+    )
     with closing(run_there(open_namespace(kernel.NETNS_DIR / host), lambda: Netlink(nl.NETLINK_GENERIC))) as generic:
         family = read_family(generic.query(get_family(FAMILY), "find WireGuard"))
-        generic.run([set_device(family, DEVICE, _key(number).private, PORT), *set_peers(family, DEVICE, [peer])],
-                    f"configure {DEVICE}")
+        generic.run(
+            [set_device(family, DEVICE, _key(number).private, PORT), *set_peers(family, DEVICE, [peer])],
+            f"configure {DEVICE}",
+        )
     return inner[0], inner[1]
 
 
@@ -47,9 +55,52 @@ def esp(host: str, number: int, other: int) -> tuple[str, str]:
     for source, destination, sender, direction in ((own, remote, number, "out"), (remote, own, other, "in")):
         way = f"src {source} dst {destination}"
         key = "0x" + bytes([sender]).hex() * 36
-        kernel.run("ip", "-n", host, "xfrm", "state", "add", *way.split(), "proto", "esp", "spi", f"0x{sender:x}00",
-                   "reqid", "1", "mode", "transport", "aead", "rfc4106(gcm(aes))", key, "128",
-                   "replay-window", WINDOW, "flag", "esn")
-        kernel.run("ip", "-n", host, "xfrm", "policy", "add", *way.split(), "proto", "udp", "dport", VNI,
-                   "dir", direction, "tmpl", *way.split(), "proto", "esp", "reqid", "1", "mode", "transport")
+        kernel.run(
+            "ip",
+            "-n",
+            host,
+            "xfrm",
+            "state",
+            "add",
+            *way.split(),
+            "proto",
+            "esp",
+            "spi",
+            f"0x{sender:x}00",
+            "reqid",
+            "1",
+            "mode",
+            "transport",
+            "aead",
+            "rfc4106(gcm(aes))",
+            key,
+            "128",
+            "replay-window",
+            WINDOW,
+            "flag",
+            "esn",
+        )
+        kernel.run(
+            "ip",
+            "-n",
+            host,
+            "xfrm",
+            "policy",
+            "add",
+            *way.split(),
+            "proto",
+            "udp",
+            "dport",
+            VNI,
+            "dir",
+            direction,
+            "tmpl",
+            *way.split(),
+            "proto",
+            "esp",
+            "reqid",
+            "1",
+            "mode",
+            "transport",
+        )
     return own, remote

@@ -27,11 +27,17 @@ class CannotMeasure(WeaveError):  # noqa: N818 - it says what happened
     """Something that the measurement needs is not there; the message says what."""
 
 
-def run(name: str, measure: Measure, argv: Sequence[str], *,
-        options: Callable[[argparse.ArgumentParser], None] = lambda _parser: None) -> int:
+def run(
+    name: str,
+    measure: Measure,
+    argv: Sequence[str],
+    *,
+    options: Callable[[argparse.ArgumentParser], None] = lambda _parser: None,
+) -> int:
     """Parse the options, measure, print; return the exit status."""
-    parser = argparse.ArgumentParser(prog=f"python -m bench {name}", allow_abbrev=False,
-                                     formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog=f"python -m bench {name}", allow_abbrev=False, formatter_class=argparse.ArgumentDefaultsHelpFormatter
+    )
     parser.add_argument("--json", action="store_true", help="print data instead of a table")
     options(parser)
     given = parser.parse_args(argv)

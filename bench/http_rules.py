@@ -114,8 +114,9 @@ def measure(given: argparse.Namespace) -> Result:
     need_root()
     need_program("haproxy", "haproxy")
     with temporary(LAB) as lab, scratch(NAME) as directory, ExitStack() as running:
-        (directory / "rules.json").write_text(json.dumps({"items": [
-            _policy(name, count) for name, count in RULES.items() if count]}))
+        (directory / "rules.json").write_text(
+            json.dumps({"items": [_policy(name, count) for name, count in RULES.items() if count]})
+        )
         lab.up(1)
         start_controllers(lab, directory)
         addresses = {name: _container(lab, name) for name in (*RULES, "client", "plain")}
@@ -136,29 +137,51 @@ def measure(given: argparse.Namespace) -> Result:
             return MICRO * (cpu_seconds(pid) - before) / (4 * given.requests)
 
         times = interleaved({name: lambda name=name: latency(name) for name in RULES}, given.rounds)
-        costs = interleaved({name: lambda name=name: cost(name) for name in ("plain", "few", "many", "hosts")},
-                            given.rounds)
+        costs = interleaved(
+            {name: lambda name=name: cost(name) for name in ("plain", "few", "many", "hosts")}, given.rounds
+        )
     added = [one - other for one, other in zip(times["few"], times["open"], strict=True)]
-    return Result(NAME, [
-        *(Row.of(f"request, {title}", times[name], "ms") for name, title in TITLES.items()),
-        Row.of("processor time of a plain haproxy", costs["plain"], "µs"),
-        *(Row.of(f"processor time of the proxy, {TITLES[name]}", costs[name], "µs") for name in RULES if RULES[name]),
-        Row.of("10 rules ÷ plain haproxy", [a / b for a, b in zip(costs["few"], costs["plain"], strict=True)]),
-    ], [
-        Verdict("added", median(added), 0.15, AT_MOST, "ms"), Verdict("cost", median(costs["few"]), 60, AT_MOST, "µs"),
-        Verdict("many rules", paired_ratio(costs["many"], costs["few"]), 1.2, AT_MOST),
-        Verdict("many hosts", paired_ratio(costs["hosts"], costs["few"]), 1.2, AT_MOST),
-    ], [f"kept connections; processor time with {CONNECTIONS} connections"])
+    return Result(
+        NAME,
+        [
+            *(Row.of(f"request, {title}", times[name], "ms") for name, title in TITLES.items()),
+            Row.of("processor time of a plain haproxy", costs["plain"], "µs"),
+            *(
+                Row.of(f"processor time of the proxy, {TITLES[name]}", costs[name], "µs")
+                for name in RULES
+                if RULES[name]
+            ),
+            Row.of("10 rules ÷ plain haproxy", [a / b for a, b in zip(costs["few"], costs["plain"], strict=True)]),
+        ],
+        [
+            Verdict("added", median(added), 0.15, AT_MOST, "ms"),
+            Verdict("cost", median(costs["few"]), 60, AT_MOST, "µs"),
+            Verdict("many rules", paired_ratio(costs["many"], costs["few"]), 1.2, AT_MOST),
+            Verdict("many hosts", paired_ratio(costs["hosts"], costs["few"]), 1.2, AT_MOST),
+        ],
+        [f"kept connections; processor time with {CONNECTIONS} connections"],
+    )
 
 
 def _policy(name: str, count: int) -> object:
-    patterns = [{"host": f"service{number}"} if name == "hosts" else
-                {"method": "GET", "path": f"/service{number}/items/[0-9]+"} for number in range(1000 - count, 1000)]
-    return {"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": name}, "spec": {
-        "endpointSelector": {"matchLabels": {"app": name}}, "ingress": [{
-            "fromEndpoints": [{"matchLabels": {"app": "client"}}], "toPorts": [{
-                "ports": [{"port": "80", "protocol": "TCP"}],
-                "rules": {"http": patterns}}]}]}}
+    patterns = [
+        {"host": f"service{number}"} if name == "hosts" else {"method": "GET", "path": f"/service{number}/items/[0-9]+"}
+        for number in range(1000 - count, 1000)
+    ]
+    return {
+        "apiVersion": "cilium.io/v2",
+        "kind": "CiliumNetworkPolicy",
+        "metadata": {"name": name},
+        "spec": {
+            "endpointSelector": {"matchLabels": {"app": name}},
+            "ingress": [
+                {
+                    "fromEndpoints": [{"matchLabels": {"app": "client"}}],
+                    "toPorts": [{"ports": [{"port": "80", "protocol": "TCP"}], "rules": {"http": patterns}}],
+                }
+            ],
+        },
+    }
 
 
 def _container(lab: Lab, name: str) -> str:

@@ -54,15 +54,21 @@ def measure(given: argparse.Namespace) -> Result:
 
     with scratch(NAME, given.directory) as place:
         rates = trio.run(_measure, given, place)
-    rows = [Row.of(f"{DISK} of {BLOCK_BYTES} bytes", rates[DISK], "/s"),
-            Row.of("store: commits of one row, one after the other", rates[STORE], "/s"),
-            Row.of(SERIAL, rates[SERIAL], "/s"),
-            Row.of(f"allocations, {given.callers} callers at once", rates[GROUPED], "/s")]
+    rows = [
+        Row.of(f"{DISK} of {BLOCK_BYTES} bytes", rates[DISK], "/s"),
+        Row.of("store: commits of one row, one after the other", rates[STORE], "/s"),
+        Row.of(SERIAL, rates[SERIAL], "/s"),
+        Row.of(f"allocations, {given.callers} callers at once", rates[GROUPED], "/s"),
+    ]
     ratio = paired_ratio(rates[SERIAL], rates[DISK])
     rows.append(Row("one after the other ÷ fdatasync", ratio))
     rows.append(Row("many at once ÷ fdatasync", paired_ratio(rates[GROUPED], rates[DISK])))
-    return Result(NAME, rows, [Verdict("ratio", ratio, 0.5)],
-                  ["the disk overwrites one block at a time: nothing durable can be faster"])
+    return Result(
+        NAME,
+        rows,
+        [Verdict("ratio", ratio, 0.5)],
+        ["the disk overwrites one block at a time: nothing durable can be faster"],
+    )
 
 
 async def _measure(given: argparse.Namespace, place: Path) -> dict[str, list[float]]:
@@ -109,8 +115,15 @@ def _service(store: Store) -> IpamService:
     from weave.names import parse_peer_name
 
     me = parse_peer_name("7a:00:00:00:00:01")
-    return IpamService(me=me, range_=parse_network(DEFAULT_RANGE), default_subnet=None, init=Seed((me,)), store=store,
-                       publish=lambda _key, _value: None, send=lambda _peer, _payload: None)
+    return IpamService(
+        me=me,
+        range_=parse_network(DEFAULT_RANGE),
+        default_subnet=None,
+        init=Seed((me,)),
+        store=store,
+        publish=lambda _key, _value: None,
+        send=lambda _peer, _payload: None,
+    )
 
 
 async def _rate(act: Callable[[], Awaitable[None]], callers: int, seconds: float) -> float:

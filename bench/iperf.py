@@ -28,8 +28,9 @@ class Path:
         words = ["iperf3", "-J", "-c", self.address, "-t", str(seconds)]
         if self.congestion is not None:
             words += ["-C", self.congestion]
-        done = subprocess.run(kernel.inside(self.client, *words), capture_output=True, text=True, check=False,
-                              timeout=seconds + SLACK_S)
+        done = subprocess.run(
+            kernel.inside(self.client, *words), capture_output=True, text=True, check=False, timeout=seconds + SLACK_S
+        )
         try:
             end = json.loads(done.stdout)["end"]
             cores = sum(end["cpu_utilization_percent"][side] for side in _SIDES) / 100 if cpu_time else 1
@@ -50,8 +51,13 @@ def servers(namespaces: Sequence[str]) -> Iterator[None]:
 
 @contextmanager
 def _server(namespace: str) -> Iterator[None]:
-    process = subprocess.Popen(kernel.inside(namespace, "iperf3", "-s", "--forceflush"), stdin=subprocess.DEVNULL,
-                               stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    process = subprocess.Popen(
+        kernel.inside(namespace, "iperf3", "-s", "--forceflush"),
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
     try:
         _wait_listening(process)
         yield

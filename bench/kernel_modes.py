@@ -33,8 +33,10 @@ BOUND = 0.95
 SETTLE_DEADLINE_S = 400.0
 """For an emulated router; others take a few seconds."""
 MACHINE_DEADLINE_S = 1800.0
-BLOCK = "add table inet block; add chain inet block in { type filter hook input priority -300; }; " \
-        "add rule inet block in udp dport 6785 drop"
+BLOCK = (
+    "add table inet block; add chain inet block in { type filter hook input priority -300; }; "
+    "add rule inet block in udp dport 6785 drop"
+)
 MODES = (("wireguard", handmade_sealed.wireguard, 202), ("ipsec", handmade_sealed.esp, 204))
 MEGA = 1e6
 INSIDE = """
@@ -89,8 +91,13 @@ def _take_turns(result: Result, label: str, ours: Path, theirs: Path, given: arg
     sides = {f"router, vxlan+{label}": ours, f"hand-made, {label}": theirs}
     for path in sides.values():
         path.bits_per_second(1)
-    rates = interleaved({name: (lambda path=path: path.bits_per_second(given.seconds))  # type: ignore[misc]
-                         for name, path in sides.items()}, given.rounds)
+    rates = interleaved(
+        {
+            name: (lambda path=path: path.bits_per_second(given.seconds))  # type: ignore[misc]
+            for name, path in sides.items()
+        },
+        given.rounds,
+    )
     quotients = [a / b for a, b in zip(*rates.values(), strict=True)]
     result.rows += [Row.of(name, [rate / MEGA for rate in samples], "Mb/s") for name, samples in rates.items()]
     result.rows.append(Row.of(f"{label}: router ÷ hand-made, round by round", quotients))
@@ -100,6 +107,7 @@ def _take_turns(result: Result, label: str, ours: Path, theirs: Path, given: arg
 def _compare_inside(given: argparse.Namespace, lack: str) -> Result:
     """Run this bench in the virtual machine and return what it found there."""
     from tests.vm import machine
+
     bed = machine.testbed()
     if bed is None:
         raise CannotMeasure(f"{lack}; and there is no virtual machine: set TESTBED_VM to the directory of its run.sh")
@@ -109,7 +117,10 @@ def _compare_inside(given: argparse.Namespace, lack: str) -> Result:
     if "{" not in lines or "}" not in lines:
         output = [line for line in lines if line and not line.startswith((machine.STATUS, "["))]  # "[": of its kernel
         raise CannotMeasure(f"in the virtual machine: {output[-1] if output else 'it said nothing'}")
-    found = json.loads("\n".join(lines[lines.index("{"):lines.index("}") + 1]))
-    return Result(NAME, [Row(**row) for row in found["rows"]],
-                  [Verdict(item["label"], item["value"], BOUND) for item in found["verdicts"]],
-                  [*found["notes"], f"in an emulator, for here {lack}"])
+    found = json.loads("\n".join(lines[lines.index("{") : lines.index("}") + 1]))
+    return Result(
+        NAME,
+        [Row(**row) for row in found["rows"]],
+        [Verdict(item["label"], item["value"], BOUND) for item in found["verdicts"]],
+        [*found["notes"], f"in an emulator, for here {lack}"],
+    )

@@ -24,8 +24,10 @@ from weave.lab.names import SWITCH, host_name, namespace, underlay_mac
 from weave.lab.state import load
 
 NAME = "mesh-real"
-MEASURED = ("routers on this machine, started together: last ready → all converged; CPU until then ÷ a process that "
-            "only imports the same; idle CPU; memory; a killed and a silently cut peer noticed everywhere")
+MEASURED = (
+    "routers on this machine, started together: last ready → all converged; CPU until then ÷ a process that "
+    "only imports the same; idle CPU; memory; a killed and a silently cut peer noticed everywhere"
+)
 GOAL = "≤ 2 s (30 routers), ≤ 5 s (60); ≤ 1.5; ≤ 0.2% of a core; ≤ 50 MiB; ≤ 1 s, ≤ 10 s"
 
 LAB = "benchmesh"
@@ -105,15 +107,17 @@ def _start_together(lab: Lab, count: int, options: Sequence[str]) -> Start:
     cpu = [cpu_seconds(pid) for pid in pids]
     ready = max(ready_at(lab.log_file(host)) or inf for host in hosts)
     for host in hosts:
-        wait(lambda host=host: _is_converged(lab, host, count),  # type: ignore[misc]
-             f"{host} does not see all of the {count} routers as it should", CONVERGED_DEADLINE_S)
+        wait(
+            lambda host=host: _is_converged(lab, host, count),  # type: ignore[misc]
+            f"{host} does not see all of the {count} routers as it should",
+            CONVERGED_DEADLINE_S,
+        )
     began = min(_began_at(pid) for pid in pids)
     return Start(ready - began, (converged_at(lab, hosts) or inf) - ready, cpu)
 
 
 def _is_converged(lab: Lab, host: str, count: int) -> bool:
-    """Return whether a router sees all peers, and is connected to all of them unless they exceed the connection limit.
-    """
+    """Return whether a router sees all peers, and is connected to all of them up to the connection limit."""
     try:
         report = lab.client(host).report()
     except WeaveError:
@@ -145,27 +149,36 @@ def _rest(lab: Lab, seconds: float) -> Rest:
     used = [cpu_seconds(pid) - cpu for pid, cpu in zip(pids, before, strict=True)]
     took = time.monotonic() - began
     memory = [usage(pid) for pid in pids]
-    return Rest([cpu / took * 100 for cpu in used], [each.rss_mib for each in memory],
-                [each.own_mib for each in memory])
+    return Rest(
+        [cpu / took * 100 for cpu in used], [each.rss_mib for each in memory], [each.own_mib for each in memory]
+    )
 
 
 def _noticed(lab: Lab, lost: str, act: Callable[[], None]) -> float:
     """Return how many seconds pass until every other router knows that a peer cannot be reached."""
-    logs = {view.name: lab.log_file(view.name) for view in lab.hosts()
-            if view.name != lost and view.router.startswith("running")}
+    logs = {
+        view.name: lab.log_file(view.name)
+        for view in lab.hosts()
+        if view.name != lost and view.router.startswith("running")
+    }
     began = time.time()
     act()
     for host, log in logs.items():
-        wait(lambda log=log: unreachable_at(log, lost) is not None,  # type: ignore[misc]
-             f"{host} does not notice that {lost} is gone", NOTICED_DEADLINE_S)
+        wait(
+            lambda log=log: unreachable_at(log, lost) is not None,  # type: ignore[misc]
+            f"{host} does not notice that {lost} is gone",
+            NOTICED_DEADLINE_S,
+        )
     return max(unreachable_at(log, lost) or inf for log in logs.values()) - began
 
 
 def _cut_off(lab: Lab, number: int) -> None:
     """Drop all packets from and to a host while its link stays up."""
     mac = underlay_mac(number)
-    rules = (f"table bridge {CUT_TABLE} {{ chain cut {{ type filter hook forward priority 1; policy accept;\n"
-             f"ether saddr {mac} drop\nether daddr {mac} drop\n}}\n}}\n")
+    rules = (
+        f"table bridge {CUT_TABLE} {{ chain cut {{ type filter hook forward priority 1; policy accept;\n"
+        f"ether saddr {mac} drop\nether daddr {mac} drop\n}}\n}}\n"
+    )
     kernel.run("ip", "netns", "exec", namespace(lab.name, SWITCH), "nft", "-f", "-", stdin=rules)
 
 

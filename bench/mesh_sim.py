@@ -135,7 +135,7 @@ def measure(given: argparse.Namespace) -> Result:
     settled = list(spread.took.values())
     _break(cluster, given)
     _change(cluster, spread, b"unsettled", given)
-    unsettled = list(spread.took.values())[len(settled):]
+    unsettled = list(spread.took.values())[len(settled) :]
     return _result(given, (settled, unsettled), degrees, (making, resting, working))
 
 
@@ -192,16 +192,24 @@ def _break_one(cluster: Cluster, rng: Random) -> None:
         cluster.network.break_connection(node.ends[rng.choice(sorted(node.ends))])
 
 
-def _result(given: argparse.Namespace, took: tuple[list[float], list[float]], degrees: Sequence[int],
-            stretches: tuple[Stretch, Stretch, Stretch]) -> Result:
+def _result(
+    given: argparse.Namespace,
+    took: tuple[list[float], list[float]],
+    degrees: Sequence[int],
+    stretches: tuple[Stretch, Stretch, Stretch],
+) -> Result:
     making, resting, working = stretches
     settled, unsettled = took
     everywhere = percentile([*settled, *unsettled], 99)
     idle = resting.sent_bytes / given.peers / resting.virtual_s / 1000
     rows = [
         Row("peers", given.peers),
-        Row("formed, virtual" if given.form else "put together, virtual", making.virtual_s, "s",
-            note=f"{making.cpu_s:.0f} s of CPU"),
+        Row(
+            "formed, virtual" if given.form else "put together, virtual",
+            making.virtual_s,
+            "s",
+            note=f"{making.cpu_s:.0f} s of CPU",
+        ),
         Row("connections, mean", sum(degrees) / len(degrees)),
         Row("connections, most", max(degrees)),
         Row("idle, per peer", idle, "kB/s"),
@@ -214,8 +222,11 @@ def _result(given: argparse.Namespace, took: tuple[list[float], list[float]], de
     ]
     if given.form:
         rows.append(Row("sent while forming, per peer", making.sent_bytes / given.peers / 1000, "kB"))
-    verdicts = [Verdict("everywhere", everywhere, 2, AT_MOST, "s"), Verdict("idle", idle, 2, AT_MOST, "kB/s"),
-                Verdict("degree", max(degrees), 30, AT_MOST)]
+    verdicts = [
+        Verdict("everywhere", everywhere, 2, AT_MOST, "s"),
+        Verdict("idle", idle, 2, AT_MOST, "kB/s"),
+        Verdict("degree", max(degrees), 30, AT_MOST),
+    ]
     missing = sum(map(isinf, [*settled, *unsettled]))
     notes = [f"everywhere: the p99 of {len(settled) + len(unsettled)} changes, a half of them while links change"]
     notes += [f"{missing} changes did not get everywhere"] if missing else []

@@ -1,8 +1,8 @@
 """What `names-policy` runs on its hosts and in its containers: servers of the outside, clients, a controller's core.
 
-    serve               a name server on 127.0.0.1, where every name has an address, and a listener on port 8080
-    connect SERVER WORD asks a name server for new names and connects to what it says
-    load COUNT          compiles and loads a policy of so many names
+serve               a name server on 127.0.0.1, where every name has an address, and a listener on port 8080
+connect SERVER WORD asks a name server for new names and connects to what it says
+load COUNT          compiles and loads a policy of so many names
 """
 
 import json
@@ -54,7 +54,7 @@ def serve() -> None:
             listener.accept()[0].close()
         if names in readable:
             query, source = names.recvfrom(2000)
-            question = query[12:query.index(0, 12) + 5]
+            question = query[12 : query.index(0, 12) + 5]
             address = struct.pack(">I", FIRST + next(numbers) % ADDRESSES)
             answer = b"\xc0\x0c\0\1\0\1\0\0\0\x3c\0\4" + address
             names.sendto(query[:2] + b"\x81\x80\0\1\0\1\0\0\0\0" + question + answer, source)
@@ -92,14 +92,20 @@ async def load(names: int) -> None:
     prepare_bridge()
     wanted = [f"n{number}.example.org" for number in range(names)]
     pod = Pod("default", "web", {}, (ip_address("10.32.0.1"),))
-    rules = (TierRule("names", Action.ACCEPT, (DomainPeer(tuple(sorted(wanted))),), None),
-             TierRule("rest", Action.DENY, (BlockPeer(ip_network("0.0.0.0/0")),), None))
+    rules = (
+        TierRule("names", Action.ACCEPT, (DomainPeer(tuple(sorted(wanted))),), None),
+        TierRule("rest", Action.DENY, (BlockPeer(ip_network("0.0.0.0/0")),), None),
+    )
     everything = Selector()
     cluster = Cluster(
-        {Key("default", "web"): pod}, {"default": Namespace("default", {})},
+        {Key("default", "web"): pod},
+        {"default": Namespace("default", {})},
         cluster_policies={"names": ClusterPolicy("names", Tier.ADMIN, 1, everything, everything, (), rules)},
-        domains={name: frozenset(ip_address(FIRST + number * ADDRESSES_PER_NAME + one)
-                                 for one in range(ADDRESSES_PER_NAME)) for number, name in enumerate(wanted)})
+        domains={
+            name: frozenset(ip_address(FIRST + number * ADDRESSES_PER_NAME + one) for one in range(ADDRESSES_PER_NAME))
+            for number, name in enumerate(wanted)
+        },
+    )
     print(flush=True)
     with Kernel() as kernel:
         enforcer = Enforcer(EnforcerOptions(), kernel)

@@ -56,34 +56,54 @@ def measure(given: argparse.Namespace) -> Result:
         lab.execute("h1", "ip", "route", "add", "local", OUTSIDE, "dev", "lo")
         running.enter_context(_process(lab, "h1", "serve"))
         clients = {RULE: running.enter_context(_client(lab, "web")), NONE: running.enter_context(_client(lab, "job"))}
-        samples = interleaved({name: lambda client=client: client(BATCH) for name, client in clients.items()},
-                              given.rounds)
+        samples = interleaved(
+            {name: lambda client=client: client(BATCH) for name, client in clients.items()}, given.rounds
+        )
         refused = sum(int(clients[RULE](BATCH)["refused"]) for _ in range(given.connections // BATCH))
     return _result(given, samples, refused, loads)
 
 
-def _result(given: argparse.Namespace, samples: dict[str, list[dict[str, float]]], refused: int,
-            loads: Sequence[dict[str, float]]) -> Result:
+def _result(
+    given: argparse.Namespace,
+    samples: dict[str, list[dict[str, float]]],
+    refused: int,
+    loads: Sequence[dict[str, float]],
+) -> Result:
     times = {name: [sample["ms"] for sample in found] for name, found in samples.items()}
     later = [one - other for one, other in zip(times[RULE], times[NONE], strict=True)]
     seconds = [load["seconds"] for load in loads]
-    return Result(NAME, [
-        *(Row.of(f"resolve and connect, {name}", found, "ms") for name, found in times.items()),
-        Row.of("later by a rule, round by round", later, "ms"),
-        Row.of(f"load {given.names} names with 10 addresses each", seconds, "s"),
-    ], [
-        Verdict("later", median(later), 1, AT_MOST, "ms"), Verdict("refused", refused, 0, AT_MOST),
-        Verdict("load", median(seconds), 1, AT_MOST, "s"),
-    ], [f"{given.connections} connections, each to a new name; samples are medians of {BATCH}"])
+    return Result(
+        NAME,
+        [
+            *(Row.of(f"resolve and connect, {name}", found, "ms") for name, found in times.items()),
+            Row.of("later by a rule, round by round", later, "ms"),
+            Row.of(f"load {given.names} names with 10 addresses each", seconds, "s"),
+        ],
+        [
+            Verdict("later", median(later), 1, AT_MOST, "ms"),
+            Verdict("refused", refused, 0, AT_MOST),
+            Verdict("load", median(seconds), 1, AT_MOST, "s"),
+        ],
+        [f"{given.connections} connections, each to a new name; samples are medians of {BATCH}"],
+    )
 
 
 def _policy() -> object:
-    return {"apiVersion": "policy.networking.k8s.io/v1alpha2", "kind": "ClusterNetworkPolicy",
-            "metadata": {"name": "names"}, "spec": {
-                "tier": "Admin", "priority": 1, "subject": {"pods": {"podSelector": {"matchLabels": {"app": "web"}}}},
-                "egress": [{"action": "Accept", "to": [{"networks": ["10.32.0.0/12"]}]},
-                           {"action": "Accept", "to": [{"domainNames": ["*.example.org"]}]},
-                           {"action": "Deny", "to": [{"networks": ["0.0.0.0/0"]}]}]}}
+    return {
+        "apiVersion": "policy.networking.k8s.io/v1alpha2",
+        "kind": "ClusterNetworkPolicy",
+        "metadata": {"name": "names"},
+        "spec": {
+            "tier": "Admin",
+            "priority": 1,
+            "subject": {"pods": {"podSelector": {"matchLabels": {"app": "web"}}}},
+            "egress": [
+                {"action": "Accept", "to": [{"networks": ["10.32.0.0/12"]}]},
+                {"action": "Accept", "to": [{"domainNames": ["*.example.org"]}]},
+                {"action": "Deny", "to": [{"networks": ["0.0.0.0/0"]}]},
+            ],
+        },
+    }
 
 
 @contextmanager

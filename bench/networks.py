@@ -37,8 +37,12 @@ SAMPLE_S = 0.01
 
 def main(argv: Sequence[str]) -> int:
     """Run the bench."""
-    return run(NAME, measure, argv, options=lambda parser: parser.add_argument(
-        "--rounds", type=int, default=40, help="requests of each kind"))
+    return run(
+        NAME,
+        measure,
+        argv,
+        options=lambda parser: parser.add_argument("--rounds", type=int, default=40, help="requests of each kind"),
+    )
 
 
 def measure(given: argparse.Namespace) -> Result:
@@ -54,11 +58,20 @@ def measure(given: argparse.Namespace) -> Result:
     plain = [(a - b) * MILLI for a, b in zip(times[PLAIN], times[ALONE], strict=True)]
     added = [(a - b - c) * MILLI for a, b, c in zip(times[SELECTING], times[PLAIN], times[DIRECT], strict=True)]
     rows = [Row.of(f"ADD of {side}", [value * MILLI for value in values], "ms") for side, values in times.items()]
-    rows += [Row("memory of the router and its plugins", before, "MiB"),
-             Row(f"the same while {PODS} pods start", peak, "MiB")]
-    return Result(NAME, rows, [
-        Verdict("without", median(plain), 1, AT_MOST, "ms"), Verdict("macvlan", median(added), 50, AT_MOST, "ms"),
-        Verdict("memory", peak - before, 100, AT_MOST, "MiB")], [])
+    rows += [
+        Row("memory of the router and its plugins", before, "MiB"),
+        Row(f"the same while {PODS} pods start", peak, "MiB"),
+    ]
+    return Result(
+        NAME,
+        rows,
+        [
+            Verdict("without", median(plain), 1, AT_MOST, "ms"),
+            Verdict("macvlan", median(added), 50, AT_MOST, "ms"),
+            Verdict("memory", peak - before, 100, AT_MOST, "MiB"),
+        ],
+        [],
+    )
 
 
 class _Runtime:
@@ -69,8 +82,13 @@ class _Runtime:
         self._plugins = plugins
         self._program = compiled(place)
         self._host = Host(namespace(lab.name, "h1"))
-        self._lan = {"cniVersion": "1.0.0", "name": "lan", "type": "macvlan", "master": "eth0", "ipam": {
-            "type": "host-local", "subnet": "10.78.0.0/16", "dataDir": str(place / "host-local")}}
+        self._lan = {
+            "cniVersion": "1.0.0",
+            "name": "lan",
+            "type": "macvlan",
+            "master": "eth0",
+            "ipam": {"type": "host-local", "subnet": "10.78.0.0/16", "dataDir": str(place / "host-local")},
+        }
         self._containers = [namespace(lab.name, "h1", f"c{number}") for number in range(PODS)]
         for container in self._containers:
             kernel.add_namespace(container)
@@ -85,16 +103,20 @@ class _Runtime:
         """Return what adds and deletes a container and returns how long ADD took."""
         weave = {"cniVersion": "1.0.0", "name": "bench", "type": "weave-net"}
         container = self._containers[0]
-        return {ALONE: lambda: self._add(self._program, weave, container),
-                PLAIN: lambda: self._add(self._program, weave, container, "plain"),
-                SELECTING: lambda: self._add(self._program, weave, container, "selecting"),
-                DIRECT: lambda: self._add(self._plugins / "macvlan", self._lan, container)}
+        return {
+            ALONE: lambda: self._add(self._program, weave, container),
+            PLAIN: lambda: self._add(self._program, weave, container, "plain"),
+            SELECTING: lambda: self._add(self._program, weave, container, "selecting"),
+            DIRECT: lambda: self._add(self._plugins / "macvlan", self._lan, container),
+        }
 
     def _add(self, program: Path, conf: dict[str, object], container: str, pod: str = "") -> float:
         args = f"K8S_POD_NAMESPACE=bench;K8S_POD_NAME={pod};K8S_POD_UID=1-1" if pod else "IgnoreUnknown=1"
         more = {"WEAVE_SOCKET": str(self._lab.socket("h1")), "CNI_ARGS": args}
-        took, _ = (self._host.seconds([str(program)], cni_environment(verb, container, self._plugins) | more,
-                                      json.dumps(conf)) for verb in ("ADD", "DEL"))
+        took, _ = (
+            self._host.seconds([str(program)], cni_environment(verb, container, self._plugins) | more, json.dumps(conf))
+            for verb in ("ADD", "DEL")
+        )
         return took
 
     def memory_of_many(self) -> tuple[float, float]:

@@ -64,21 +64,35 @@ def measure(given: argparse.Namespace) -> Result:
             changes = [host("pod") for _ in range(given.changes)]
             memory = host("memory")
             path.bits_per_second(2)  # the flow cache attaches to a port within a second of its first traffic
-            rates = interleaved({name: _sender(host, what, path, given.cpu_time) for name, what in
-                                 ((ALL, "full"), (NONE, "none"), (OFF, "off"))}, given.rounds)
+            rates = interleaved(
+                {
+                    name: _sender(host, what, path, given.cpu_time)
+                    for name, what in ((ALL, "full"), (NONE, "none"), (OFF, "off"))
+                },
+                given.rounds,
+            )
     return _result(given, loads, changes, memory, rates)
 
 
-def _result(given: argparse.Namespace, loads: Sequence[dict[str, float]], changes: Sequence[dict[str, float]],
-            memory: dict[str, float], rates: dict[str, list[float]]) -> Result:
+def _result(
+    given: argparse.Namespace,
+    loads: Sequence[dict[str, float]],
+    changes: Sequence[dict[str, float]],
+    memory: dict[str, float],
+    rates: dict[str, list[float]],
+) -> Result:
     full = [load["compile"] + load["load"] for load in loads]
     kernel_ms = [change["enforce"] / MILLI for change in changes]
     quotients = [a / b for a, b in zip(rates[ALL], rates[NONE], strict=True)]
     rows = [
         Row.of("compile", [load["compile"] for load in loads], "s"),
         Row.of("load", [load["load"] for load in loads], "s"),
-        Row("chains, sets, elements", loads[0]["elements"], "elements",
-            note=f"{loads[0]['chains']:,.0f} chains, {loads[0]['sets']:,.0f} sets"),
+        Row(
+            "chains, sets, elements",
+            loads[0]["elements"],
+            "elements",
+            note=f"{loads[0]['chains']:,.0f} chains, {loads[0]['sets']:,.0f} sets",
+        ),
         Row.of("one pod: compile", [change["compile"] / MILLI for change in changes], "ms"),
         Row.of("one pod: kernel", kernel_ms, "ms"),
         Row("memory", memory["resident"] / MEBI, "MiB", note=f"peak {memory['peak'] / MEBI:.0f} MiB"),
@@ -86,10 +100,17 @@ def _result(given: argparse.Namespace, loads: Sequence[dict[str, float]], change
         Row.of("all policies ÷ no policy, round by round", quotients),
         Row.of("all policies ÷ no controller", [a / b for a, b in zip(rates[ALL], rates[OFF], strict=True)]),
     ]
-    return Result(NAME, rows, [
-        Verdict("full", median(full), 2, AT_MOST, "s"), Verdict("pod", median(kernel_ms), 5, AT_MOST, "ms"),
-        Verdict("memory", memory["peak"] / MEBI, 300, AT_MOST, "MiB"), Verdict("throughput", median(quotients), 0.98),
-    ], [f"{given.policies} policies, each over a pod of this host; {given.pods} pods; one TCP stream of 1 s"])
+    return Result(
+        NAME,
+        rows,
+        [
+            Verdict("full", median(full), 2, AT_MOST, "s"),
+            Verdict("pod", median(kernel_ms), 5, AT_MOST, "ms"),
+            Verdict("memory", memory["peak"] / MEBI, 300, AT_MOST, "MiB"),
+            Verdict("throughput", median(quotients), 0.98),
+        ],
+        [f"{given.policies} policies, each over a pod of this host; {given.pods} pods; one TCP stream of 1 s"],
+    )
 
 
 def _sender(host, what: str, path: Path, cpu_time: bool):  # type: ignore[no-untyped-def]
@@ -97,6 +118,7 @@ def _sender(host, what: str, path: Path, cpu_time: bool):  # type: ignore[no-unt
         host(what)
         time.sleep(SETTLE_S)
         return path.bits_per_second(1, cpu_time=cpu_time)
+
     return send
 
 
@@ -104,8 +126,9 @@ def _sender(host, what: str, path: Path, cpu_time: bool):  # type: ignore[no-unt
 def _host(netns: str, given: argparse.Namespace, here: dict[str, str]) -> Iterator:  # type: ignore[type-arg]
     """Have a process in the host's namespace that does what it is asked."""
     words = [sys.executable, "-m", "bench.npc_host", str(given.pods), str(given.policies), json.dumps(here)]
-    process = subprocess.Popen(kernel.inside(netns, *words), cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-                               text=True)
+    process = subprocess.Popen(
+        kernel.inside(netns, *words), cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    )
 
     def ask(what: str) -> dict[str, float]:
         assert process.stdin is not None

@@ -59,8 +59,9 @@ def big_cluster(pods: int, policies: int, here: dict[str, IPAddress]) -> tuple[C
     local: dict[Key, tuple[IPAddress, ...]] = {}
     for number in range(pods):
         space, app = spaces[number % len(spaces)], number // len(spaces) % APPS
-        pod = Pod(space, f"pod-{number}", {"app": f"app-{app}", "tier": f"tier-{app % 3}"},
-                  (ip_address(FIRST + number),))
+        pod = Pod(
+            space, f"pod-{number}", {"app": f"app-{app}", "tier": f"tier-{app % 3}"}, (ip_address(FIRST + number),)
+        )
         key = Key(space, pod.name)
         found[key] = pod
         if number // len(spaces) < POLICIES_PER_NAMESPACE:
@@ -69,8 +70,9 @@ def big_cluster(pods: int, policies: int, here: dict[str, IPAddress]) -> tuple[C
         key = Key(spaces[number % len(spaces)], name)
         found[key] = Pod(key.namespace, name, {"app": "app-0", "tier": "tier-0"}, (address,))
         local[key] = (address,)
-    made = {Key(space, f"policy-{app}"): _policy(space, app) for space in spaces
-            for app in range(POLICIES_PER_NAMESPACE)}
+    made = {
+        Key(space, f"policy-{app}"): _policy(space, app) for space in spaces for app in range(POLICIES_PER_NAMESPACE)
+    }
     namespaces = {space: Namespace(space, {"team": f"team-{number % 10}"}) for number, space in enumerate(spaces)}
     return Cluster(found, namespaces, {}, dict(list(made.items())[:policies])), LocalPods(local)
 
@@ -78,9 +80,11 @@ def big_cluster(pods: int, policies: int, here: dict[str, IPAddress]) -> tuple[C
 def _policy(space: str, app: int) -> NetworkPolicy:
     """Return a policy with peers in its namespace, in those of a team, and in a block, and with ports."""
     ports = (PortRange(Protocol.TCP, 1024, 65535), PortRange(Protocol.TCP, 80, 80))
-    peers = (PodPeer(None, selector(app=f"app-{(app + 1) % APPS}")),
-             PodPeer(selector(team=f"team-{app}"), selector(tier=f"tier-{app % 3}")),
-             BlockPeer(ip_network("10.0.0.0/8"), (ip_network("10.250.0.0/16"),)))
+    peers = (
+        PodPeer(None, selector(app=f"app-{(app + 1) % APPS}")),
+        PodPeer(selector(team=f"team-{app}"), selector(tier=f"tier-{app % 3}")),
+        BlockPeer(ip_network("10.0.0.0/8"), (ip_network("10.250.0.0/16"),)),
+    )
     rule = PolicyRule(peers, ports)
     return NetworkPolicy(space, f"policy-{app}", selector(app=f"app-{app}"), (rule,), (rule,) if app % 2 == 0 else None)
 
@@ -116,15 +120,21 @@ class Host:
         rules = self.compiler.compile(self.cluster, self.local)
         compiled = time.perf_counter()
         await self.enforcer.enforce(rules)
-        return {"compile": compiled - start, "load": time.perf_counter() - compiled, "chains": len(rules.chains),
-                "sets": len(rules.sets), "elements": sum(len(found.elements) for found in rules.sets.values())}
+        return {
+            "compile": compiled - start,
+            "load": time.perf_counter() - compiled,
+            "chains": len(rules.chains),
+            "sets": len(rules.sets),
+            "elements": sum(len(found.elements) for found in rules.sets.values()),
+        }
 
     async def _pod(self) -> dict[str, float]:
         """Let a pod come and go; return the half of what both took."""
         model = next(iter(self.cluster.pods.values()))
         key, address = Key(model.namespace, "newcomer"), ip_address("10.99.0.1")
-        grown = replace(self.cluster, pods={**self.cluster.pods, key: replace(
-            model, name=key.name, addresses=(address,))})
+        grown = replace(
+            self.cluster, pods={**self.cluster.pods, key: replace(model, name=key.name, addresses=(address,))}
+        )
         compile_s = enforce_s = 0.0
         for cluster, local in ((grown, LocalPods({**self.local.pods, key: (address,)})), (self.cluster, self.local)):
             start = time.perf_counter()

@@ -122,8 +122,11 @@ def measure(given: argparse.Namespace) -> Result:
             stopped.append(_gap(lab, ask, _holder(lab), is_cut=False))
             if keepalived:
                 rival.append(_rival_gap(ask))
-    result = Result(NAME, [Row.of("power cut of the holder", cut, "s"), Row.of("weave stop", stopped, "s")], [
-        Verdict("power cut", median(cut), 3, AT_MOST, "s"), Verdict("stop", median(stopped), 0.3, AT_MOST, "s")])
+    result = Result(
+        NAME,
+        [Row.of("power cut of the holder", cut, "s"), Row.of("weave stop", stopped, "s")],
+        [Verdict("power cut", median(cut), 3, AT_MOST, "s"), Verdict("stop", median(stopped), 0.3, AT_MOST, "s")],
+    )
     if rival:
         result.rows.append(Row.of("power cut, keepalived", rival, "s"))
         result.verdicts.append(Verdict("keepalived's power cut to ours", median(rival) / median(cut), 1))
@@ -135,8 +138,13 @@ def measure(given: argparse.Namespace) -> Result:
 def _plug_in_client() -> None:
     outside = namespace(LAB, SWITCH, "outside")
     kernel.add_namespace(outside)
-    kernel.plug(namespace(LAB, SWITCH), outside, port="outside", mac="02:1a:b0:01:00:02",
-                address=f"{UNDERLAY.network_address + 250}/{UNDERLAY.prefixlen}")
+    kernel.plug(
+        namespace(LAB, SWITCH),
+        outside,
+        port="outside",
+        mac="02:1a:b0:01:00:02",
+        address=f"{UNDERLAY.network_address + 250}/{UNDERLAY.prefixlen}",
+    )
 
 
 def _holder(lab: Lab) -> str:
@@ -176,8 +184,13 @@ def _rival_gap(ask: Ask) -> float:
     with _later(lambda: kernel.run(*port, "down")):
         longest = ask(f"{THEIRS} {WATCHED_S}")
     kernel.run(*port, "up")
-    _wait(lambda: THEIRS in kernel.run("ip", "-n", namespace(LAB, HOSTS[0]), "address", "show", "dev", "eth0")
-          and ask(f"{THEIRS} 0.3") < LONGEST_CALL_S, THEIRS)
+    _wait(
+        lambda: (
+            THEIRS in kernel.run("ip", "-n", namespace(LAB, HOSTS[0]), "address", "show", "dev", "eth0")
+            and ask(f"{THEIRS} 0.3") < LONGEST_CALL_S
+        ),
+        THEIRS,
+    )
     return longest
 
 
@@ -206,9 +219,23 @@ def _keepalived(program: str, directory: Path, host: str, priority: int, server:
     (place / "conf").write_text(KEEPALIVED.format(priority=priority, address=THEIRS))
     kernel.run(*kernel.inside(there, "nft", "-f", "-"), stdin=LEAD.format(address=THEIRS, server=server, port=PORT))
     with (place / "log").open("wb") as log:
-        process = subprocess.Popen(kernel.inside(
-            there, program, "-n", "-l", "-P", "-f", str(place / "conf"), "-p", str(place / "pid"),
-            "-r", str(place / "vrrp")), stdout=log, stderr=log)
+        process = subprocess.Popen(
+            kernel.inside(
+                there,
+                program,
+                "-n",
+                "-l",
+                "-P",
+                "-f",
+                str(place / "conf"),
+                "-p",
+                str(place / "pid"),
+                "-r",
+                str(place / "vrrp"),
+            ),
+            stdout=log,
+            stderr=log,
+        )
     try:
         yield
     finally:

@@ -65,16 +65,20 @@ def measure(given: argparse.Namespace) -> Result:
             page.go(view=view)
             taken[view] = [_update_ms(page, net) for _ in range(WARM_UP_ROUNDS + given.rounds)][WARM_UP_ROUNDS:]
     slowest = max(map(median, taken.values()))
-    return Result(NAME, [Row.of(view, samples, "ms") for view, samples in taken.items()],
-                  [Verdict("slowest view", slowest, GOAL_MS, AT_MOST, "ms")])
+    return Result(
+        NAME,
+        [Row.of(view, samples, "ms") for view, samples in taken.items()],
+        [Verdict("slowest view", slowest, GOAL_MS, AT_MOST, "ms")],
+    )
 
 
 def _update_ms(page: "Page", net: "Network") -> float:
     """Change all flows; return the CPU time of the page's main thread until the page has drawn the change."""
     before = _task_seconds(page)
-    net.flows.found["Flows"] = [{**flow, "Connections": flow["Connections"] + 1,
-                                 "Bytes": flow["Bytes"] and flow["Bytes"] + number}
-                                for number, flow in enumerate(net.flows.found["Flows"])]
+    net.flows.found["Flows"] = [
+        {**flow, "Connections": flow["Connections"] + 1, "Bytes": flow["Bytes"] and flow["Bytes"] + number}
+        for number, flow in enumerate(net.flows.found["Flows"])
+    ]
     page.run("nextUpdate()")
     return (_task_seconds(page) - before) * 1000
 

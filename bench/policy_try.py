@@ -47,8 +47,10 @@ def measure(given: argparse.Namespace) -> Result:
     pods = [_pod(number) for number in range(given.pods)]
     policies = [_policy(number) for number in range(NAMESPACES * APPS)]
     before = gather([parse(one) for one in (*pods, *policies)])
-    changes = {"one policy": gather([parse(_policy(0, "app5"))]),
-               "all policies": gather([parse(_policy(number, "app5")) for number in range(len(policies))])}
+    changes = {
+        "one policy": gather([parse(_policy(0, "app5"))]),
+        "all policies": gather([parse(_policy(number, "app5")) for number in range(len(policies))]),
+    }
     flows = _flows(given, pods)
     owners = {ip_address(_address(number)): f"{number:064x}" for number in range(given.pods)}
 
@@ -59,13 +61,26 @@ def measure(given: argparse.Namespace) -> Result:
         return time.process_time() - start
 
     times = interleaved({name: partial(preview, change) for name, change in changes.items()}, given.rounds)
-    size = sum(map(len, encode_history([
-        HistoryEntry(flow["From"], flow["To"], flow["Protocol"], flow["Port"], 1.8e9) for flow in flows])))
-    return Result(NAME, [*(Row.of(f"change of {name}", samples, "s") for name, samples in times.items()),
-                         Row("record", size / MEGA, "MB")], [
-        Verdict("time", median(times["all policies"]), 1, AT_MOST, "s"),
-        Verdict("size", size / MEGA, 20, AT_MOST, "MB")],
-        [f"{given.flows} flows between {given.pods} pods; {len(policies)} policies"])
+    size = sum(
+        map(
+            len,
+            encode_history(
+                [HistoryEntry(flow["From"], flow["To"], flow["Protocol"], flow["Port"], 1.8e9) for flow in flows]
+            ),
+        )
+    )
+    return Result(
+        NAME,
+        [
+            *(Row.of(f"change of {name}", samples, "s") for name, samples in times.items()),
+            Row("record", size / MEGA, "MB"),
+        ],
+        [
+            Verdict("time", median(times["all policies"]), 1, AT_MOST, "s"),
+            Verdict("size", size / MEGA, 20, AT_MOST, "MB"),
+        ],
+        [f"{given.flows} flows between {given.pods} pods; {len(policies)} policies"],
+    )
 
 
 def _address(number: int) -> str:
@@ -74,21 +89,42 @@ def _address(number: int) -> str:
 
 def _pod(number: int) -> dict[str, object]:
     namespace, app = number % NAMESPACES, number // NAMESPACES % APPS
-    return {"apiVersion": "v1", "kind": "Pod", "status": {"podIP": _address(number)}, "metadata": {
-        "name": f"app{app}-6d5f7c9b8-{number:05}", "namespace": f"n{namespace}",
-        "labels": {"app": f"app{app}", "pod-template-hash": "6d5f7c9b8"}}}
+    return {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "status": {"podIP": _address(number)},
+        "metadata": {
+            "name": f"app{app}-6d5f7c9b8-{number:05}",
+            "namespace": f"n{namespace}",
+            "labels": {"app": f"app{app}", "pod-template-hash": "6d5f7c9b8"},
+        },
+    }
 
 
 def _policy(number: int, client: str = "") -> dict[str, object]:
     """Return a policy that opens an app to its namespace and to two apps of others, or to one app alone."""
     namespace, app = number % NAMESPACES, number // NAMESPACES % APPS
-    peers = [{"podSelector": {"matchLabels": {"app": client}}}] if client else [
-        {"podSelector": {}},
-        *({"namespaceSelector": {}, "podSelector": {"matchLabels": {"app": f"app{(app + more) % APPS}"}}}
-          for more in (1, 2))]
-    return {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {
-        "name": f"app{app}", "namespace": f"n{namespace}"}, "spec": {
-        "podSelector": {"matchLabels": {"app": f"app{app}"}}, "policyTypes": ["Ingress"], "ingress": [{"from": peers}]}}
+    peers = (
+        [{"podSelector": {"matchLabels": {"app": client}}}]
+        if client
+        else [
+            {"podSelector": {}},
+            *(
+                {"namespaceSelector": {}, "podSelector": {"matchLabels": {"app": f"app{(app + more) % APPS}"}}}
+                for more in (1, 2)
+            ),
+        ]
+    )
+    return {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {"name": f"app{app}", "namespace": f"n{namespace}"},
+        "spec": {
+            "podSelector": {"matchLabels": {"app": f"app{app}"}},
+            "policyTypes": ["Ingress"],
+            "ingress": [{"from": peers}],
+        },
+    }
 
 
 def _flows(given: argparse.Namespace, pods):  # type: ignore[no-untyped-def]
@@ -96,10 +132,26 @@ def _flows(given: argparse.Namespace, pods):  # type: ignore[no-untyped-def]
 
     def end(number: int) -> dict[str, str]:
         meta = pods[number]["metadata"]
-        return {"Name": f"{meta['namespace']}/{meta['name']}", "Address": _address(number), "NickName": "host1",
-                "ContainerID": f"{number:064x}"}
+        return {
+            "Name": f"{meta['namespace']}/{meta['name']}",
+            "Address": _address(number),
+            "NickName": "host1",
+            "ContainerID": f"{number:064x}",
+        }
 
     ends = [end(number) for number in range(given.pods)]
-    return [{"From": chooser.choice(ends), "To": chooser.choice(ends), "Protocol": "tcp", "Port": chooser.choice(PORTS),
-             "Connections": 3, "Bytes": 100, "SecondsAgo": 60.0, "Verdict": "allowed", "Policy": "", "Host": "host1"}
-            for _ in range(given.flows)]
+    return [
+        {
+            "From": chooser.choice(ends),
+            "To": chooser.choice(ends),
+            "Protocol": "tcp",
+            "Port": chooser.choice(PORTS),
+            "Connections": 3,
+            "Bytes": 100,
+            "SecondsAgo": 60.0,
+            "Verdict": "allowed",
+            "Policy": "",
+            "Host": "host1",
+        }
+        for _ in range(given.flows)
+    ]

@@ -82,8 +82,15 @@ def router_command(state: Path, *options: str) -> list[str]:
 
 
 def _router_options(state: Path) -> list[str]:
-    return ["--state-dir", str(state), "--socket", str(state / "weave.sock"), "--nickname", "bench",
-            "--ipalloc-init=consensus=1"]
+    return [
+        "--state-dir",
+        str(state),
+        "--socket",
+        str(state / "weave.sock"),
+        "--nickname",
+        "bench",
+        "--ipalloc-init=consensus=1",
+    ]
 
 
 def import_command(modules: Path) -> list[str]:
@@ -144,9 +151,17 @@ def _ready(process: "subprocess.Popen[str]", began: float) -> Ready:
 def _spawn(command: Sequence[str], namespace: str) -> "subprocess.Popen[str]":
     environment = {**os.environ, "PYTHONPATH": str(REPOSITORY), "PYTHONDONTWRITEBYTECODE": ""}
     with (kernel.NETNS_DIR / namespace).open("rb") as where:
-        return run_there(where.fileno(), lambda: subprocess.Popen(
-            command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE,
-            text=True))
+        return run_there(
+            where.fileno(),
+            lambda: subprocess.Popen(
+                command,
+                env=environment,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.PIPE,
+                text=True,
+            ),
+        )
 
 
 def _read_until_ready(process: "subprocess.Popen[str]") -> list[str]:

@@ -36,8 +36,7 @@ def benches() -> dict[str, Bench]:
         name = getattr(module, "NAME", None)
         if name is not None:
             measured = getattr(module, "MEASURED", "") or _first_sentence(module.__doc__ or "")
-            found[name] = Bench(name, measured, str(module.GOAL), module.main,
-                                getattr(module, "IN_SUITE", ()))
+            found[name] = Bench(name, measured, str(module.GOAL), module.main, getattr(module, "IN_SUITE", ()))
     return {name: found[name] for name in sorted(found)}
 
 

@@ -73,18 +73,29 @@ class Result:
         """Return the result as a JSON object."""
         return {
             "name": self.name,
-            "rows": [{"what": row.what, "value": row.value, "unit": row.unit, "spread": row.spread, "note": row.note}
-                     for row in self.rows],
-            "verdicts": [{"label": verdict.label, "value": verdict.value, "unit": verdict.unit,
-                          "goal": f"goal{verdict.sense}{number(verdict.bound)}{verdict.unit}", "met": verdict.is_met}
-                         for verdict in self.verdicts],
+            "rows": [
+                {"what": row.what, "value": row.value, "unit": row.unit, "spread": row.spread, "note": row.note}
+                for row in self.rows
+            ],
+            "verdicts": [
+                {
+                    "label": verdict.label,
+                    "value": verdict.value,
+                    "unit": verdict.unit,
+                    "goal": f"goal{verdict.sense}{number(verdict.bound)}{verdict.unit}",
+                    "met": verdict.is_met,
+                }
+                for verdict in self.verdicts
+            ],
             "notes": self.notes,
         }
 
     def as_text(self) -> str:
         """Return the table, the notes and the last line."""
-        cells = [(row.what, f"{number(row.value)} {row.unit}".rstrip(), _plus_minus(row.spread), row.note)
-                 for row in self.rows]
+        cells = [
+            (row.what, f"{number(row.value)} {row.unit}".rstrip(), _plus_minus(row.spread), row.note)
+            for row in self.rows
+        ]
         return "\n".join([*table(cells), *(f"note: {note}" for note in self.notes), self.last_line()])
 
 
@@ -100,8 +111,10 @@ def table(cells: Sequence[Sequence[str]]) -> list[str]:
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     lines = []
     for row in cells:
-        padded = [cell.rjust(width) if column == 1 else cell.ljust(width)
-                  for column, (cell, width) in enumerate(zip(row, widths, strict=True))]
+        padded = [
+            cell.rjust(width) if column == 1 else cell.ljust(width)
+            for column, (cell, width) in enumerate(zip(row, widths, strict=True))
+        ]
         lines.append("  ".join(padded).rstrip())
     return lines
 

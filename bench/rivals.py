@@ -74,10 +74,18 @@ def _fetch(cache: Path, root: Path) -> None:
     sources = cache / "sources.list"
     keys = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
     sources.write_text(f"deb [signed-by={keys}] {_mirror()} {SUITE} main\n")
-    options = [f"-o{key}={value}" for key, value in {
-        "Dir::Etc::SourceList": sources, "Dir::Etc::SourceParts": "/dev/null", "Dir::State::Lists": cache / "lists",
-        "Dir::Cache": cache, "Dir::Cache::archives": cache / "archives", "APT::Sandbox::User": "root",
-        "Acquire::Languages": "none"}.items()]
+    options = [
+        f"-o{key}={value}"
+        for key, value in {
+            "Dir::Etc::SourceList": sources,
+            "Dir::Etc::SourceParts": "/dev/null",
+            "Dir::State::Lists": cache / "lists",
+            "Dir::Cache": cache,
+            "Dir::Cache::archives": cache / "archives",
+            "APT::Sandbox::User": "root",
+            "Acquire::Languages": "none",
+        }.items()
+    ]
     apt = need_program("apt-get", "apt")
     for words in (["update"], ["download", *PACKAGES]):
         _run([apt, *options, *words], cache)
@@ -109,16 +117,22 @@ def wireguard(lab: str, program: Path) -> Iterator[Rival]:
     names = [f"wgbench{index}" for index in (1, 2)]
     hosts = [handmade.bare_host(lab, FIRST_NUMBER + index) for index in (0, 1)]
     keys = [KeyPair.from_private(os.urandom(32)) for _ in hosts]
-    processes = [_spawn(host, {"WG_PROCESS_FOREGROUND": "1", "LOG_LEVEL": "error"}, str(program), "-f", name)
-                 for host, name in zip(hosts, names, strict=True)]
+    processes = [
+        _spawn(host, {"WG_PROCESS_FOREGROUND": "1", "LOG_LEVEL": "error"}, str(program), "-f", name)
+        for host, name in zip(hosts, names, strict=True)
+    ]
     try:
         for index, (host, name) in enumerate(zip(hosts, names, strict=True)):
             other = 1 - index
-            _tell(UAPI / f"{name}.sock", (
-                f"set=1\nprivate_key={keys[index].private.hex()}\nlisten_port={WIREGUARD_PORT}\n"
-                f"public_key={keys[other].public.hex()}\n"
-                f"endpoint={underlay_address(FIRST_NUMBER + other)}:{WIREGUARD_PORT}\n"
-                f"allowed_ip=10.98.0.0/24\nallowed_ip={_pods(WIREGUARD_PODS, other)}\n\n"))
+            _tell(
+                UAPI / f"{name}.sock",
+                (
+                    f"set=1\nprivate_key={keys[index].private.hex()}\nlisten_port={WIREGUARD_PORT}\n"
+                    f"public_key={keys[other].public.hex()}\n"
+                    f"endpoint={underlay_address(FIRST_NUMBER + other)}:{WIREGUARD_PORT}\n"
+                    f"allowed_ip=10.98.0.0/24\nallowed_ip={_pods(WIREGUARD_PODS, other)}\n\n"
+                ),
+            )
             kernel.run("ip", "-n", host, "address", "add", f"10.98.0.{index + 1}/24", "dev", name)
             kernel.run("ip", "-n", host, "link", "set", name, "mtu", str(WIREGUARD_MTU), "up")
             kernel.run("ip", "-n", host, "route", "add", _pods(WIREGUARD_PODS, other), "dev", name)
@@ -137,8 +151,10 @@ def nebula(lab: str, programs: dict[str, Path], place: Path) -> Iterator[Rival]:
     try:
         for index, host in enumerate(hosts):
             name = host_name(index)
-            _run([cert, "sign", "-name", name, "-ip", f"10.97.0.{index + 1}/24", "-subnets",
-                  _pods(NEBULA_PODS, index)], place)
+            _run(
+                [cert, "sign", "-name", name, "-ip", f"10.97.0.{index + 1}/24", "-subnets", _pods(NEBULA_PODS, index)],
+                place,
+            )
             config = place / f"{name}.yml"
             config.write_text(_nebula_config(place, name, index))
             processes.append(_spawn(host, {}, str(programs["nebula"]), "-config", str(config)))
@@ -149,8 +165,9 @@ def nebula(lab: str, programs: dict[str, Path], place: Path) -> Iterator[Rival]:
 
 
 def _nebula_config(place: Path, name: str, index: int) -> str:
-    places = "\n".join(f'  "10.97.0.{each + 1}": ["{underlay_address(FIRST_NUMBER + 10 + each)}:{NEBULA_PORT}"]'
-                       for each in (0, 1))
+    places = "\n".join(
+        f'  "10.97.0.{each + 1}": ["{underlay_address(FIRST_NUMBER + 10 + each)}:{NEBULA_PORT}"]' for each in (0, 1)
+    )
     house = "true" if index == 0 else "false"
     others = "" if index == 0 else '\n  hosts: ["10.97.0.1"]'
     return f"""pki: {{ca: {place}/ca.crt, cert: {place}/{name}.crt, key: {place}/{name}.key}}
@@ -174,9 +191,14 @@ firewall:
 
 def _spawn(host: str, environment: dict[str, str], *words: str) -> "subprocess.Popen[bytes]":
     """Start a rival with the precedence that the sleeve gives itself: what is compared is not the scheduler."""
-    process = subprocess.Popen(kernel.inside(host, *words), env={**os.environ, **environment},
-                               stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
-                               start_new_session=True)
+    process = subprocess.Popen(
+        kernel.inside(host, *words),
+        env={**os.environ, **environment},
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    )
     raise_priority(process.pid)
     return process
 
@@ -215,8 +237,9 @@ def _pair(name: str, hosts: Sequence[str], net: str, mtu: int, processes: "list[
 
 def _wait_for_ping(host: str, address: str) -> None:
     until = time.monotonic() + READY_DEADLINE_S
-    while subprocess.run(kernel.inside(host, "ping", "-c1", "-W1", address), capture_output=True,
-                         check=False).returncode:
+    while subprocess.run(
+        kernel.inside(host, "ping", "-c1", "-W1", address), capture_output=True, check=False
+    ).returncode:
         if time.monotonic() > until:
             raise CannotMeasure(f"no ping from {host} to {address}")
 

@@ -23,15 +23,17 @@ def echo_servers(namespaces: Sequence[str], *, cpu_time: bool) -> Iterator[Calla
         kernel.run("cc", "-O2", "-o", program, str(File(__file__).with_suffix(".c")))
         pinned = ("taskset", "-c", str(min(os.sched_getaffinity(0))), program)
         for namespace in namespaces:
-            server = stack.enter_context(subprocess.Popen(kernel.inside(namespace, *pinned, "serve"),
-                                                          stdout=subprocess.PIPE))
+            server = stack.enter_context(
+                subprocess.Popen(kernel.inside(namespace, *pinned, "serve"), stdout=subprocess.PIPE)
+            )
             stack.callback(server.kill)
             if server.stdout is None or not server.stdout.readline():
                 raise CannotMeasure(f"the echo server in {namespace} did not start")
 
         def per_second(path: Path, seconds: float) -> float:
-            rate, cpu_rate = subprocess.check_output(kernel.inside(path.client, *pinned, path.address, str(seconds)),
-                                                     timeout=seconds + SLACK_S).split()
+            rate, cpu_rate = subprocess.check_output(
+                kernel.inside(path.client, *pinned, path.address, str(seconds)), timeout=seconds + SLACK_S
+            ).split()
             return float(cpu_rate if cpu_time else rate)
 
         yield per_second

@@ -80,12 +80,21 @@ def measure(given: argparse.Namespace) -> Result:
             with _crowd(lab, count):
                 taken[count] = _measure(lab, given.seconds, given.rounds)
     few, many = taken
-    rows = [Row.of(f"{what}, {count:,} endpoints", [value * MILLI for value in taken[count][what]], "ms")
-            for what in taken[few] for count in taken]
-    verdicts = [Verdict(what, median(taken[many][what]) / max(median(taken[few][what]), 0.01), GOAL_RATIO, AT_MOST)
-                for what in (IDLE, PAGE, METRICS)]
-    return Result(NAME, rows, verdicts, [
-        f"processor time: idle for {given.seconds:g} s, a page open for {PAGE_S:g} s, metrics read {READINGS} times"])
+    rows = [
+        Row.of(f"{what}, {count:,} endpoints", [value * MILLI for value in taken[count][what]], "ms")
+        for what in taken[few]
+        for count in taken
+    ]
+    verdicts = [
+        Verdict(what, median(taken[many][what]) / max(median(taken[few][what]), 0.01), GOAL_RATIO, AT_MOST)
+        for what in (IDLE, PAGE, METRICS)
+    ]
+    return Result(
+        NAME,
+        rows,
+        verdicts,
+        [f"processor time: idle for {given.seconds:g} s, a page open for {PAGE_S:g} s, metrics read {READINGS} times"],
+    )
 
 
 def _measure(lab: Lab, seconds: float, rounds: int) -> dict[str, list[float]]:
@@ -131,8 +140,9 @@ def _page(lab: Lab) -> Iterator[None]:
 def _asking(lab: Lab) -> Iterator[list[float]]:
     """Have the container ask for its own name; the result gets its longest wait."""
     server = str(lab.report("h1")["DNS"]["Address"]).rpartition(":")[0]
-    inside = kernel.inside(namespace(lab.name, "h1", CONTAINER), sys.executable, "-ISc", ASK,
-                           f"{CONTAINER}.weave.local", server, "3")
+    inside = kernel.inside(
+        namespace(lab.name, "h1", CONTAINER), sys.executable, "-ISc", ASK, f"{CONTAINER}.weave.local", server, "3"
+    )
     waits: list[float] = []
     with subprocess.Popen(inside, stdout=subprocess.PIPE, text=True) as process:
         yield waits
@@ -145,16 +155,27 @@ def _asking(lab: Lab) -> Iterator[list[float]]:
 @contextmanager
 def _crowd(lab: Lab, count: int) -> Iterator[None]:
     """Have a peer announce so many interfaces, and wait until the router knows them."""
-    words = kernel.inside(namespace(lab.name, "h2"), sys.executable, "-m", "tests.lab.crowd",
-                          str(underlay_address(2)), str(underlay_address(1)), str(count))
+    words = kernel.inside(
+        namespace(lab.name, "h2"),
+        sys.executable,
+        "-m",
+        "tests.lab.crowd",
+        str(underlay_address(2)),
+        str(underlay_address(1)),
+        str(count),
+    )
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdin is not None
         assert process.stdout is not None
         try:
             process.stdout.readline()
             print(file=process.stdin, flush=True)
-            probes.wait_for(lambda: len(lab.report("h1")["Endpoints"]), lambda known: known >= count,
-                            f"the router does not know {count} interfaces", KNOWN_DEADLINE_S)
+            probes.wait_for(
+                lambda: len(lab.report("h1")["Endpoints"]),
+                lambda known: known >= count,
+                f"the router does not know {count} interfaces",
+                KNOWN_DEADLINE_S,
+            )
             yield
         finally:
             process.kill()

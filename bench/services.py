@@ -122,29 +122,44 @@ def measure(given: argparse.Namespace) -> Result:
         paths = {"direct": f"{server} {PORT}", "service": f"{service} 80", "haproxy": f"{proxy} {PROXY_PORT}"}
         for path in paths.values():
             _wait(lambda path=path: ask(f"{path} 1 1"))  # type: ignore[misc]
-        connecting = interleaved({
-            name: lambda path=path: MILLI * ask(f"{path} {CONNECTIONS} 0")  # type: ignore[misc]
-            for name, path in paths.items()}, SHORT_TURNS * given.rounds)
-        rates = interleaved({
-            name: lambda path=path: 8 * CHUNK * CHUNKS / GIGA / ask(f"{path} 1 {CHUNKS}")  # type: ignore[misc]
-            for name, path in paths.items()}, SHORT_TURNS * given.rounds)
+        connecting = interleaved(
+            {
+                name: lambda path=path: MILLI * ask(f"{path} {CONNECTIONS} 0")  # type: ignore[misc]
+                for name, path in paths.items()
+            },
+            SHORT_TURNS * given.rounds,
+        )
+        rates = interleaved(
+            {
+                name: lambda path=path: 8 * CHUNK * CHUNKS / GIGA / ask(f"{path} 1 {CHUNKS}")  # type: ignore[misc]
+                for name, path in paths.items()
+            },
+            SHORT_TURNS * given.rounds,
+        )
         few = _change_one(lab, range(1, FEW_SERVICES), given.rounds)
         many = _change_one(lab, range(FEW_SERVICES, given.services), given.rounds)
     elapsed, used = trio.run(_change, given.clients)
-    return Result(NAME, [
-        *(Row.of(f"new connection, {name}", found, "ms") for name, found in connecting.items()),
-        *(Row.of(f"throughput, {name}", found, "Gb/s") for name, found in rates.items()),
-        Row.of(f"change in {given.clients} clients", elapsed, "ms"), Row.of("its processor time", used, "ms"),
-        Row.of(f"CPU time to change one of {FEW_SERVICES} services", few, "ms"),
-        Row.of(f"CPU time to change one of {given.services} services", many, "ms"),
-    ], [
-        Verdict("connections", paired_ratio(connecting["direct"], connecting["service"]), 0.95),
-        Verdict("throughput", paired_ratio(rates["service"], rates["direct"]), 0.85),
-        Verdict("connections to haproxy's", paired_ratio(connecting["haproxy"], connecting["service"]), 1),
-        Verdict("throughput to haproxy's", paired_ratio(rates["service"], rates["haproxy"]), 1),
-        Verdict("change", median(elapsed), 100, AT_MOST, "ms"), Verdict("its cost", median(used), 50, AT_MOST, "ms"),
-        Verdict(f"change among {given.services} to among {FEW_SERVICES}", median(many) / median(few), 2, AT_MOST),
-    ], ["client and haproxy on one host, the server on another"])
+    return Result(
+        NAME,
+        [
+            *(Row.of(f"new connection, {name}", found, "ms") for name, found in connecting.items()),
+            *(Row.of(f"throughput, {name}", found, "Gb/s") for name, found in rates.items()),
+            Row.of(f"change in {given.clients} clients", elapsed, "ms"),
+            Row.of("its processor time", used, "ms"),
+            Row.of(f"CPU time to change one of {FEW_SERVICES} services", few, "ms"),
+            Row.of(f"CPU time to change one of {given.services} services", many, "ms"),
+        ],
+        [
+            Verdict("connections", paired_ratio(connecting["direct"], connecting["service"]), 0.95),
+            Verdict("throughput", paired_ratio(rates["service"], rates["direct"]), 0.85),
+            Verdict("connections to haproxy's", paired_ratio(connecting["haproxy"], connecting["service"]), 1),
+            Verdict("throughput to haproxy's", paired_ratio(rates["service"], rates["haproxy"]), 1),
+            Verdict("change", median(elapsed), 100, AT_MOST, "ms"),
+            Verdict("its cost", median(used), 50, AT_MOST, "ms"),
+            Verdict(f"change among {given.services} to among {FEW_SERVICES}", median(many) / median(few), 2, AT_MOST),
+        ],
+        ["client and haproxy on one host, the server on another"],
+    )
 
 
 def _change_one(lab: Lab, numbers: range, rounds: int) -> list[float]:
@@ -152,6 +167,7 @@ def _change_one(lab: Lab, numbers: range, rounds: int) -> list[float]:
 
     On h1, the scan of the client's conntrack entries would hide the cost of the other services.
     """
+
     def put(number: int, target: int) -> None:
         client.call("PUT", "service", f"s{number}", query={"ports": f"80:{target}", "of": "server", "check": "none"})
 
@@ -182,7 +198,7 @@ async def _change(count: int) -> tuple[list[float], list[float]]:
         await tables.track(clients, is_complete=True)
         for turn in range(9):
             began, processor = time.perf_counter(), time.process_time()
-            await tables.apply({client: {frontend: assign(Pool(webs[:3 - turn % 2]))} for client in clients})
+            await tables.apply({client: {frontend: assign(Pool(webs[: 3 - turn % 2]))} for client in clients})
             elapsed.append(MILLI * (time.perf_counter() - began))
             used.append(MILLI * (time.process_time() - processor))
     if tables.clients != clients:
@@ -203,8 +219,10 @@ def _wait(attempt: Callable[[], float]) -> None:
 def _proxy(lab: Lab, haproxy: str, directory: Path, server: str) -> Iterator[None]:
     configuration = directory / "haproxy.cfg"
     configuration.write_text(PROXY.format(port=PROXY_PORT, server=server))
-    process = subprocess.Popen(kernel.inside(namespace(lab.name, "h1", "proxy"), haproxy, "-db", "-f",
-                                             str(configuration)), stderr=subprocess.DEVNULL)
+    process = subprocess.Popen(
+        kernel.inside(namespace(lab.name, "h1", "proxy"), haproxy, "-db", "-f", str(configuration)),
+        stderr=subprocess.DEVNULL,
+    )
     try:
         yield
     finally:

@@ -33,8 +33,13 @@ def measure(given: argparse.Namespace) -> Result:
     rows = [Row.of(name, [rate / streams.GIGA for rate in samples], "Gb/s") for name, samples in found.rates.items()]
     if given.relayed:
         rows.append(Row(f"{RELAYED} ÷ direct", paired_ratio(found.rates[RELAYED], found.rates[SLEEVE])))
-    return Result(NAME, rows, [
-        Verdict("over_wireguard_go", paired_ratio(found.rates[SLEEVE], found.rates[WIREGUARD]), 2),
-        Verdict("over_nebula", paired_ratio(found.rates[SLEEVE], found.rates[NEBULA]), 7),
-        Verdict("over_raw", paired_ratio(found.rates[SLEEVE], found.rates[RAW]), 0.25),
-    ], [found.note])
+    return Result(
+        NAME,
+        rows,
+        [
+            Verdict("over_wireguard_go", paired_ratio(found.rates[SLEEVE], found.rates[WIREGUARD]), 2),
+            Verdict("over_nebula", paired_ratio(found.rates[SLEEVE], found.rates[NEBULA]), 7),
+            Verdict("over_raw", paired_ratio(found.rates[SLEEVE], found.rates[RAW]), 0.25),
+        ],
+        [found.note],
+    )

@@ -26,6 +26,9 @@ def measure(given: argparse.Namespace) -> Result:
     """Let all sides take turns; compare."""
     found = streams.measure(given, LAB, (SLEEVE, WIREGUARD, NEBULA))
     better = min((WIREGUARD, NEBULA), key=lambda name: median(found.costs[name]))
-    return Result(NAME, [Row.of(name, samples, "s/GB") for name, samples in found.costs.items()], [
-        Verdict("cpu_over_better", paired_ratio(found.costs[SLEEVE], found.costs[better]), 0.5, AT_MOST),
-    ], [found.note])
+    return Result(
+        NAME,
+        [Row.of(name, samples, "s/GB") for name, samples in found.costs.items()],
+        [Verdict("cpu_over_better", paired_ratio(found.costs[SLEEVE], found.costs[better]), 0.5, AT_MOST)],
+        [found.note],
+    )

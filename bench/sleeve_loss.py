@@ -59,15 +59,24 @@ def measure(given: argparse.Namespace) -> Result:
             rates: dict[str, list[float]] = {}
             for name in turns([SLEEVE, WIREGUARD, RAW], given.rounds):
                 rates.setdefault(name, []).append(_rate(there.sides[name], given))
-            rows += [Row.of(f"{loss} lost: {name}", [rate / GIGA for rate in samples], "Gb/s")
-                     for name, samples in rates.items()]
+            rows += [
+                Row.of(f"{loss} lost: {name}", [rate / GIGA for rate in samples], "Gb/s")
+                for name, samples in rates.items()
+            ]
             ratio = paired_ratio(rates[SLEEVE], rates[RAW])
             if goal is None:
                 rows.append(Row(f"{loss} lost: sleeve ÷ underlay", ratio))
             else:
                 verdicts.append(Verdict(f"over_raw_at_{loss}", ratio, goal))
-    return Result(NAME, rows, verdicts, [
-        f"one stream of {given.seconds} s, {given.congestion}, {given.rounds} rounds in turns; no offload on the wire"])
+    return Result(
+        NAME,
+        rows,
+        verdicts,
+        [
+            f"one stream of {given.seconds} s, {given.congestion}, {given.rounds} rounds in turns; "
+            "no offload on the wire"
+        ],
+    )
 
 
 def _rate(side: Side, given: argparse.Namespace) -> float:
@@ -76,9 +85,11 @@ def _rate(side: Side, given: argparse.Namespace) -> float:
 
 def _lose(there: Arena, share: int) -> None:
     """Drop so many of 10,000 packets on the switch."""
-    rules = (f"table bridge {_TABLE}\ndelete table bridge {_TABLE}\ntable bridge {_TABLE} {{\n"
-             "chain lose { type filter hook forward priority 0; policy accept;\n"
-             f"ether type ip numgen random mod 10000 < {share} drop\n}}\n}}\n")
+    rules = (
+        f"table bridge {_TABLE}\ndelete table bridge {_TABLE}\ntable bridge {_TABLE} {{\n"
+        "chain lose { type filter hook forward priority 0; policy accept;\n"
+        f"ether type ip numgen random mod 10000 < {share} drop\n}}\n}}\n"
+    )
     kernel.run("ip", "netns", "exec", namespace(there.lab, SWITCH), "nft", "-f", "-", stdin=rules)
 
 
@@ -94,7 +105,7 @@ def _switch_off() -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         count = struct.unpack_from("=I", _ask(sock, struct.pack("=IIQI", _GET_COUNT, 0, 1 << _FEATURES, 0)), 16)[0]
         answer = _ask(sock, struct.pack("=III", _GET_STRINGS, _FEATURES, count) + bytes(count * _STRING_BYTES))
-        names = [answer[12 + at * _STRING_BYTES:][:_STRING_BYTES].rstrip(b"\0").decode() for at in range(count)]
+        names = [answer[12 + at * _STRING_BYTES :][:_STRING_BYTES].rstrip(b"\0").decode() for at in range(count)]
         blocks = -(-count // 32)
         valid = [0] * blocks
         for at, name in enumerate(names):

@@ -42,18 +42,26 @@ def measure(given: argparse.Namespace) -> Result:
     rows += [Row.of(f"{name}, round trip", samples, "µs") for name, samples in pings.items()]
     faster = max((WIREGUARD, NEBULA), key=lambda name: median(rates[name]))
     nearer = min((WIREGUARD, NEBULA), key=lambda name: median(pings[name]))
-    return Result(NAME, rows, [
-        Verdict("packets_over_better", paired_ratio(rates[SLEEVE], rates[faster]), 1.5),
-        Verdict("ping_over_better", paired_ratio(pings[SLEEVE], pings[nearer]), 1, AT_MOST),
-    ], [f"{SIZE_BYTES}-byte datagrams for {given.seconds} s, {given.rounds} rounds in turns, all pod to pod; "
-        f"{RAW} is shown for orientation"])
+    return Result(
+        NAME,
+        rows,
+        [
+            Verdict("packets_over_better", paired_ratio(rates[SLEEVE], rates[faster]), 1.5),
+            Verdict("ping_over_better", paired_ratio(pings[SLEEVE], pings[nearer]), 1, AT_MOST),
+        ],
+        [
+            f"{SIZE_BYTES}-byte datagrams for {given.seconds} s, {given.rounds} rounds in turns, all pod to pod; "
+            f"{RAW} is shown for orientation"
+        ],
+    )
 
 
 def _packets_per_second(side: Side, seconds: int) -> float:
     """Send as many small datagrams as the sender can, and return how many arrived each second."""
     words = ["iperf3", "-J", "-u", "-b0", "-l", str(SIZE_BYTES), "-c", side.address, "-t", str(seconds)]
-    done = subprocess.run(kernel.inside(side.client, *words), capture_output=True, text=True, timeout=seconds + 30,
-                          check=False)
+    done = subprocess.run(
+        kernel.inside(side.client, *words), capture_output=True, text=True, timeout=seconds + 30, check=False
+    )
     try:
         end = json.loads(done.stdout)["end"]["sum"]
         return float(end["packets"] - end["lost_packets"]) / float(end["seconds"])

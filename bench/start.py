@@ -57,8 +57,9 @@ def measure(given: argparse.Namespace) -> Result:
             return _start(import_command(modules), host)
 
         _start(router_command(kept), host)
-        samples = interleaved({FIRST: first, AGAIN: lambda: _start(router_command(kept), host), IMPORTS: imports},
-                              given.rounds)
+        samples = interleaved(
+            {FIRST: first, AGAIN: lambda: _start(router_command(kept), host), IMPORTS: imports}, given.rounds
+        )
         memory = _memory({"router": router_command(kept), IMPORTS: import_command(modules)}, host)
         count = len(modules.read_text().split())
     return _result(samples, memory, count)
@@ -94,15 +95,18 @@ def _memory(commands: dict[str, list[str]], host: str) -> list[Row]:
 def _result(samples: dict[str, list[tuple[float, float]]], memory: list[Row], modules: int) -> Result:
     seconds = {name: [took for took, _ in values] for name, values in samples.items()}
     cpu = {name: [used for _, used in values] for name, values in samples.items()}
-    rows = [Row.of(f"{name}, until ready", [value * MILLI for value in values], "ms")
-            for name, values in seconds.items()]
-    rows += [Row.of(f"{name}, CPU until ready", [value * MILLI for value in values], "ms")
-             for name, values in cpu.items()]
+    rows = [
+        Row.of(f"{name}, until ready", [value * MILLI for value in values], "ms") for name, values in seconds.items()
+    ]
+    rows += [
+        Row.of(f"{name}, CPU until ready", [value * MILLI for value in values], "ms") for name, values in cpu.items()
+    ]
     rows.append(Row("first start ÷ imports", paired_ratio(seconds[FIRST], seconds[IMPORTS])))
     again = paired_ratio(seconds[AGAIN], seconds[IMPORTS])
     rows.append(Row("started again ÷ imports", again))
-    return Result(NAME, [*rows, *memory],
-                  [Verdict("ratio", paired_ratio(seconds[FIRST], seconds[IMPORTS]), 1.5, AT_MOST)],
-                  [f"{modules} modules; ratio: the first start, which also makes key, database and devices"])
-
-
+    return Result(
+        NAME,
+        [*rows, *memory],
+        [Verdict("ratio", paired_ratio(seconds[FIRST], seconds[IMPORTS]), 1.5, AT_MOST)],
+        [f"{modules} modules; ratio: the first start, which also makes key, database and devices"],
+    )

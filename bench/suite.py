@@ -40,8 +40,13 @@ class Figure:
         is_met = middle <= bound if self.goal.startswith(f"goal{AT_MOST}") else middle >= bound
         sign = "≤" if self.goal.startswith(f"goal{AT_MOST}") else "≥"
         spread = f"{number(least)} to {number(most)}" if len(self.values) > 1 else ""
-        return (f"{self.bench} {self.label}", f"{number(middle)}{self.unit}", spread,
-                f"{sign} {number(bound)}{self.unit}", "met" if is_met else "short")
+        return (
+            f"{self.bench} {self.label}",
+            f"{number(middle)}{self.unit}",
+            spread,
+            f"{sign} {number(bound)}{self.unit}",
+            "met" if is_met else "short",
+        )
 
 
 def summarise(name: str, results: Sequence[Mapping[str, object]]) -> list[Figure]:
@@ -60,8 +65,9 @@ def summarise(name: str, results: Sequence[Mapping[str, object]]) -> list[Figure
 def main(argv: Sequence[str]) -> int:
     """Run the benches in turns; return 1 where one could not be measured."""
     known = benches()
-    parser = argparse.ArgumentParser(prog="python -m bench all", allow_abbrev=False,
-                                     formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="python -m bench all", allow_abbrev=False, formatter_class=argparse.ArgumentDefaultsHelpFormatter
+    )
     parser.add_argument("names", nargs="*", metavar="NAME", help="only these benches (without a name: all)")
     parser.add_argument("--runs", type=int, default=RUNS, help="runs of each bench")
     given = parser.parse_args(argv)
@@ -87,8 +93,13 @@ def main(argv: Sequence[str]) -> int:
 def _run_once(name: str, options: Sequence[str], results: list[Mapping[str, object]], failed: dict[str, str]) -> None:
     """Run one bench in a process of its own, and keep what it found or why it could not."""
     try:
-        done = subprocess.run([sys.executable, "-m", "bench", name, "--json", *options], capture_output=True, text=True,
-                              check=False, timeout=DEADLINE_S)
+        done = subprocess.run(
+            [sys.executable, "-m", "bench", name, "--json", *options],
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=DEADLINE_S,
+        )
     except subprocess.TimeoutExpired:
         failed[name] = f"no result within {DEADLINE_S} s"
         return

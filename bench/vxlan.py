@@ -29,8 +29,12 @@ LOCAL, LOCAL_UNCACHED = "one host", "one host, no flow cache"
 STREAM, TRIPS = "stream", "round trips"
 UNITS = {STREAM: (1e9, "Gb/s"), TRIPS: (1e3, "k/s")}
 RATIOS = ((CACHED, HAND), (UNCACHED, HAND), (UNDERLAY, HAND), (LOCAL, LOCAL_UNCACHED))
-GOALS = (("stream", STREAM, CACHED, HAND, 1.10), ("trips", TRIPS, CACHED, HAND, 1.20),
-         ("local-stream", STREAM, LOCAL, LOCAL_UNCACHED, 1.15), ("local-trips", TRIPS, LOCAL, LOCAL_UNCACHED, 1.25))
+GOALS = (
+    ("stream", STREAM, CACHED, HAND, 1.10),
+    ("trips", TRIPS, CACHED, HAND, 1.20),
+    ("local-stream", STREAM, LOCAL, LOCAL_UNCACHED, 1.15),
+    ("local-trips", TRIPS, LOCAL, LOCAL_UNCACHED, 1.25),
+)
 SETTLE_DEADLINE_S = 20.0
 
 
@@ -57,23 +61,48 @@ def measure(given: argparse.Namespace) -> Result:
             raise CannotMeasure(f"the flow cache is off: {cache['Reason']}")
         remote_uncached, local_uncached, _ = _start(uncached, "--no-flow-cache", given.congestion)
         a, b = handmade.build(lab.name, mtu)
-        paths = {CACHED: remote, HAND: Path(a.namespace, b.address, given.congestion), UNCACHED: remote_uncached,
-                 UNDERLAY: Path(a.host, b.underlay, given.congestion), LOCAL: local, LOCAL_UNCACHED: local_uncached}
-        ends = [b.namespace, b.host, *(namespace(each.name, *pod) for each in (lab, uncached)
-                                       for pod in (("h2", "p2"), ("h1", "p3")))]
+        paths = {
+            CACHED: remote,
+            HAND: Path(a.namespace, b.address, given.congestion),
+            UNCACHED: remote_uncached,
+            UNDERLAY: Path(a.host, b.underlay, given.congestion),
+            LOCAL: local,
+            LOCAL_UNCACHED: local_uncached,
+        }
+        ends = [
+            b.namespace,
+            b.host,
+            *(namespace(each.name, *pod) for each in (lab, uncached) for pod in (("h2", "p2"), ("h1", "p3"))),
+        ]
         with servers(ends), echo_servers(ends, cpu_time=given.cpu_time) as trips:
             for path in paths.values():  # the cache attaches to a port within a second of its first traffic
                 path.bits_per_second(1)
-            rates = {STREAM: interleaved({name: partial(path.bits_per_second, given.seconds, cpu_time=given.cpu_time)
-                                          for name, path in paths.items()}, given.rounds),
-                     TRIPS: interleaved({name: partial(trips, path, given.seconds / 2)
-                                         for name, path in paths.items()}, given.rounds)}
+            rates = {
+                STREAM: interleaved(
+                    {
+                        name: partial(path.bits_per_second, given.seconds, cpu_time=given.cpu_time)
+                        for name, path in paths.items()
+                    },
+                    given.rounds,
+                ),
+                TRIPS: interleaved(
+                    {name: partial(trips, path, given.seconds / 2) for name, path in paths.items()}, given.rounds
+                ),
+            }
     rows = [row for what, samples in rates.items() for row in _rows(what, samples)]
-    verdicts = [Verdict(label, paired_ratio(rates[what][side], rates[what][base]), goal)
-                for label, what, side, base, goal in GOALS]
-    return Result(NAME, [*rows, Row("MTU of the overlays", mtu, "bytes")], verdicts,
-                  [f"one stream of {given.seconds} s, {given.congestion}, {given.rounds} rounds in turns",
-                   *["rates are per second of CPU time"] * given.cpu_time])
+    verdicts = [
+        Verdict(label, paired_ratio(rates[what][side], rates[what][base]), goal)
+        for label, what, side, base, goal in GOALS
+    ]
+    return Result(
+        NAME,
+        [*rows, Row("MTU of the overlays", mtu, "bytes")],
+        verdicts,
+        [
+            f"one stream of {given.seconds} s, {given.congestion}, {given.rounds} rounds in turns",
+            *["rates are per second of CPU time"] * given.cpu_time,
+        ],
+    )
 
 
 def _start(lab: Lab, option: str, congestion: str) -> tuple[Path, Path, int]:
@@ -86,9 +115,13 @@ def _start(lab: Lab, option: str, congestion: str) -> tuple[Path, Path, int]:
 
 def _rows(what: str, rates: Mapping[str, Sequence[float]]) -> list[Row]:
     scale, unit = UNITS[what]
-    return [*(Row.of(f"{what}: {name}", [rate / scale for rate in samples], unit) for name, samples in rates.items()),
-            *(Row.of(f"{what}: {side} ÷ {base}", [a / b for a, b in zip(rates[side], rates[base], strict=True)])
-              for side, base in RATIOS)]
+    return [
+        *(Row.of(f"{what}: {name}", [rate / scale for rate in samples], unit) for name, samples in rates.items()),
+        *(
+            Row.of(f"{what}: {side} ÷ {base}", [a / b for a, b in zip(rates[side], rates[base], strict=True)])
+            for side, base in RATIOS
+        ),
+    ]
 
 
 def attach_pods(lab: Lab, congestion: str) -> Path:
@@ -99,15 +132,20 @@ def attach_pods(lab: Lab, congestion: str) -> Path:
 
 def wait_for_mode(lab: Lab, path: Path, mode: str, deadline_s: float = SETTLE_DEADLINE_S) -> int:
     """Wait until large packets travel from pod to pod in this mode; return the MTU."""
-    report = probes.wait_for(lambda: lab.report("h1"),
-                             lambda seen: any(link.get("Mode") == mode for link in probes.rows(seen, "Links")),
-                             f"no link of mode {mode} between the hosts", deadline_s)
+    report = probes.wait_for(
+        lambda: lab.report("h1"),
+        lambda seen: any(link.get("Mode") == mode for link in probes.rows(seen, "Links")),
+        f"no link of mode {mode} between the hosts",
+        deadline_s,
+    )
     mtu = probes.section(report, "Bridge").get("MTU")
     if not isinstance(mtu, int):
         raise CannotMeasure("the router does not say the MTU of its bridge")
     ping = ("ping", "-c1", "-W1", "-s", str(mtu - 28), "-Mdo", path.address)
-    probes.wait_for(lambda: lab.execute("p1", *ping).returncode, lambda status: status == 0,
-                    f"no ping of {mtu} bytes from {path.client} to {path.address}", deadline_s)
+    probes.wait_for(
+        lambda: lab.execute("p1", *ping).returncode,
+        lambda status: status == 0,
+        f"no ping of {mtu} bytes from {path.client} to {path.address}",
+        deadline_s,
+    )
     return mtu
-
-

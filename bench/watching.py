@@ -86,8 +86,14 @@ def met_at(log: Path) -> dict[str, float]:
 
 def unreachable_at(log: Path, nickname: str) -> float | None:
     """Return when a router logged that a peer is unreachable, in seconds since the epoch, or None."""
-    return next((at for at, part, said in _lines(log) if part == "weave.mesh" and said.startswith("peer unreachable")
-                 and said.endswith(f" nickname={nickname}")), None)
+    return next(
+        (
+            at
+            for at, part, said in _lines(log)
+            if part == "weave.mesh" and said.startswith("peer unreachable") and said.endswith(f" nickname={nickname}")
+        ),
+        None,
+    )
 
 
 def last_line(log: Path) -> str:

@@ -38,7 +38,7 @@ def read_programs(elf: bytes) -> dict[str, object]:
     sections = [Section(*unpack_from("<IIQQQQIIQQ", elf, start + 64 * number)) for number in range(count)]
 
     def content(section: Section) -> bytes:
-        return elf[section.offset:section.offset + section.size]
+        return elf[section.offset : section.offset + section.size]
 
     def text(table: int, offset: int) -> str:
         return content(sections[table])[offset:].partition(b"\0")[0].decode()
@@ -48,18 +48,35 @@ def read_programs(elf: bytes) -> dict[str, object]:
     programs: dict[str, object] = {}
     for number, section in enumerate(sections):
         if section.flags & EXECUTABLE and section.size:
-            maps = [[offset, symbols[symbol]] for other in sections
-                    if (other.kind, other.target) == (RELOCATIONS, number)
-                    for offset, symbol in iter_unpack("<Q4xI", content(other))]
+            maps = [
+                [offset, symbols[symbol]]
+                for other in sections
+                if (other.kind, other.target) == (RELOCATIONS, number)
+                for offset, symbol in iter_unpack("<Q4xI", content(other))
+            ]
             programs[text(names, section.name)] = {"maps": maps, "code": content(section).hex()}
     return programs
 
 
 def build() -> str:
     """Compile the source, and return the text of `bytecode.json`."""
-    elf = subprocess.check_output(["clang", "-O2", "-Wall", "-Werror", "-target", "bpfel", "-mcpu=v2",
-                                   "-fno-strict-aliasing", f"-I/usr/include/{sysconfig.get_config_var('MULTIARCH')}",
-                                   "-c", SOURCE, "-o", "-"])
+    elf = subprocess.check_output(
+        [
+            "clang",
+            "-O2",
+            "-Wall",
+            "-Werror",
+            "-target",
+            "bpfel",
+            "-mcpu=v2",
+            "-fno-strict-aliasing",
+            f"-I/usr/include/{sysconfig.get_config_var('MULTIARCH')}",
+            "-c",
+            SOURCE,
+            "-o",
+            "-",
+        ]
+    )
     compiler = subprocess.check_output(["clang", "--version"], text=True).partition("\n")[0]
     fields = {"source_sha256": sha256(SOURCE.read_bytes()).hexdigest(), "compiler": compiler, **read_programs(elf)}
     return "{\n" + ",\n".join(f' "{name}": {json.dumps(value)}' for name, value in fields.items()) + "\n}\n"

@@ -36,8 +36,9 @@ def main() -> int:
     Plugin.add_options(parser)
     Plugin.parse_options(parser.parse_args([f"--disable={DISABLED}"]))
     options = Plugin.from_source("").options
-    found = [line for package in PACKAGES for path in sorted(Path(package).rglob("*.py"))
-             for line in findings(path, options)]
+    found = [
+        line for package in PACKAGES for path in sorted(Path(package).rglob("*.py")) for line in findings(path, options)
+    ]
     sys.stdout.writelines(f"{line}\n" for line in found)
     return 1 if found else 0
 

@@ -17,10 +17,15 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 ROOT = Path(__file__).parents[1]
-COMPLETIONS = {"bash": "bash-completion/completions/weave", "zsh": "zsh/site-functions/_weave",
-               "fish": "fish/vendor_completions.d/weave.fish"}
-LIBRARIES = {"weave/net/sleeve/io/libfastpath.so": "weave/net/sleeve/io/*.c",
-             "weave/dns/libprebuilt.so": "weave/dns/*.c"}
+COMPLETIONS = {
+    "bash": "bash-completion/completions/weave",
+    "zsh": "zsh/site-functions/_weave",
+    "fish": "fish/vendor_completions.d/weave.fish",
+}
+LIBRARIES = {
+    "weave/net/sleeve/io/libfastpath.so": "weave/net/sleeve/io/*.c",
+    "weave/dns/libprebuilt.so": "weave/dns/*.c",
+}
 """The sources of each library."""
 
 
@@ -34,7 +39,8 @@ class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
             output = ROOT / library
             output.unlink(missing_ok=True)
             if shutil.which("cc") is None or subprocess.call(
-                    [ROOT / "scripts" / "native.sh", output, *sorted(ROOT.glob(sources))]):
+                [ROOT / "scripts" / "native.sh", output, *sorted(ROOT.glob(sources))]
+            ):
                 self.app.display_warning(f"there is no working C compiler: weave will be slower without {library}")
                 continue
             build_data["force_include"][str(output)] = library
@@ -76,8 +82,10 @@ def completions() -> dict[str, str]:
 
 def man_pages() -> dict[str, str]:
     """Return weave(1), with every command, and weave-router(1), with the options of the router."""
-    return {"man/man1/weave.1": _page("weave", "a network for containers", _commands()),
-            "man/man1/weave-router.1": _page("weave-router", "run the router of a host", _router())}
+    return {
+        "man/man1/weave.1": _page("weave", "a network for containers", _commands()),
+        "man/man1/weave-router.1": _page("weave-router", "run the router of a host", _router()),
+    }
 
 
 def _page(name: str, purpose: str, body: Iterator[str]) -> str:

@@ -66,8 +66,10 @@ class DatabaseFile:
 
     def full(self) -> StoreFull:
         """Return the error for a commit that failed because the disk is full."""
-        return StoreFull(f"The disk is full, and the database {self.path} cannot grow",
-                         "Free some space on it, then try again; nothing that was committed before is lost")
+        return StoreFull(
+            f"The disk is full, and the database {self.path} cannot grow",
+            "Free some space on it, then try again; nothing that was committed before is lost",
+        )
 
     def _move_aside(self) -> str:
         moves = [f"mv {quote(name)} {quote(name + '.broken')}" for name in (self.path, self.wal)]

@@ -114,14 +114,16 @@ class Engine:
             return
         self._connection.execute("BEGIN IMMEDIATE")
         for start in range(0, len(changes), ROWS_PER_STATEMENT):
-            self._apply(changes[start:start + ROWS_PER_STATEMENT])
+            self._apply(changes[start : start + ROWS_PER_STATEMENT])
         self._connection.execute("COMMIT")
 
     def _apply(self, changes: Sequence[Change]) -> None:
         """Apply a batch of changes in order, with one SQL statement."""
         rows = ", ".join(["(?, ?, ?, ?)"] * len(changes))
-        self._connection.execute(f"INSERT INTO change (tab, key, value, checksum) VALUES {rows}",  # noqa: S608
-                                 [value for change in changes for value in _row(change)])
+        self._connection.execute(
+            f"INSERT INTO change (tab, key, value, checksum) VALUES {rows}",  # noqa: S608
+            [value for change in changes for value in _row(change)],
+        )
 
     def _roll_back(self, cause: Exception) -> bool:
         """Roll back the failed transaction, so that reads see only committed rows; return whether that succeeded."""

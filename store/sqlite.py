@@ -116,8 +116,9 @@ class _Thread:
             except Exception as exc:  # noqa: BLE001 - raised again in the waiting task
                 self._call_in_trio([partial(self.opened.set, exc), partial(self.closed.set, True)])
                 return
-            log.info("opened database path=%s rows=%d sqlite=%s", self._file.path, database.rows,
-                     sqlite3.sqlite_version)
+            log.info(
+                "opened database path=%s rows=%d sqlite=%s", self._file.path, database.rows, sqlite3.sqlite_version
+            )
             try:
                 self._call_in_trio([partial(self.opened.set, True)])
                 self._serve(database)

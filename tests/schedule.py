@@ -10,10 +10,27 @@ from zlib import crc32
 import pytest
 
 SHARED = "shared"
-LONGEST_FIRST = ("matrix-0", "test_check", "matrix-1", "test_restart", SHARED, "matrix-2", "test_cni_conformance",
-                 "test_service_recovery", "test_docker_networks", "test_fallback", "test_reboot", "test_leaving",
-                 "test_docker", "test_passwords", "test_docker_driver", "test_policy", "test_policy_http",
-                 "test_balancing", "test_sleeve")
+LONGEST_FIRST = (
+    "matrix-0",
+    "test_check",
+    "matrix-1",
+    "test_restart",
+    SHARED,
+    "matrix-2",
+    "test_cni_conformance",
+    "test_service_recovery",
+    "test_docker_networks",
+    "test_fallback",
+    "test_reboot",
+    "test_leaving",
+    "test_docker",
+    "test_passwords",
+    "test_docker_driver",
+    "test_policy",
+    "test_policy_http",
+    "test_balancing",
+    "test_sleeve",
+)
 """The groups that take more than a minute. A matrix lab is numbered here by its rank in length."""
 
 

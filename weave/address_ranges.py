@@ -54,8 +54,14 @@ class AddressRanges:
 
         IPv4 addresses that end in 0 or 255 are left out: they are the network and broadcast address of most subnets.
         """
-        return next((address for address in self._addresses(family)
-                     if address not in taken and (family == 6 or int(address) & 0xFF not in (0, 0xFF))), None)
+        return next(
+            (
+                address
+                for address in self._addresses(family)
+                if address not in taken and (family == 6 or int(address) & 0xFF not in (0, 0xFF))
+            ),
+            None,
+        )
 
     def _addresses(self, family: int) -> Iterator[IPAddress]:
         """Return the addresses of a family lazily."""
@@ -78,6 +84,7 @@ def _parse_range(word: str) -> AddressRange:
     first = parse_address(low)
     last = parse_address(high) if dash else first
     if first.version != last.version or int(first) > int(last):
-        raise LocalError(f"{word!r} is not a range of addresses; write the lower address first, as in "
-                         "192.168.1.50-192.168.1.60")
+        raise LocalError(
+            f"{word!r} is not a range of addresses; write the lower address first, as in 192.168.1.50-192.168.1.60"
+        )
     return AddressRange(first, last)

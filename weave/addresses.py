@@ -36,8 +36,9 @@ def ip_address(value: str | bytes | int | IPAddress) -> IPAddress:
     return address
 
 
-def ip_network(value: str | IPAddress | IPNetwork | tuple[str | bytes | int | IPAddress, int], *,
-               strict: bool = True) -> IPNetwork:
+def ip_network(
+    value: str | IPAddress | IPNetwork | tuple[str | bytes | int | IPAddress, int], *, strict: bool = True
+) -> IPNetwork:
     """Call `ipaddress.ip_network`, but raise `ValueError` for a zone identifier."""
     network = ipaddress.ip_network(value, strict)
     # clearing the host bits also clears the zone identifier, so check the text

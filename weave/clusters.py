@@ -42,8 +42,10 @@ class Cluster:
 def check_cluster_name(name: str) -> str:
     """Return the name; raise `LocalError` unless it is a DNS label of lower-case letters, digits and hyphens."""
     if not _NAME.fullmatch(name):
-        raise LocalError(f"{name[:80]!r} is not a valid cluster name; use up to {MAX_NAME_CHARACTERS} lower-case "
-                         "letters, digits and hyphens, such as eu-west")
+        raise LocalError(
+            f"{name[:80]!r} is not a valid cluster name; use up to {MAX_NAME_CHARACTERS} lower-case "
+            "letters, digits and hyphens, such as eu-west"
+        )
     return name
 
 

@@ -94,8 +94,10 @@ def check_labels(labels: Labels) -> dict[str, str]:
         if not is_key(key):
             raise LocalError(f"{key[:80]!r} is not a valid label key; write it like app or example.com/app")
         if not is_value(value):
-            raise LocalError(f"{value[:80]!r} is not a valid label value: up to {MAX_VALUE_CHARACTERS} letters, "
-                             "digits, '-', '_' and '.', beginning and ending with a letter or digit")
+            raise LocalError(
+                f"{value[:80]!r} is not a valid label value: up to {MAX_VALUE_CHARACTERS} letters, "
+                "digits, '-', '_' and '.', beginning and ending with a letter or digit"
+            )
     if sum(len(key) + len(value) for key, value in labels.items()) > MAX_LABELS_CHARACTERS:
         raise LocalError(f"the container's labels exceed the limit of {MAX_LABELS_CHARACTERS} characters in all")
     return dict(sorted(labels.items()))
@@ -121,5 +123,8 @@ def is_value(value: str, longest: int = MAX_VALUE_CHARACTERS) -> bool:
 def is_key(key: str) -> bool:
     """Return whether `key` has the syntax of a Kubernetes label key."""
     prefix, slash, name = key.rpartition("/")
-    return (len(name) <= _MAX_NAME_CHARACTERS and bool(_WORD.fullmatch(name))
-            and (not slash or bool(_PREFIX.fullmatch(prefix))))
+    return (
+        len(name) <= _MAX_NAME_CHARACTERS
+        and bool(_WORD.fullmatch(name))
+        and (not slash or bool(_PREFIX.fullmatch(prefix)))
+    )

@@ -44,8 +44,13 @@ class JsonFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """Format a log record as one line."""
         values: Mapping[str, object] = getattr(record, _FIELDS, {})
-        event = {"time": self.formatTime(record), "level": record.levelname.lower(), "part": record.name,
-                 "event": record.getMessage(), **{key: str(value) for key, value in values.items()}}
+        event = {
+            "time": self.formatTime(record),
+            "level": record.levelname.lower(),
+            "part": record.name,
+            "event": record.getMessage(),
+            **{key: str(value) for key, value in values.items()},
+        }
         if record.exc_info:
             event["traceback"] = self.formatException(record.exc_info)
         return json.dumps(event)
@@ -112,8 +117,9 @@ class RateLimit:
         Otherwise return how many events of this kind were suppressed since the last one that was logged.
         """
         if kind not in self._windows and len(self._windows) >= self.max_kinds:
-            self._windows = {known: window for known, window in self._windows.items()
-                             if now - window[0] < self.interval_s}
+            self._windows = {
+                known: window for known, window in self._windows.items() if now - window[0] < self.interval_s
+            }
             kind = kind if len(self._windows) < self.max_kinds else ""
         started, count = self._windows.get(kind, (now, 0))
         if now - started >= self.interval_s:

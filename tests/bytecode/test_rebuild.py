@@ -18,8 +18,9 @@ pytestmark = LAB
 @pytest.fixture(scope="module")
 def rebuilt(tmp_path_factory: pytest.TempPathFactory) -> Path:
     output = tmp_path_factory.mktemp("bytecode") / BYTECODE.name
-    subprocess.run([sys.executable, PROJECT / "scripts/bytecode.py", output], check=True,
-                   env={**os.environ, "PATH": MACHINE_PATH})
+    subprocess.run(
+        [sys.executable, PROJECT / "scripts/bytecode.py", output], check=True, env={**os.environ, "PATH": MACHINE_PATH}
+    )
     return output
 
 

@@ -21,13 +21,33 @@ HELM = os.environ.get("HELM", str(ROOT / "build" / "helm" / "bin" / "helm"))
 ON, OFF = {"enabled": True}, {"enabled": False}
 ALL_OFF = {"networkPolicy": OFF, "dns": {"stubZone": False}}
 CORE = {
-    "list pods", "watch pods", "list namespaces", "watch namespaces", "get nodes", "list nodes", "watch nodes",
-    "patch nodes/status", "create configmaps", "get configmaps weave-net", "update configmaps weave-net",
-    "prepare-kernel: privileged", "prepare-kernel: /lib/modules",
-    "weave: privileged", "weave: token", "weave: /var/lib/weave", "weave: /run/weave", "weave: /run/netns",
-    "weave: /lib/modules", "weave: /run/xtables.lock",
-    "agent: DAC_OVERRIDE", "agent: token", "agent: /var/lib/weave", "agent: /run/weave", "agent: /opt/cni/bin",
-    "agent: /etc/cni/net.d"}
+    "list pods",
+    "watch pods",
+    "list namespaces",
+    "watch namespaces",
+    "get nodes",
+    "list nodes",
+    "watch nodes",
+    "patch nodes/status",
+    "create configmaps",
+    "get configmaps weave-net",
+    "update configmaps weave-net",
+    "prepare-kernel: privileged",
+    "prepare-kernel: /lib/modules",
+    "weave: privileged",
+    "weave: token",
+    "weave: /var/lib/weave",
+    "weave: /run/weave",
+    "weave: /run/netns",
+    "weave: /lib/modules",
+    "weave: /run/xtables.lock",
+    "agent: DAC_OVERRIDE",
+    "agent: token",
+    "agent: /var/lib/weave",
+    "agent: /run/weave",
+    "agent: /opt/cni/bin",
+    "agent: /etc/cni/net.d",
+}
 SECRET = {"encryption": {"existingSecret": "mesh"}}
 WEST = {"name": "west", "networkRange": "10.32.0.0/11"}
 PROXY_CAPABILITIES = ("SYS_ADMIN", "SETUID", "SETGID", "SYS_CHROOT", "KILL")
@@ -38,8 +58,14 @@ def watching(*resources):
 
 
 def template(values, *options, namespace="kube-system"):
-    return subprocess.run([HELM, "template", "weave", str(CHART), "--namespace", namespace, "--values", "-", *options],
-                          input=json.dumps(values), capture_output=True, text=True, check=False, timeout=60)
+    return subprocess.run(
+        [HELM, "template", "weave", str(CHART), "--namespace", namespace, "--values", "-", *options],
+        input=json.dumps(values),
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=60,
+    )
 
 
 def render(values, *options, namespace="kube-system"):
@@ -68,8 +94,12 @@ def privileges(values):
     """Return the RBAC permissions, capabilities, tokens and host paths of an installation."""
     documents, found = render(values, "--no-hooks"), set()
     for rule in (rule for document in documents for rule in document.get("rules", ())):
-        found |= {f"{verb} {resource} {name}".strip() for verb in rule["verbs"] for resource in rule["resources"]
-                  for name in rule.get("resourceNames", [""])}
+        found |= {
+            f"{verb} {resource} {name}".strip()
+            for verb in rule["verbs"]
+            for resource in rule["resources"]
+            for name in rule.get("resourceNames", [""])
+        }
     for pod in (document["spec"]["template"]["spec"] for document in documents if document["kind"] == "DaemonSet"):
         assert pod["automountServiceAccountToken"] is False
         volumes = {volume["name"]: volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume}
@@ -98,23 +128,58 @@ def test_with_all_features_off_only_the_core_privileges_remain():
     assert privileges(ALL_OFF) == CORE
 
 
-@pytest.mark.parametrize(("values", "added"), [
-    ({"dns": {"stubZone": True}}, {f"{verb} configmaps {name}" for verb in ("get", "update")
-                                   for name in ("coredns", "coredns-custom", "rke2-coredns-rke2-coredns")}),
-    ({"dns": {"stubZone": False, "clusterDomain": "cluster.local"}}, watching("services", "endpointslices")),
-    ({"networkPolicy": ON}, watching("services", "endpointslices", "networkpolicies", "clusternetworkpolicies",
-                                     "ciliumnetworkpolicies", "ciliumclusterwidenetworkpolicies") | {
-        "create events", "weave: /etc/cni/net.d", "weave-npc: NET_ADMIN", "weave-npc: NET_RAW", "weave-npc: token",
-        "weave-npc: /run/weave"}),
-    ({"loadBalancer": ON}, watching("services", "endpointslices") | {
-        "get services", "patch services/status", "create events", "get configmaps weave-load-balancers",
-        "update configmaps weave-load-balancers"}),
-    ({"secondaryNetworks": ON}, watching("network-attachment-definitions") | {
-        "patch pods/status", "agent: /etc/cni/multus/net.d"}),
-    ({"encryption": {"existingSecret": "mesh"}}, {"sleeve: privileged", "sleeve: /run/weave"}),
-    ({"bgp": {"peers": [{"address": "192.0.2.1", "as": 64512}]}}, set()),
-    ({"monitoring": {"podMonitor": ON, "dashboard": ON}}, set()),
-], ids=lambda item: next(iter(item)) if isinstance(item, dict) else "")
+@pytest.mark.parametrize(
+    ("values", "added"),
+    [
+        (
+            {"dns": {"stubZone": True}},
+            {
+                f"{verb} configmaps {name}"
+                for verb in ("get", "update")
+                for name in ("coredns", "coredns-custom", "rke2-coredns-rke2-coredns")
+            },
+        ),
+        ({"dns": {"stubZone": False, "clusterDomain": "cluster.local"}}, watching("services", "endpointslices")),
+        (
+            {"networkPolicy": ON},
+            watching(
+                "services",
+                "endpointslices",
+                "networkpolicies",
+                "clusternetworkpolicies",
+                "ciliumnetworkpolicies",
+                "ciliumclusterwidenetworkpolicies",
+            )
+            | {
+                "create events",
+                "weave: /etc/cni/net.d",
+                "weave-npc: NET_ADMIN",
+                "weave-npc: NET_RAW",
+                "weave-npc: token",
+                "weave-npc: /run/weave",
+            },
+        ),
+        (
+            {"loadBalancer": ON},
+            watching("services", "endpointslices")
+            | {
+                "get services",
+                "patch services/status",
+                "create events",
+                "get configmaps weave-load-balancers",
+                "update configmaps weave-load-balancers",
+            },
+        ),
+        (
+            {"secondaryNetworks": ON},
+            watching("network-attachment-definitions") | {"patch pods/status", "agent: /etc/cni/multus/net.d"},
+        ),
+        ({"encryption": {"existingSecret": "mesh"}}, {"sleeve: privileged", "sleeve: /run/weave"}),
+        ({"bgp": {"peers": [{"address": "192.0.2.1", "as": 64512}]}}, set()),
+        ({"monitoring": {"podMonitor": ON, "dashboard": ON}}, set()),
+    ],
+    ids=lambda item: next(iter(item)) if isinstance(item, dict) else "",
+)
 def test_a_feature_adds_only_its_own_privileges(values, added):
     assert privileges({**ALL_OFF, **values}) == CORE | added
 
@@ -123,33 +188,62 @@ def test_a_feature_adds_only_its_own_privileges(values, added):
 def test_only_http_rules_add_the_proxy_and_its_capabilities(has_daemon_set):
     assert privileges({"httpRules": {**ON, "proxyDaemonSet": has_daemon_set}}) - privileges({}) == {
         *(f"weave-npc: {name}" for name in PROXY_CAPABILITIES),
-        *(f"http-proxy: {name}" for name in (*PROXY_CAPABILITIES, "NET_ADMIN", "NET_RAW", "/run/weave"))}
+        *(f"http-proxy: {name}" for name in (*PROXY_CAPABILITIES, "NET_ADMIN", "NET_RAW", "/run/weave")),
+    }
 
 
 def test_the_programs_do_not_use_disabled_features():
     options, settings = router_of(ALL_OFF)
-    assert not any((options.expects_npc, settings.expect_npc, options.names.has_stub_zone, options.has_networks,
-                    options.external.all_ranges))
+    assert not any(
+        (
+            options.expects_npc,
+            settings.expect_npc,
+            options.names.has_stub_zone,
+            options.has_networks,
+            options.external.all_ranges,
+        )
+    )
     assert parse_controller_options(pod_of(render({}))["containers"][-1]["command"][1:], {}).http_proxy == "off"
 
 
 def test_values_become_the_options_of_the_programs():
-    options, settings = router_of({
-        "podCIDRs": ["10.48.0.0/16", "fd00:a::/64"], "options": {"WEAVE_MTU": 1400},
-        "loadBalancer": {**ON, "ranges": ["192.0.2.50-192.0.2.60"], "default": False,
-                         "pools": {"public": ["203.0.113.8/29", "2001:db8::/120"], "inner": ["192.0.2.70/32"]}},
-        "bgp": {"as": 4200000001, "peers": [{"address": "192.0.2.1", "as": 4200000000, "port": 1179}]},
-        "secondaryNetworks": {**ON, "namespaces": ["*"]}, "extraArgs": ["--resolv-conf", "/it's a file"]})
+    options, settings = router_of(
+        {
+            "podCIDRs": ["10.48.0.0/16", "fd00:a::/64"],
+            "options": {"WEAVE_MTU": 1400},
+            "loadBalancer": {
+                **ON,
+                "ranges": ["192.0.2.50-192.0.2.60"],
+                "default": False,
+                "pools": {"public": ["203.0.113.8/29", "2001:db8::/120"], "inner": ["192.0.2.70/32"]},
+            },
+            "bgp": {"as": 4200000001, "peers": [{"address": "192.0.2.1", "as": 4200000000, "port": 1179}]},
+            "secondaryNetworks": {**ON, "namespaces": ["*"]},
+            "extraArgs": ["--resolv-conf", "/it's a file"],
+        }
+    )
     assert (options.range, settings.mtu, options.network_namespaces) == ("10.48.0.0/16,fd00:a::/64", 1400, ("*",))
     assert (sorted(options.external.pools), options.external.takes_all) == (["inner", "public"], False)
-    assert options.extra[-4:] == ("--bgp=192.0.2.1,as=4200000000,port=1179", "--bgp-as=4200000001", "--resolv-conf",
-                                  "/it's a file")
+    assert options.extra[-4:] == (
+        "--bgp=192.0.2.1,as=4200000000,port=1179",
+        "--bgp-as=4200000001",
+        "--resolv-conf",
+        "/it's a file",
+    )
 
 
 def test_the_cluster_values_become_the_options_of_the_router():
-    _, settings = router_of({**SECRET, "podCIDRs": ["10.48.0.0/13", "fd00:a:0:1::/64"], "cluster": {
-        "name": "east", "networkRange": "10.32.0.0/11,fd00:a::/48",
-        "peers": ["relay.example.com", "[2001:db8::7]:7000"]}})
+    _, settings = router_of(
+        {
+            **SECRET,
+            "podCIDRs": ["10.48.0.0/13", "fd00:a:0:1::/64"],
+            "cluster": {
+                "name": "east",
+                "networkRange": "10.32.0.0/11,fd00:a::/48",
+                "peers": ["relay.example.com", "[2001:db8::7]:7000"],
+            },
+        }
+    )
     assert str(settings.cluster) == "east 10.48.0.0/13 fd00:a:0:1::/64"
     assert list(map(str, settings.network_range)) == ["10.32.0.0/11", "fd00:a::/48"]
     assert settings.cluster_peer == ("relay.example.com", "[2001:db8::7]:7000")
@@ -160,34 +254,58 @@ def test_joining_restarts_the_pods_and_adds_only_the_privileges_of_service_expor
     before, after = (find(render(values), "DaemonSet", "weave-net")["spec"]["template"] for values in (SECRET, joined))
     assert before != after
     assert privileges({**ALL_OFF, **joined}) == privileges({**ALL_OFF, **SECRET}) | watching(
-        "services", "endpointslices", "serviceexports", "serviceimports") | {
-        "create serviceimports", "update serviceimports", "delete serviceimports", "update serviceimports/status",
-        "update serviceexports/status"}
+        "services", "endpointslices", "serviceexports", "serviceimports"
+    ) | {
+        "create serviceimports",
+        "update serviceimports",
+        "delete serviceimports",
+        "update serviceimports/status",
+        "update serviceexports/status",
+    }
     assert router_of(joined)[0].names.cluster_name == "west"
 
 
-@pytest.mark.parametrize(("values", "served", "kinds"), [
-    ({}, "", []), ({"cluster": WEST}, "", ["ServiceExport", "ServiceImport"]),
-    ({"cluster": WEST}, "multicluster.x-k8s.io/v1alpha1/ServiceExport", ["ServiceImport"])])
+@pytest.mark.parametrize(
+    ("values", "served", "kinds"),
+    [
+        ({}, "", []),
+        ({"cluster": WEST}, "", ["ServiceExport", "ServiceImport"]),
+        ({"cluster": WEST}, "multicluster.x-k8s.io/v1alpha1/ServiceExport", ["ServiceImport"]),
+    ],
+)
 def test_a_named_cluster_gets_the_missing_crds_of_service_exports(values, served, kinds):
     documents = render({**SECRET, **values}, "--api-versions", served or "v1")
     assert [each["spec"]["names"]["kind"] for each in documents if each["kind"] == "CustomResourceDefinition"] == kinds
 
 
 def test_ascending_external_ranges_are_accepted():
-    ranges = ["192.0.2.9-192.0.2.10", "192.0.2.200-192.0.3.1", "192.0.2.20-192.0.2.20", "192.0.2.30",
-              "2001:db8::9-2001:db8::10", "2001:db8::1:ffff-2001:DB8:0:0:0:0:2:A", "2001:db8:1::/120"]
+    ranges = [
+        "192.0.2.9-192.0.2.10",
+        "192.0.2.200-192.0.3.1",
+        "192.0.2.20-192.0.2.20",
+        "192.0.2.30",
+        "2001:db8::9-2001:db8::10",
+        "2001:db8::1:ffff-2001:DB8:0:0:0:0:2:A",
+        "2001:db8:1::/120",
+    ]
     options, _ = router_of({"loadBalancer": {**ON, "ranges": ranges}})
     assert len(options.external.ranges.parts) == len(ranges)
 
 
 def test_a_large_number_is_not_written_with_an_exponent():
-    assert find(render({"options": {"CONN_LIMIT": 1000000}}), "ConfigMap", "weave-net-options")["data"][
-        "CONN_LIMIT"] == "1000000"
+    assert (
+        find(render({"options": {"CONN_LIMIT": 1000000}}), "ConfigMap", "weave-net-options")["data"]["CONN_LIMIT"]
+        == "1000000"
+    )
 
 
-@pytest.mark.parametrize("values", [{"enabled": True, "global": {"clusterCIDR": "10.42.0.0/16"}},
-                                    {"options": None, "extraArgs": None, "podCIDRs": None, "cluster": None}])
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"enabled": True, "global": {"clusterCIDR": "10.42.0.0/16"}},
+        {"options": None, "extraArgs": None, "podCIDRs": None, "cluster": None},
+    ],
+)
 def test_values_of_a_parent_chart_and_null_values_change_nothing(values):
     assert render(values) == render({})
 
@@ -204,8 +322,11 @@ def test_a_changed_option_restarts_the_pods():
 
 
 def test_no_router_starts_without_the_named_secret():
-    [password] = [each for each in pod_of(render({"encryption": {"existingSecret": "mesh"}}))["containers"][0]["env"]
-                  if each["name"] == "WEAVE_PASSWORD"]
+    [password] = [
+        each
+        for each in pod_of(render({"encryption": {"existingSecret": "mesh"}}))["containers"][0]["env"]
+        if each["name"] == "WEAVE_PASSWORD"
+    ]
     assert password["valueFrom"]["secretKeyRef"] == {"name": "mesh", "key": "password", "optional": False}
 
 
@@ -221,9 +342,11 @@ def test_a_distribution_gets_the_settings_of_its_overlay(distribution):
 
 def test_in_another_namespace_only_the_coredns_roles_are_in_kube_system():
     documents = render({}, namespace="weave")
-    assert sorted((each["kind"], each["metadata"]["name"]) for each in documents
-                  if each["metadata"].get("namespace", "weave") != "weave") == [
-        (kind, name) for kind in ("Role", "RoleBinding") for name in ("weave-net-coredns", "weave-uninstall")]
+    assert sorted(
+        (each["kind"], each["metadata"]["name"])
+        for each in documents
+        if each["metadata"].get("namespace", "weave") != "weave"
+    ) == [(kind, name) for kind in ("Role", "RoleBinding") for name in ("weave-net-coredns", "weave-uninstall")]
 
 
 def test_the_chart_creates_the_same_crd_as_the_agent_unless_it_exists():
@@ -238,31 +361,43 @@ def test_the_dashboard_is_that_of_the_repository():
     assert found["data"] == {"weave.json": (DEPLOY / "monitoring" / "dashboard.json").read_text()}
 
 
-@pytest.mark.parametrize(("values", "message"), [
-    ({"loadbalancer": ON}, "loadbalancer"),
-    ({"podCIDRs": ["10.32.0.0"]}, "podCIDRs"),
-    ({"loadBalancer": {**ON, "ranges": ["192.0.2.50.192.0.2.60"]}}, "/loadBalancer/ranges/0"),
-    ({"loadBalancer": {**ON, "pools": {"inner": ["192.0.2.50-60"]}}}, "/loadBalancer/pools/inner/0"),
-    ({"bgp": None}, "missing property 'bgp'"),
-    ({"distribution": "k0s"}, "distribution"),
-    ({"loadBalancer": {"ranges": ["192.0.2.50/32"]}}, "set loadBalancer.enabled=true"),
-    ({"httpRules": ON, "networkPolicy": OFF}, "set networkPolicy.enabled=true"),
-    ({"options": {"EXTERNAL_RANGE": "192.0.2.50/32"}}, "set the value loadBalancer.ranges instead"),
-    ({"loadBalancer": {**ON, "ranges": ["192.0.2.10-192.0.2.9"]}}, "is reversed; write 192.0.2.9-192.0.2.10"),
-    ({"loadBalancer": {**ON, "pools": {"v6": ["2001:db8::1:0-2001:db8::ffff"]}}}, "loadBalancer.pools.v6: the range"),
-    ({"loadBalancer": {**ON, "ranges": ["192.0.2.50-192.0.2.256"]}}, "192.0.2.256 is not an IP address"),
-    ({"loadBalancer": {**ON, "ranges": ["192.0.2.0/33"]}}, "the prefix length is at most 32"),
-    ({**SECRET, "cluster": {**WEST, "name": "West"}}, "/cluster/name"),
-    ({**SECRET, "cluster": {**WEST, "peers": ["a,b"]}}, "/cluster/peers/0"),
-    ({**SECRET, "cluster": {"name": "west"}}, "needs both cluster.name and cluster.networkRange"),
-    ({**SECRET, "cluster": {"peers": ["192.0.2.1"]}}, "needs both cluster.name and cluster.networkRange"),
-    ({"cluster": WEST}, "set encryption.existingSecret"),
-    ({**SECRET, "cluster": {**WEST, "networkRange": "10.32.0.0/12"}}, "must contain the pod range 10.32.0.0/12"),
-    ({**SECRET, "cluster": {**WEST, "networkRange": "10.48.0.0/12"}, "distribution": "k3s"}, "range 10.42.0.0/16"),
-    ({**SECRET, "cluster": {**WEST, "networkRange": "10.32.0.0/11,fd00:b::/48"},
-      "podCIDRs": ["10.32.0.0/12", "fd00:a::/64"]}, "must contain the pod range fd00:a::/64"),
-    ({"options": {"CLUSTER_NAME": "west"}}, "set the value cluster.name instead"),
-])
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ({"loadbalancer": ON}, "loadbalancer"),
+        ({"podCIDRs": ["10.32.0.0"]}, "podCIDRs"),
+        ({"loadBalancer": {**ON, "ranges": ["192.0.2.50.192.0.2.60"]}}, "/loadBalancer/ranges/0"),
+        ({"loadBalancer": {**ON, "pools": {"inner": ["192.0.2.50-60"]}}}, "/loadBalancer/pools/inner/0"),
+        ({"bgp": None}, "missing property 'bgp'"),
+        ({"distribution": "k0s"}, "distribution"),
+        ({"loadBalancer": {"ranges": ["192.0.2.50/32"]}}, "set loadBalancer.enabled=true"),
+        ({"httpRules": ON, "networkPolicy": OFF}, "set networkPolicy.enabled=true"),
+        ({"options": {"EXTERNAL_RANGE": "192.0.2.50/32"}}, "set the value loadBalancer.ranges instead"),
+        ({"loadBalancer": {**ON, "ranges": ["192.0.2.10-192.0.2.9"]}}, "is reversed; write 192.0.2.9-192.0.2.10"),
+        (
+            {"loadBalancer": {**ON, "pools": {"v6": ["2001:db8::1:0-2001:db8::ffff"]}}},
+            "loadBalancer.pools.v6: the range",
+        ),
+        ({"loadBalancer": {**ON, "ranges": ["192.0.2.50-192.0.2.256"]}}, "192.0.2.256 is not an IP address"),
+        ({"loadBalancer": {**ON, "ranges": ["192.0.2.0/33"]}}, "the prefix length is at most 32"),
+        ({**SECRET, "cluster": {**WEST, "name": "West"}}, "/cluster/name"),
+        ({**SECRET, "cluster": {**WEST, "peers": ["a,b"]}}, "/cluster/peers/0"),
+        ({**SECRET, "cluster": {"name": "west"}}, "needs both cluster.name and cluster.networkRange"),
+        ({**SECRET, "cluster": {"peers": ["192.0.2.1"]}}, "needs both cluster.name and cluster.networkRange"),
+        ({"cluster": WEST}, "set encryption.existingSecret"),
+        ({**SECRET, "cluster": {**WEST, "networkRange": "10.32.0.0/12"}}, "must contain the pod range 10.32.0.0/12"),
+        ({**SECRET, "cluster": {**WEST, "networkRange": "10.48.0.0/12"}, "distribution": "k3s"}, "range 10.42.0.0/16"),
+        (
+            {
+                **SECRET,
+                "cluster": {**WEST, "networkRange": "10.32.0.0/11,fd00:b::/48"},
+                "podCIDRs": ["10.32.0.0/12", "fd00:a::/64"],
+            },
+            "must contain the pod range fd00:a::/64",
+        ),
+        ({"options": {"CLUSTER_NAME": "west"}}, "set the value cluster.name instead"),
+    ],
+)
 def test_invalid_values_are_refused(values, message):
     done = template(values)
     assert (done.returncode, message in done.stderr) == (1, True)

@@ -1,7 +1,7 @@
 """Weave comes to a host that already runs Docker containers, and leaves again. Those containers must not notice.
 
-    h1   dockerd: `dns` (publishes 53), `site` (publishes 8080), `hidden` (publishes nothing)
-    h2   a machine on the LAN, with a route to Docker's subnets
+h1   dockerd: `dns` (publishes 53), `site` (publishes 8080), `hidden` (publishes nothing)
+h2   a machine on the LAN, with a route to Docker's subnets
 """
 
 import signal
@@ -21,13 +21,22 @@ from weave.lab.names import underlay_address
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker", "dig", "curl", "dnsmasq"), pytest.mark.timeout(900)]
 HOST = str(underlay_address(1))
 HIDDEN = "172.30.0.9"
-DNSMASQ = ("echo root:x:0:0::/:/bin/sh >/etc/passwd && exec /dnsmasq --no-daemon --user=root --no-resolv "
-           "--conf-file=/dev/null --address=/printer.lan/192.0.2.7")
+DNSMASQ = (
+    "echo root:x:0:0::/:/bin/sh >/etc/passwd && exec /dnsmasq --no-daemon --user=root --no-resolv "
+    "--conf-file=/dev/null --address=/printer.lan/192.0.2.7"
+)
 LIBRARIES = [f"--volume={path}:{path}:ro" for path in ("/usr/lib", "/lib", "/lib64") if Path(path).exists()]
 """The image has only busybox, so the DNS server is this machine's dnsmasq."""
-EXPECTED = {"dns from the LAN": "192.0.2.7", "dns from the host": "192.0.2.7", "site from the LAN": "site",
-            "site from a container": "site", "hidden from the host": "hidden", "hidden from the LAN": "",
-            "hidden from another network": "", "policy of FORWARD": "-P FORWARD DROP"}
+EXPECTED = {
+    "dns from the LAN": "192.0.2.7",
+    "dns from the host": "192.0.2.7",
+    "site from the LAN": "site",
+    "site from a container": "site",
+    "hidden from the host": "hidden",
+    "hidden from the LAN": "",
+    "hidden from another network": "",
+    "policy of FORWARD": "-P FORWARD DROP",
+}
 SETTLE_S = 60.0
 
 
@@ -40,6 +49,7 @@ class Site:
 
     def behaviour(self) -> dict[str, str]:
         """Return what the users of the existing containers see."""
+
         def on(host: str, *words: str) -> str:
             return self.net.lab.execute(host, *words).stdout.strip()
 
@@ -48,13 +58,16 @@ class Site:
 
         dig = ("dig", f"@{HOST}", "+short", "+tries=1", "+time=2", "printer.lan")
         curl = ("curl", "-sm2", "--noproxy", "*")
-        return {"dns from the LAN": on("h2", *dig), "dns from the host": on("h1", *dig),
-                "site from the LAN": on("h2", *curl, f"http://{HOST}:8080/"),
-                "site from a container": from_container(f"http://{HOST}:8080/"),
-                "hidden from the host": on("h1", *curl, f"http://{HIDDEN}/"),
-                "hidden from the LAN": on("h2", *curl, f"http://{HIDDEN}/"),
-                "hidden from another network": from_container(f"http://{HIDDEN}/"),
-                "policy of FORWARD": on("h1", "iptables", "-S", "FORWARD").partition("\n")[0]}
+        return {
+            "dns from the LAN": on("h2", *dig),
+            "dns from the host": on("h1", *dig),
+            "site from the LAN": on("h2", *curl, f"http://{HOST}:8080/"),
+            "site from a container": from_container(f"http://{HOST}:8080/"),
+            "hidden from the host": on("h1", *curl, f"http://{HIDDEN}/"),
+            "hidden from the LAN": on("h2", *curl, f"http://{HIDDEN}/"),
+            "hidden from another network": from_container(f"http://{HIDDEN}/"),
+            "policy of FORWARD": on("h1", "iptables", "-S", "FORWARD").partition("\n")[0],
+        }
 
     def is_unchanged(self, step: str) -> None:
         """Wait until the containers behave as they do without weave."""
@@ -93,8 +106,18 @@ def site(request: pytest.FixtureRequest) -> Iterator[Site]:
             docker.add_image()
             docker.run("network", "create", "--subnet=172.30.0.0/24", "private")
             always = ("run", "-d", "--restart=always")
-            docker.run(*always, "--name=dns", "-p53:53/udp", "-p53:53/tcp", *LIBRARIES,
-                       f"--volume={program('dnsmasq')}:/dnsmasq:ro", IMAGE, "sh", "-c", DNSMASQ)
+            docker.run(
+                *always,
+                "--name=dns",
+                "-p53:53/udp",
+                "-p53:53/tcp",
+                *LIBRARIES,
+                f"--volume={program('dnsmasq')}:/dnsmasq:ro",
+                IMAGE,
+                "sh",
+                "-c",
+                DNSMASQ,
+            )
             docker.run(*always, "--name=site", "-p8080:80", IMAGE, "serve", "site")
             docker.run(*always, "--name=hidden", "--network=private", f"--ip={HIDDEN}", IMAGE, "serve", "hidden")
             yield Site(net, docker)
@@ -107,8 +130,12 @@ def test_existing_containers_do_not_notice_weave(site: Site) -> None:
 
     def resolves_weave_names() -> None:
         server = net.report("h1")["DNS"]["Address"].removesuffix(":53")
-        net.until(lambda: docker.call("exec", "app", "nslookup", "app.weave.local", server).stdout,
-                  lambda answer: "Name:" in answer, "weave DNS does not answer at port 53", SETTLE_S)
+        net.until(
+            lambda: docker.call("exec", "app", "nslookup", "app.weave.local", server).stdout,
+            lambda answer: "Name:" in answer,
+            "weave DNS does not answer at port 53",
+            SETTLE_S,
+        )
 
     site.is_unchanged("before weave is installed")
     firewall = site.firewall()

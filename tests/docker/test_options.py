@@ -23,8 +23,9 @@ def version(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture(scope="module")
 def hosts(version: str) -> Iterator[DockerHosts]:
-    with docker_hosts("dockeropts", version, daemon_options=("--userland-proxy=false",),
-                      router_options=(RANGES,)) as made:
+    with docker_hosts(
+        "dockeropts", version, daemon_options=("--userland-proxy=false",), router_options=(RANGES,)
+    ) as made:
         yield made
 
 
@@ -66,8 +67,10 @@ def test_expose_opens_only_the_subnets_that_it_names(hosts: DockerHosts) -> None
     common, closed = serve(docker, "common", "common"), serve(docker, "closed", "closed")
 
     def reached() -> tuple[list[str], list[bool]]:
-        return ([fetch(docker, "bridge", address) for address in (common, closed)],
-                [net.reaches("net", address) for address in (common, closed)])
+        return (
+            [fetch(docker, "bridge", address) for address in (common, closed)],
+            [net.reaches("net", address) for address in (common, closed)],
+        )
 
     net.inside("net", "ip", "address", "add", f"{underlay_address(252)}/24", "dev", "br0")
     net.inside("net", "ip", "route", "add", "10.32.0.0/12", "via", str(underlay_address(1)))
@@ -103,18 +106,30 @@ def test_two_projects_use_the_same_service_label(hosts: DockerHosts) -> None:
     for project in ("live", "staging"):
         docker.create_network(project, "--opt=subnet=own")
         serve(docker, f"{project}-web", project, "--label=weave.service=shop 80")
-    hosts.net.until(lambda: [fetch(docker, project, "shop") for project in ("live", "staging")],
-                    ["live-web", "staging-web"].__eq__, "a project does not reach its own service", 90.0)
+    hosts.net.until(
+        lambda: [fetch(docker, project, "shop") for project in ("live", "staging")],
+        ["live-web", "staging-web"].__eq__,
+        "a project does not reach its own service",
+        90.0,
+    )
 
 
 def test_different_services_of_one_name_cause_a_warning(hosts: DockerHosts) -> None:
     for host, docker in hosts.docker.items():
         docker.create_network("stack_default", "--opt=subnet=own")
-        serve(docker, "stack-db", "stack_default", "--label=com.docker.compose.service=db",
-              f"--label=com.docker.compose.config-hash={host}")
-    hosts.net.until(lambda: hosts.net.lab.execute("h1", "weave", "check").stdout,
-                    lambda findings: "h2, which runs db with a different" in " ".join(findings.split()),
-                    "`weave check` does not warn", 90.0)
+        serve(
+            docker,
+            "stack-db",
+            "stack_default",
+            "--label=com.docker.compose.service=db",
+            f"--label=com.docker.compose.config-hash={host}",
+        )
+    hosts.net.until(
+        lambda: hosts.net.lab.execute("h1", "weave", "check").stdout,
+        lambda findings: "h2, which runs db with a different" in " ".join(findings.split()),
+        "`weave check` does not warn",
+        90.0,
+    )
 
 
 @pytest.mark.parametrize("name", ["eth0", "lan"])
@@ -124,7 +139,10 @@ def test_an_interface_gets_the_requested_name(hosts: DockerHosts, version: str, 
     docker = hosts.docker["h1"]
     docker.create_network(f"named-{name}", "--opt=subnet=own")
     address = serve(docker, f"named-{name}", f"name=named-{name},driver-opt=com.docker.network.endpoint.ifname={name}")
-    hosts.net.until(lambda: docker.call("exec", f"named-{name}", "ip", "address", "show", name).stdout,
-                    lambda shown: f"inet {address}/" in shown, "the interface has another name")
+    hosts.net.until(
+        lambda: docker.call("exec", f"named-{name}", "ip", "address", "show", name).stdout,
+        lambda shown: f"inet {address}/" in shown,
+        "the interface has another name",
+    )
     assert fetch(docker, f"named-{name}", f"named-{name}") == f"named-{name}"
     docker.run("rm", "-f", f"named-{name}")

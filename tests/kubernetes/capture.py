@@ -23,8 +23,14 @@ class Capture:
 
     def count(self, expression: str) -> int:
         """Return how many packets match."""
-        return sum(len(subprocess.run(["tcpdump", "-nr", str(file), expression], capture_output=True, text=True,
-                                      check=True).stdout.splitlines()) for file in self.files)
+        return sum(
+            len(
+                subprocess.run(
+                    ["tcpdump", "-nr", str(file), expression], capture_output=True, text=True, check=True
+                ).stdout.splitlines()
+            )
+            for file in self.files
+        )
 
 
 @contextmanager
@@ -39,8 +45,22 @@ def capturing(cluster: Cluster, place: Path) -> Iterator[Capture]:
 @contextmanager
 def recording(node: str, device: str, file: Path, *expression: str) -> Iterator[None]:
     """Record on one device of a node until the block ends; the file grows packet by packet."""
-    command = ["nsenter", f"--net=/run/netns/{LAB}-{node}", "--", "tcpdump", "-Z", "root", "-U", "-s", "0",
-               "-i", device, "-w", str(file), *expression]
+    command = [
+        "nsenter",
+        f"--net=/run/netns/{LAB}-{node}",
+        "--",
+        "tcpdump",
+        "-Z",
+        "root",
+        "-U",
+        "-s",
+        "0",
+        "-i",
+        device,
+        "-w",
+        str(file),
+        *expression,
+    ]
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
         wait_for(file.exists, bool, f"tcpdump does not record {device} of {node}", 20)

@@ -84,8 +84,12 @@ def corefile(cluster: Cluster) -> str:
 def configure(cluster: Cluster) -> None:
     """Write the configuration as an installation or an upgrade does, and wait until our agents added our domain."""
     cluster.apply(CONFIGURATION)
-    found = wait_for(lambda: corefile(cluster), lambda text: "weave.local:53 {" in text,
-                     "CoreDNS does not forward weave's domain", RELOAD_S)
+    found = wait_for(
+        lambda: corefile(cluster),
+        lambda text: "weave.local:53 {" in text,
+        "CoreDNS does not forward weave's domain",
+        RELOAD_S,
+    )
     assert found.endswith(COREFILE)
 
 

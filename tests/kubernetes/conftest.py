@@ -29,8 +29,12 @@ def image() -> Path:
     """Build the image of a node by the project's own script."""
     archive = WORK / "weave-image.tar"
     WORK.mkdir(mode=0o700, parents=True, exist_ok=True)
-    subprocess.run([str(ROOT / "deploy" / "image.sh"), str(archive)], check=True, timeout=IMAGE_DEADLINE_S,
-                   env={**os.environ, "PATH": MACHINE_PATH})  # the script installs its own programs
+    subprocess.run(
+        [str(ROOT / "deploy" / "image.sh"), str(archive)],
+        check=True,
+        timeout=IMAGE_DEADLINE_S,
+        env={**os.environ, "PATH": MACHINE_PATH},
+    )  # the script installs its own programs
     return archive
 
 
@@ -81,10 +85,21 @@ def cluster(bare: Cluster, flavour: Flavour, captured: Capture | None) -> Cluste
 
 def ready(bed: Cluster, deadline_s: float = 300.0) -> None:
     """Wait until every node and every weave pod is Ready."""
-    wait_for(lambda: bed.objects("nodes"), lambda nodes: all(map(node_is_ready, nodes)), "not all nodes are Ready",
-             deadline_s)
-    bed.kubectl("-n", "kube-system", "rollout", "status", "daemonset/weave-net", f"--timeout={deadline_s:g}s",
-                    deadline_s=deadline_s + 10)
+    wait_for(
+        lambda: bed.objects("nodes"),
+        lambda nodes: all(map(node_is_ready, nodes)),
+        "not all nodes are Ready",
+        deadline_s,
+    )
+    bed.kubectl(
+        "-n",
+        "kube-system",
+        "rollout",
+        "status",
+        "daemonset/weave-net",
+        f"--timeout={deadline_s:g}s",
+        deadline_s=deadline_s + 10,
+    )
 
 
 def node_is_ready(node: dict[str, object]) -> bool:
@@ -106,12 +121,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def _flavour_of(item: pytest.Item) -> str:
-    wanted = item.callspec.params.get("flavour") if isinstance(item, pytest.Function) and hasattr(
-        item, "callspec") else None
+    wanted = (
+        item.callspec.params.get("flavour") if isinstance(item, pytest.Function) and hasattr(item, "callspec") else None
+    )
     return wanted.name if isinstance(wanted, Flavour) else ""
 
 
 # -- the table ----------------------------------------------------------------------------------------------------
+
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Print one line for each scenario."""
@@ -152,4 +169,5 @@ def _logs(bed: Cluster) -> Iterator[str]:
         for container in pod["spec"]["containers"]:
             name = pod["metadata"]["name"]
             yield f"--- {pod['spec'].get('nodeName')} {container['name']}\n" + bed.kubectl(
-                "-n", "kube-system", "logs", name, "-c", container["name"], f"--tail={LOG_SHOWN_LINES}")
+                "-n", "kube-system", "logs", name, "-c", container["name"], f"--tail={LOG_SHOWN_LINES}"
+            )

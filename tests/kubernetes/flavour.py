@@ -55,8 +55,13 @@ class Flavour:
         shutil.copytree(DEPLOY, copy)
         directory = copy / "overlays" / self.overlay
         (directory / "password").write_text(PASSWORD)
-        return subprocess.run([str(WORK / CURRENT / "bin" / "kubectl"), "kustomize", str(directory)], check=True,
-                              capture_output=True, text=True, timeout=DEADLINE_S).stdout
+        return subprocess.run(
+            [str(WORK / CURRENT / "bin" / "kubectl"), "kustomize", str(directory)],
+            check=True,
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_S,
+        ).stdout
 
 
 STATIC_PODS = "/var/lib/kubelet/manifests"

@@ -29,11 +29,21 @@ CALLER = (sys.executable, "-I", str(Path(__file__).with_name("caller.py")))
 def helm(cluster: Cluster, *words: str, values: Mapping[str, object] | None = None) -> str:
     """Run Helm as the administrator; install Helm first if it is missing."""
     subprocess.run([str(ROOT / "scripts" / "helm.sh")], check=True, env={**os.environ, "PATH": MACHINE_PATH})
-    command = ["nsenter", f"--net=/run/netns/{cluster.lab}", "--", str(ROOT / "build" / "helm" / "bin" / "helm"),
-               "--kubeconfig", str(cluster.state / "pki" / "admin.conf"), "--namespace", "kube-system", *words,
-               *(() if values is None else ("--values", "-"))]
-    done = subprocess.run(command, input=json.dumps(values), capture_output=True, text=True, timeout=DEADLINE_S,
-                          check=False)
+    command = [
+        "nsenter",
+        f"--net=/run/netns/{cluster.lab}",
+        "--",
+        str(ROOT / "build" / "helm" / "bin" / "helm"),
+        "--kubeconfig",
+        str(cluster.state / "pki" / "admin.conf"),
+        "--namespace",
+        "kube-system",
+        *words,
+        *(() if values is None else ("--values", "-")),
+    ]
+    done = subprocess.run(
+        command, input=json.dumps(values), capture_output=True, text=True, timeout=DEADLINE_S, check=False
+    )
     if done.returncode:
         raise KubernetesError(f"`helm {' '.join(words)}` failed: {done.stderr.strip()}")
     return done.stdout
@@ -49,15 +59,31 @@ def deploy(cluster: Cluster, command: str, values: Mapping[str, object], *option
 def lossless_traffic(workload: Workload, external: Sequence[str] = ()) -> Iterator[None]:
     """Assert that no request fails during the block: from each pod to the next node's pod, and to `external` IPs."""
     cluster, nodes = workload.cluster, workload.cluster.nodes
-    callers = {f"{workload.addresses[destination]}:{HTTP}": [
-        str(cluster.scripts / "node.sh"), source, "ip", "netns", "exec",
-        netns_of(cluster, source, workload.addresses[source])]
-        for source, destination in zip(nodes, (*nodes[1:], nodes[0]), strict=True)}
+    callers = {
+        f"{workload.addresses[destination]}:{HTTP}": [
+            str(cluster.scripts / "node.sh"),
+            source,
+            "ip",
+            "netns",
+            "exec",
+            netns_of(cluster, source, workload.addresses[source]),
+        ]
+        for source, destination in zip(nodes, (*nodes[1:], nodes[0]), strict=True)
+    }
     callers |= {f"{address}:80": ["ip", "netns", "exec", MACHINE] for address in external}
     with ExitStack() as stack:
-        processes = {server: stack.enter_context(subprocess.Popen(
-            [*prefix, *CALLER, server], env=cluster.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-            text=True)) for server, prefix in callers.items()}
+        processes = {
+            server: stack.enter_context(
+                subprocess.Popen(
+                    [*prefix, *CALLER, server],
+                    env=cluster.environment,
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    text=True,
+                )
+            )
+            for server, prefix in callers.items()
+        }
         for process in processes.values():
             assert process.stdout is not None
             assert process.stdout.readline() == "started\n"

@@ -76,8 +76,15 @@ class Store:
 
     def _happens(self, kind: str, value: dict[str, Any]) -> dict[str, Any]:
         version = str(len(self.events) + 1)
-        kept = {**value, "metadata": {"uid": value["metadata"]["name"], "generation": 1, **value["metadata"],
-                                      "resourceVersion": version}}
+        kept = {
+            **value,
+            "metadata": {
+                "uid": value["metadata"]["name"],
+                "generation": 1,
+                **value["metadata"],
+                "resourceVersion": version,
+            },
+        }
         self.events.append({"type": kind, "object": kept})
         self.changed.notify_all()
         return kept
@@ -99,15 +106,21 @@ class Handler(BaseHTTPRequestHandler):
         url = urlsplit(self.path)
         query = {key: values[0] for key, values in parse_qs(url.query).items()}
         if not url.path.endswith(f"/{PLURAL}"):
-            self._say({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": f"{GROUP}/{VERSION}",
-                       "resources": []})
+            self._say(
+                {"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": f"{GROUP}/{VERSION}", "resources": []}
+            )
         elif query.get("watch") in {"1", "true"}:
             self._watch(int(query["resourceVersion"]))
         else:
             with self.store.changed:
-                self._say({"kind": "ClusterNetworkPolicyList", "apiVersion": f"{GROUP}/{VERSION}",
-                           "metadata": {"resourceVersion": str(len(self.store.events))},
-                           "items": list(self.store.objects.values())})
+                self._say(
+                    {
+                        "kind": "ClusterNetworkPolicyList",
+                        "apiVersion": f"{GROUP}/{VERSION}",
+                        "metadata": {"resourceVersion": str(len(self.store.events))},
+                        "items": list(self.store.objects.values()),
+                    }
+                )
 
     def do_POST(self) -> None:
         self._say(self.store.put(json.loads(self._body())))
@@ -188,8 +201,19 @@ def policy_api(cluster: Cluster, place: Path) -> Iterator[PolicyApi]:
     (place / "policy-api.pem").write_text(pem + key)
     with (place / "log").open("w") as log:
         process = subprocess.Popen(
-            ["nsenter", f"--net=/run/netns/{LAB}", "--", sys.executable, "-m", "tests.kubernetes.policy_api",
-             str(place / "policy-api.pem")], cwd=ROOT, stdin=subprocess.DEVNULL, stderr=log)
+            [
+                "nsenter",
+                f"--net=/run/netns/{LAB}",
+                "--",
+                sys.executable,
+                "-m",
+                "tests.kubernetes.policy_api",
+                str(place / "policy-api.pem"),
+            ],
+            cwd=ROOT,
+            stdin=subprocess.DEVNULL,
+            stderr=log,
+        )
     try:
         made = PolicyApi(cluster)
         cluster.apply(AGGREGATED)

@@ -40,8 +40,12 @@ def image(commit: str) -> Path:
         (source / "build").mkdir(parents=True)
         subprocess.run(["tar", "-x", "-C", str(source)], input=_git("archive", commit), check=True)
         (source / "build" / "containers").symlink_to(ROOT / "build" / "containers")  # reuses the base image
-        subprocess.run([str(source / "deploy" / "image.sh"), "image.tar"], check=True, timeout=BUILD_DEADLINE_S,
-                       env={**os.environ, "PATH": MACHINE_PATH, "IMAGE": f"{REPOSITORY}:{commit}"})
+        subprocess.run(
+            [str(source / "deploy" / "image.sh"), "image.tar"],
+            check=True,
+            timeout=BUILD_DEADLINE_S,
+            env={**os.environ, "PATH": MACHINE_PATH, "IMAGE": f"{REPOSITORY}:{commit}"},
+        )
         (source / "image.tar").rename(archive)
         shutil.rmtree(source)
     return archive

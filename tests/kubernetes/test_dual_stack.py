@@ -57,8 +57,9 @@ def test_01_pods_have_an_address_of_each_range(families: list[dict[str, str]]) -
         assert len(set(addresses.values())) == len(addresses)
 
 
-def test_02_pods_reach_each_other_over_both_families_without_snat(workload: Workload,
-                                                           families: list[dict[str, str]]) -> None:
+def test_02_pods_reach_each_other_over_both_families_without_snat(
+    workload: Workload, families: list[dict[str, str]]
+) -> None:
     for addresses in families:
         for source, destination in workload.pairs():
             seen = workload.fetch(source, f"{host(addresses[destination])}:{HTTP}/clientip")

@@ -33,7 +33,8 @@ def test_01_pods_of_all_nodes_reach_each_other(workload: Workload) -> None:
 
 
 def test_02_plaintext_is_visible_on_a_bridge_but_never_between_nodes(
-        workload: Workload, captured: Capture, tmp_path: Path) -> None:
+    workload: Workload, captured: Capture, tmp_path: Path
+) -> None:
     with recording("n1", "weave", tmp_path / "bridge"):
         say(workload)
     assert Capture((tmp_path / "bridge",)).holds(SECRET.encode()), "the capture misses plaintext even on the bridge"
@@ -46,8 +47,9 @@ def test_02_plaintext_is_visible_on_a_bridge_but_never_between_nodes(
 def test_03_a_rolling_restart_interrupts_nothing(workload: Workload) -> None:
     """The sleeve has a pod of its own, and the kernel the rest: pings go on while every router is replaced."""
     cluster = workload.cluster
-    cluster.apply(pod("pinging", "n1", ("sh", "-c", PING.format(address=workload.addresses["n2"])),
-                      labels="{app: pinging}"))
+    cluster.apply(
+        pod("pinging", "n1", ("sh", "-c", PING.format(address=workload.addresses["n2"])), labels="{app: pinging}")
+    )
     workload.ready_pods("app=pinging", 1)
     wait_for(lambda: answered(workload), lambda seen: seen > 10, "no ping is answered", 20)
     sleeves = {item["metadata"]["uid"] for item in cluster.objects("pods", "-n", "kube-system", "-l", SLEEVES)}

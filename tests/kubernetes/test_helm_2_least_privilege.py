@@ -55,26 +55,49 @@ DAC_OVERRIDE, NET_ADMIN, NET_RAW = 1 << 1, 1 << 12, 1 << 13
 def coredns(cluster: Cluster) -> None:
     """Start CoreDNS with a stub zone that the operator added."""
     corefile = with_stub_zone(cluster_dns.COREFILE, StubZone("weave.local", (RANGE,), WEAVE_DNS))
-    cluster.apply(json.dumps({"apiVersion": "v1", "kind": "ConfigMap", "data": {"Corefile": corefile},
-                              "metadata": {"name": "coredns", "namespace": "kube-system"}}))
+    cluster.apply(
+        json.dumps(
+            {
+                "apiVersion": "v1",
+                "kind": "ConfigMap",
+                "data": {"Corefile": corefile},
+                "metadata": {"name": "coredns", "namespace": "kube-system"},
+            }
+        )
+    )
     cluster_dns.start(cluster)
 
 
 def permissions(cluster: Cluster, account: str) -> set[str]:
     """Return what the API server allows a service account in kube-system, one rule per line."""
-    listed = cluster.kubectl("-n", "kube-system", "auth", "can-i", "--list", "--no-headers",
-                             f"--as=system:serviceaccount:kube-system:{account}")
+    listed = cluster.kubectl(
+        "-n",
+        "kube-system",
+        "auth",
+        "can-i",
+        "--list",
+        "--no-headers",
+        f"--as=system:serviceaccount:kube-system:{account}",
+    )
     return {" ".join(line.replace("[]", "").split()) for line in listed.splitlines()}
 
 
 def test_the_service_account_has_only_these_permissions(cluster: Cluster) -> None:
     assert permissions(cluster, "weave-net") - permissions(cluster, "default") == {
-        "pods [list watch]", "namespaces [list watch]", "nodes [get list watch]", "nodes/status [patch]",
-        "configmaps [create]", "configmaps [weave-net] [get update]",
-        "services [list watch]", "endpointslices.discovery.k8s.io [list watch]", "events [create]",
+        "pods [list watch]",
+        "namespaces [list watch]",
+        "nodes [get list watch]",
+        "nodes/status [patch]",
+        "configmaps [create]",
+        "configmaps [weave-net] [get update]",
+        "services [list watch]",
+        "endpointslices.discovery.k8s.io [list watch]",
+        "events [create]",
         "networkpolicies.networking.k8s.io [list watch]",
         "clusternetworkpolicies.policy.networking.k8s.io [list watch]",
-        "ciliumnetworkpolicies.cilium.io [list watch]", "ciliumclusterwidenetworkpolicies.cilium.io [list watch]"}
+        "ciliumnetworkpolicies.cilium.io [list watch]",
+        "ciliumclusterwidenetworkpolicies.cilium.io [list watch]",
+    }
 
 
 def test_the_processes_have_only_these_capabilities(cluster: Cluster) -> None:

@@ -18,9 +18,14 @@ from tests.kubernetes.workload import HTTP, SERVE, Workload, pod
 __all__ = ["machine"]
 pytestmark = flavoured(HELM)
 FEATURES: Mapping[str, object] = {
-    "httpRules": {"enabled": True}, "secondaryNetworks": {"enabled": True},
-    "loadBalancer": {"enabled": True, "ranges": [f"{SUBNET}.50-{SUBNET}.59"],
-                     "pools": {"internal": [f"{SUBNET}.60-{SUBNET}.61"]}}}
+    "httpRules": {"enabled": True},
+    "secondaryNetworks": {"enabled": True},
+    "loadBalancer": {
+        "enabled": True,
+        "ranges": [f"{SUBNET}.50-{SUBNET}.59"],
+        "pools": {"internal": [f"{SUBNET}.60-{SUBNET}.61"]},
+    },
+}
 EFFECT_S = 60.0
 MULTUS = "/etc/cni/net.d/99-multus.conf"
 """The agent sees this configuration. The runtime keeps using weave's, which sorts first."""
@@ -37,14 +42,23 @@ spec:
 """
 
 
-def balancer(name: str, annotations: Mapping[str, str] | None = None, *, app: str = "web", port: int = 80,
-             **spec: object) -> str:
+def balancer(
+    name: str, annotations: Mapping[str, str] | None = None, *, app: str = "web", port: int = 80, **spec: object
+) -> str:
     """Return the manifest of a LoadBalancer service."""
-    return json.dumps({
-        "apiVersion": "v1", "kind": "Service",
-        "metadata": {"name": name, "annotations": annotations, "labels": {"kind": "balancer"}},
-        "spec": {"type": "LoadBalancer", "selector": {"app": app}, "ports": [{"port": port, "targetPort": HTTP}],
-                 **spec}})
+    return json.dumps(
+        {
+            "apiVersion": "v1",
+            "kind": "Service",
+            "metadata": {"name": name, "annotations": annotations, "labels": {"kind": "balancer"}},
+            "spec": {
+                "type": "LoadBalancer",
+                "selector": {"app": app},
+                "ports": [{"port": port, "targetPort": HTTP}],
+                **spec,
+            },
+        }
+    )
 
 
 def external_ips(cluster: Cluster, name: str) -> list[str]:
@@ -60,9 +74,11 @@ def assigned_ip(cluster: Cluster, name: str, manifest: str) -> str:
 
 def await_event(cluster: Cluster, name: str, text: str) -> str:
     """Wait for an event on an object whose reason or message contains a text; return the message."""
+
     def poll() -> list[str]:
         events = cluster.objects("events", "--field-selector", f"involvedObject.name={name}")
         return [event["message"] for event in events if text in event["reason"] + event["message"]]
+
     return wait_for(poll, bool, f"{name} gets no event with {text!r}", EFFECT_S)[0]
 
 
@@ -86,8 +102,11 @@ def test_an_upgrade_that_enables_the_features_loses_no_connection(workload: Work
 
 def test_only_the_api_clients_have_a_token(cluster: Cluster) -> None:
     script = "ls /var/run/secrets/kubernetes.io/serviceaccount/token 2>/dev/null || true"
-    assert [container for container in ("weave", "agent", "weave-npc", "http-proxy") if not cluster.inside(
-        "daemonset/weave-net", "sh", "-c", script, container=container, namespace="kube-system")] == ["http-proxy"]
+    assert [
+        container
+        for container in ("weave", "agent", "weave-npc", "http-proxy")
+        if not cluster.inside("daemonset/weave-net", "sh", "-c", script, container=container, namespace="kube-system")
+    ] == ["http-proxy"]
 
 
 def test_a_pod_waits_until_its_annotations_apply(workload: Workload, machine: None) -> None:
@@ -99,10 +118,12 @@ def test_a_pod_waits_until_its_annotations_apply(workload: Workload, machine: No
     cluster.on(node, "kill", "-STOP", agent)
     try:
         cluster.kubectl("delete", "events", "--field-selector", "involvedObject.name=early")
-        cluster.apply(annotated(pod("early", node, ("sh", "-c", script), labels="{app: early}"),
-                                {"weave.network/egress": LEAVING})
-                      + annotated(pod("placed", node, SERVE, labels="{app: early}"),
-                                  {"weave.network/subnet": "10.41.0.0/24"}))
+        cluster.apply(
+            annotated(
+                pod("early", node, ("sh", "-c", script), labels="{app: early}"), {"weave.network/egress": LEAVING}
+            )
+            + annotated(pod("placed", node, SERVE, labels="{app: early}"), {"weave.network/subnet": "10.41.0.0/24"})
+        )
         await_event(cluster, "early", "has not reported")
     finally:
         cluster.on(node, "kill", "-CONT", agent)
@@ -116,18 +137,46 @@ def test_a_pod_waits_until_its_annotations_apply(workload: Workload, machine: No
 
 def test_one_pod_has_a_load_balancer_an_egress_ip_and_an_http_rule(balanced: Cluster, workload: Workload) -> None:
     def status(path: str) -> str:
-        return subprocess.run(["ip", "netns", "exec", MACHINE, "curl", "-s", "-m", "2", "-o", "/dev/null", "-w",
-                               "%{http_code}", f"http://{address}{path}"], capture_output=True, text=True,
-                              check=False).stdout
+        return subprocess.run(
+            [
+                "ip",
+                "netns",
+                "exec",
+                MACHINE,
+                "curl",
+                "-s",
+                "-m",
+                "2",
+                "-o",
+                "/dev/null",
+                "-w",
+                "%{http_code}",
+                f"http://{address}{path}",
+            ],
+            capture_output=True,
+            text=True,
+            check=False,
+        ).stdout
 
     balanced.apply(ONLY_THE_NAME)
     balanced.apply(annotated(pod("combined", "n2", SERVE, labels="{app: combined}"), {"weave.network/egress": LEAVING}))
     workload.ready_pods("app=combined", 1)
     address = assigned_ip(balanced, "combined", balancer("combined", app="combined"))
-    wait_for(lambda: (status("/hostname"), status("/echo?msg=a")), lambda seen: seen == ("200", "403"),
-             "the HTTP rule does not apply to external clients", EFFECT_S)
-    assert wait_for(lambda: balanced.inside("combined", "timeout", "5", "wget", "-q", "-O-", f"http://{CLIENT}"), bool,
-                    "the pod gets no response", EFFECT_S) == LEAVING
+    wait_for(
+        lambda: (status("/hostname"), status("/echo?msg=a")),
+        lambda seen: seen == ("200", "403"),
+        "the HTTP rule does not apply to external clients",
+        EFFECT_S,
+    )
+    assert (
+        wait_for(
+            lambda: balanced.inside("combined", "timeout", "5", "wget", "-q", "-O-", f"http://{CLIENT}"),
+            bool,
+            "the pod gets no response",
+            EFFECT_S,
+        )
+        == LEAVING
+    )
     balanced.kubectl("delete", f"pod,{test_http.KIND}", "combined", "--wait")
 
 
@@ -138,8 +187,12 @@ def test_services_keep_a_shared_ip_while_they_change_to_local_one_by_one(balance
     shared = assigned_ip(balanced, "first", manifest("first", 80, "Cluster"))
     assert assigned_ip(balanced, "second", manifest("second", 81, "Cluster")) == shared
     balanced.apply(manifest("first", 80, "Local"))
-    wait_for(lambda: balanced.objects("events", "--field-selector", "reason=AllocationFailed"), bool,
-             "the conflict is not reported", EFFECT_S)
+    wait_for(
+        lambda: balanced.objects("events", "--field-selector", "reason=AllocationFailed"),
+        bool,
+        "the conflict is not reported",
+        EFFECT_S,
+    )
     balanced.apply(manifest("second", 81, "Local"))
     for port in (80, 81):
         wait_for(lambda port=port: call(f"{shared}:{port}"), bool, f"port {port} does not respond", EFFECT_S)
@@ -148,16 +201,29 @@ def test_services_keep_a_shared_ip_while_they_change_to_local_one_by_one(balance
 
 def test_an_ip_of_another_class_is_not_assigned(balanced: Cluster) -> None:
     balanced.apply(balancer("foreign", loadBalancerClass="example.com/other"))
-    balanced.kubectl("patch", "service", "foreign", "--subresource=status", "--type=merge", "--patch",
-                     json.dumps({"status": {"loadBalancer": {"ingress": [{"ip": f"{SUBNET}.50"}]}}}))
+    balanced.kubectl(
+        "patch",
+        "service",
+        "foreign",
+        "--subresource=status",
+        "--type=merge",
+        "--patch",
+        json.dumps({"status": {"loadBalancer": {"ingress": [{"ip": f"{SUBNET}.50"}]}}}),
+    )
     assert assigned_ip(balanced, "native", balancer("native")) != f"{SUBNET}.50"
 
 
-@pytest.mark.parametrize(("annotation", "value", "host"), [
-    ("metallb.io/address-pool", "internal", 60), ("kube-vip.io/loadbalancerIPs", f"{SUBNET}.57", 57),
-    ("lbipam.cilium.io/ips", f"{SUBNET}.58", 58)])
-def test_annotations_of_other_load_balancers_select_the_ip(balanced: Cluster, annotation: str, value: str,
-                                                           host: int) -> None:
+@pytest.mark.parametrize(
+    ("annotation", "value", "host"),
+    [
+        ("metallb.io/address-pool", "internal", 60),
+        ("kube-vip.io/loadbalancerIPs", f"{SUBNET}.57", 57),
+        ("lbipam.cilium.io/ips", f"{SUBNET}.58", 58),
+    ],
+)
+def test_annotations_of_other_load_balancers_select_the_ip(
+    balanced: Cluster, annotation: str, value: str, host: int
+) -> None:
     name = f"host-{host}"
     assert assigned_ip(balanced, name, balancer(name, {annotation: value})) == f"{SUBNET}.{host}"
 
@@ -181,8 +247,17 @@ def test_host_local_keeps_its_leases_when_the_weave_pod_is_replaced(cluster: Clu
 
     cluster.apply(test_networks.definition("own"))
     before = lease("before")
-    cluster.kubectl("-n", "kube-system", "delete", "pod", "--wait", "-l", "name=weave-net", "--field-selector",
-                    f"spec.nodeName={test_networks.NODE}")
+    cluster.kubectl(
+        "-n",
+        "kube-system",
+        "delete",
+        "pod",
+        "--wait",
+        "-l",
+        "name=weave-net",
+        "--field-selector",
+        f"spec.nodeName={test_networks.NODE}",
+    )
     ready(cluster)
     assert lease("after") != before
     cluster.kubectl("delete", "pods", "-l", "app=networks", "--wait")

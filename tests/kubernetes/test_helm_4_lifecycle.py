@@ -16,13 +16,19 @@ from tests.kubernetes.workload import SERVE, Workload, pod
 
 __all__ = ["machine"]
 pytestmark = flavoured(HELM)
-SERVICES = {"plain": balancer("plain"), "ranged": balancer("ranged", loadBalancerSourceRanges=[f"{CLIENT}/32"]),
-            "on-host": balancer("on-host", app="on-host"), "local": balancer("local", externalTrafficPolicy="Local")}
+SERVICES = {
+    "plain": balancer("plain"),
+    "ranged": balancer("ranged", loadBalancerSourceRanges=[f"{CLIENT}/32"]),
+    "on-host": balancer("on-host", app="on-host"),
+    "local": balancer("local", externalTrafficPolicy="Local"),
+}
 NETWORK_CRD = "network-attachment-definitions.k8s.cni.cncf.io"
 MAX_PODS = 110
 MIB = 1 << 20
-MEMORY = ("cd /sys/fs/cgroup; cat memory/memory.max_usage_in_bytes memory/memory.limit_in_bytes 2>/dev/null || "
-          "cat memory.peak memory.max")
+MEMORY = (
+    "cd /sys/fs/cgroup; cat memory/memory.max_usage_in_bytes memory/memory.limit_in_bytes 2>/dev/null || "
+    "cat memory.peak memory.max"
+)
 """Prints a container's peak memory and its limit, with cgroup v1 or v2."""
 
 
@@ -39,8 +45,9 @@ def external(workload: Workload, machine: None) -> list[str]:
 
 def option(cluster: Cluster, name: str) -> str:
     """Return an option as the router's container sees it."""
-    return cluster.inside(router_of(cluster, "n1"), "sh", "-c", f"echo ${name}", container="weave",
-                          namespace="kube-system").strip()
+    return cluster.inside(
+        router_of(cluster, "n1"), "sh", "-c", f"echo ${name}", container="weave", namespace="kube-system"
+    ).strip()
 
 
 def firewall(cluster: Cluster, node: str) -> str:
@@ -71,17 +78,31 @@ def test_an_uninstall_cleans_up_and_loses_no_pod_connection(workload: Workload) 
     assert not any("WEAVE-" in firewall(cluster, node) for node in cluster.nodes)
     assert not any(external_ips(cluster, name) for name in SERVICES)
     assert cluster_dns.corefile(cluster) == cluster_dns.COREFILE
-    wait_for(lambda: cluster.kubectl("get", "pods,daemonsets,jobs,serviceaccounts,roles,rolebindings,clusterroles,"
-                                     "clusterrolebindings", "-A", "-o", "name", "-l",
-                                     "name in (weave-net, weave-uninstall)"),
-             lambda left: not left, "objects of the chart are left", EFFECT_S)
+    wait_for(
+        lambda: cluster.kubectl(
+            "get",
+            "pods,daemonsets,jobs,serviceaccounts,roles,rolebindings,clusterroles,clusterrolebindings",
+            "-A",
+            "-o",
+            "name",
+            "-l",
+            "name in (weave-net, weave-uninstall)",
+        ),
+        lambda left: not left,
+        "objects of the chart are left",
+        EFFECT_S,
+    )
 
 
 def test_a_new_installation_resumes_with_the_same_ips(workload: Workload, external: list[str]) -> None:
     with lossless_traffic(workload):
         deploy(workload.cluster, "install", FEATURES)
-    wait_for(lambda: [address for name in SERVICES for address in external_ips(workload.cluster, name)],
-             lambda addresses: addresses == external, "the services do not get their IPs back", EFFECT_S)
+    wait_for(
+        lambda: [address for name in SERVICES for address in external_ips(workload.cluster, name)],
+        lambda addresses: addresses == external,
+        "the services do not get their IPs back",
+        EFFECT_S,
+    )
 
 
 def test_the_uninstall_manifest_removes_everything_from_the_nodes(cluster: Cluster, external: list[str]) -> None:
@@ -93,8 +114,11 @@ def test_the_uninstall_manifest_removes_everything_from_the_nodes(cluster: Clust
     helm(cluster, "uninstall", RELEASE, "--no-hooks")
     for node in cluster.nodes:
         assert "weave" not in cluster.on(node, "nft", "list", "tables")
-        assert [link["ifname"] for link in json.loads(cluster.on(node, "ip", "-j", "link"))
-                if link["ifname"].startswith(("weave", "vxlan", "vethwe"))] == []
+        assert [
+            link["ifname"]
+            for link in json.loads(cluster.on(node, "ip", "-j", "link"))
+            if link["ifname"].startswith(("weave", "vxlan", "vethwe"))
+        ] == []
         assert cluster.on(node, "ls", "-A", "/var/lib/weave") == ""
         assert "weave" not in cluster.on(node, "ls", "/opt/cni/bin", "/etc/cni/net.d")
     assert not any(external_ips(cluster, name) for name in SERVICES)
@@ -112,13 +136,18 @@ def test_an_installation_on_clean_nodes_connects_pods(workload: Workload) -> Non
 def test_the_memory_limits_hold_with_110_pods_on_a_node(workload: Workload) -> None:
     cluster, node = workload.cluster, "n2"
     count = MAX_PODS - len(cluster.objects("pods", "-A", "--field-selector", f"spec.nodeName={node}"))
-    cluster.apply("".join(pod(f"full-{number}", node, ("sleep", "3600"), labels="{app: full}")
-                          for number in range(count)))
+    cluster.apply(
+        "".join(pod(f"full-{number}", node, ("sleep", "3600"), labels="{app: full}") for number in range(count))
+    )
     workload.ready_pods("app=full", count, 600)
     [weave] = cluster.objects("pod", router_of(cluster, node), "-n", "kube-system")
     for container in weave["status"]["containerStatuses"]:
-        peak, limit = map(int, cluster.inside(weave["metadata"]["name"], "sh", "-c", MEMORY,
-                                              container=container["name"], namespace="kube-system").split())
+        peak, limit = map(
+            int,
+            cluster.inside(
+                weave["metadata"]["name"], "sh", "-c", MEMORY, container=container["name"], namespace="kube-system"
+            ).split(),
+        )
         print(f"{container['name']}: peak {peak // MIB} MiB of {limit // MIB} MiB")
         assert container["restartCount"] == 0
         assert peak < limit / 2

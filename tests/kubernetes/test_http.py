@@ -13,7 +13,8 @@ from tests.kubernetes.workload import HTTP, Workload, is_ready, pod
 TAKES_EFFECT_S = 40.0
 """The controllers look for a new kind every quarter of a minute."""
 KIND, CLUSTERWIDE_KIND = "ciliumnetworkpolicies", "ciliumclusterwidenetworkpolicies"
-DEFINITIONS = "".join(f"""
+DEFINITIONS = "".join(
+    f"""
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {{name: {plural}.cilium.io}}
@@ -27,8 +28,12 @@ spec:
     storage: true
     schema: {{openAPIV3Schema: {{type: object, x-kubernetes-preserve-unknown-fields: true}}}}
 ---
-""" for plural, kind, scope in ((KIND, "CiliumNetworkPolicy", "Namespaced"),
-                                (CLUSTERWIDE_KIND, "CiliumClusterwideNetworkPolicy", "Cluster")))
+"""
+    for plural, kind, scope in (
+        (KIND, "CiliumNetworkPolicy", "Namespaced"),
+        (CLUSTERWIDE_KIND, "CiliumClusterwideNetworkPolicy", "Cluster"),
+    )
+)
 ONLY_THE_NAME = f"""
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
@@ -80,8 +85,12 @@ def test_01_a_pod_may_send_the_requests_that_a_policy_allows(colors: Workload) -
     service = cluster.objects("services", "--field-selector=metadata.name=web")[0]["spec"]["clusterIP"]
     cluster.apply(ONLY_THE_NAME)
     for server in (*(f"{address}:{HTTP}" for address in colors.addresses.values()), service):
-        wait_for(lambda server=server: answer(colors, "red", f"{server}/echo?msg=a"),  # type: ignore[misc]
-                 lambda said: "403" in said, f"red may say anything to {server}", TAKES_EFFECT_S)
+        wait_for(
+            lambda server=server: answer(colors, "red", f"{server}/echo?msg=a"),  # type: ignore[misc]
+            lambda said: "403" in said,
+            f"red may say anything to {server}",
+            TAKES_EFFECT_S,
+        )
         assert answer(colors, "red", f"{server}/hostname") in colors.names.values()
         assert answer(colors, "blue", f"{server}/hostname").endswith("no")
     assert all(colors.ready_pods("app=web", len(cluster.nodes))), "nodes reach their own pods"
@@ -97,19 +106,33 @@ def asking(colors: Workload) -> Iterator[Heard]:
     Give a function that counts what the server let the first know, and what the proxy refused to the second.
     """
     cluster, names = colors.cluster, ("reader", "writer")
-    cluster.apply("".join(pod(name, "n1", ("sh", "-c", script.replace("SERVER", colors.addresses["n2"])),
-                              labels="{color: red, kind: asking}")
-                          for name, script in zip(names, (READ, WRITE), strict=True)))
+    cluster.apply(
+        "".join(
+            pod(
+                name,
+                "n1",
+                ("sh", "-c", script.replace("SERVER", colors.addresses["n2"])),
+                labels="{color: red, kind: asking}",
+            )
+            for name, script in zip(names, (READ, WRITE), strict=True)
+        )
+    )
 
     def heard() -> list[int]:
-        return [cluster.inside(name, "cat", "/tmp/heard").count(word)
-                for name, word in zip(names, ("200 OK", "403 Forbidden"), strict=True)]
+        return [
+            cluster.inside(name, "cat", "/tmp/heard").count(word)
+            for name, word in zip(names, ("200 OK", "403 Forbidden"), strict=True)
+        ]
 
     wait_for(heard, lambda counts: min(counts) > 3, "nobody is answered", 40)
     yield heard
     before = heard()
-    wait_for(heard, lambda counts: all(now > then + 10 for now, then in zip(counts, before, strict=True)),
-             "requests are not answered any more", 40)
+    wait_for(
+        heard,
+        lambda counts: all(now > then + 10 for now, then in zip(counts, before, strict=True)),
+        "requests are not answered any more",
+        40,
+    )
     assert "passed" not in cluster.inside("writer", "cat", "/tmp/heard")
     assert [item["status"]["phase"] for item in cluster.objects("pods", "-l", "kind=asking")] == ["Running"] * 2
     cluster.kubectl("delete", "pods", "-l", "kind=asking", "--wait")
@@ -121,8 +144,12 @@ def test_02_a_connection_survives_a_kill_of_the_controller_container(colors: Wor
         proxy = cluster.on("n2", "pgrep", "-x", "haproxy")
         cluster.on("n2", "pkill", "-KILL", "-of", CONTROLLER)
         before = received()
-        wait_for(received, lambda counts: all(now > then + 10 for now, then in zip(counts, before, strict=True)),
-                 "requests are not answered without the controller", 40)
+        wait_for(
+            received,
+            lambda counts: all(now > then + 10 for now, then in zip(counts, before, strict=True)),
+            "requests are not answered without the controller",
+            40,
+        )
         wait_for(lambda: cluster.on("n2", "pgrep", "-of", CONTROLLER), bool, "the controller does not start again", 60)
         ready(cluster)
         assert cluster.on("n2", "pgrep", "-x", "haproxy") == proxy
@@ -131,10 +158,23 @@ def test_02_a_connection_survives_a_kill_of_the_controller_container(colors: Wor
 def test_03_a_standalone_proxy_pod_keeps_connections_through_an_update(colors: Workload) -> None:
     cluster = colors.cluster
     cluster.apply((DEPLOY / "kubernetes" / "http-proxy.yaml").read_text())
-    wait_for(lambda: cluster.objects("pods", "-n", "kube-system", "-l", "name=weave-http-proxy"),
-             lambda pods: len(pods) == len(cluster.nodes) and all(map(is_ready, pods)), "no pod runs the proxy", 60)
-    restart = ("-n", "kube-system", "delete", "pod", "--wait", "-l", "name=weave-net", "--field-selector",
-               "spec.nodeName=n2")
+    wait_for(
+        lambda: cluster.objects("pods", "-n", "kube-system", "-l", "name=weave-http-proxy"),
+        lambda pods: len(pods) == len(cluster.nodes) and all(map(is_ready, pods)),
+        "no pod runs the proxy",
+        60,
+    )
+    restart = (
+        "-n",
+        "kube-system",
+        "delete",
+        "pod",
+        "--wait",
+        "-l",
+        "name=weave-net",
+        "--field-selector",
+        "spec.nodeName=n2",
+    )
     cluster.kubectl(*restart)  # from now on the other pod runs the proxy
     ready(cluster)
     with asking(colors):
@@ -146,15 +186,23 @@ def test_03_a_standalone_proxy_pod_keeps_connections_through_an_update(colors: W
 def test_04_without_the_policy_everything_passes_again(colors: Workload) -> None:
     colors.cluster.kubectl("delete", KIND, "--all")
     for address in colors.addresses.values():
-        wait_for(lambda address=address: answer(colors, "blue", f"{address}:{HTTP}/echo?msg=a"),  # type: ignore[misc]
-                 lambda said: said == "a", f"{address} stays closed", TAKES_EFFECT_S)
+        wait_for(
+            lambda address=address: answer(colors, "blue", f"{address}:{HTTP}/echo?msg=a"),  # type: ignore[misc]
+            lambda said: said == "a",
+            f"{address} stays closed",
+            TAKES_EFFECT_S,
+        )
 
 
 def test_05_a_cluster_wide_policy_denies_what_another_policy_allows(colors: Workload) -> None:
     cluster = colors.cluster
     cluster.apply(NOT_FOR_RED)
     for address in colors.addresses.values():
-        wait_for(lambda address=address: answer(colors, "red", f"{address}:{HTTP}/hostname"),  # type: ignore[misc]
-                 lambda said: said.endswith("no"), "red may still ask", TAKES_EFFECT_S)
+        wait_for(
+            lambda address=address: answer(colors, "red", f"{address}:{HTTP}/hostname"),  # type: ignore[misc]
+            lambda said: said.endswith("no"),
+            "red may still ask",
+            TAKES_EFFECT_S,
+        )
         assert answer(colors, "blue", f"{address}:{HTTP}/hostname") in colors.names.values()
     cluster.kubectl("delete", CLUSTERWIDE_KIND, "--all")

@@ -17,8 +17,9 @@ OUTSIDE, CLIENT = f"{SUBNET}.50", f"{SUBNET}.200"
 MACHINE = f"{LAB}-outside"
 ROUTED = "203.0.113.80"
 """It belongs to no network of the nodes, so only a router can lead there."""
-OPTIONS = json.dumps({"data": {"EXTERNAL_RANGE": f"{OUTSIDE}-{SUBNET}.59,{ROUTED}/32",
-                               "EXTRA_ARGS": f"--bgp={CLIENT},as=64512"}})
+OPTIONS = json.dumps(
+    {"data": {"EXTERNAL_RANGE": f"{OUTSIDE}-{SUBNET}.59,{ROUTED}/32", "EXTRA_ARGS": f"--bgp={CLIENT},as=64512"}}
+)
 WITHOUT_OPTIONS = json.dumps({"data": {"EXTERNAL_RANGE": None, "EXTRA_ARGS": None}})
 SERVICE = """
 apiVersion: v1
@@ -56,14 +57,32 @@ http.server.ThreadingHTTPServer(("{CLIENT}", 80), Caller).serve_forever()
 @pytest.fixture(scope="module")
 def machine(cluster: Cluster) -> Iterator[None]:
     """Add a machine to the nodes' LAN. Its HTTP server responds with the client's IP."""
-    for words in (("netns", "add", MACHINE),
-                  ("-n", LAB, "link", "add", "outside", "master", "br0", "up", "type", "veth",
-                   "peer", "name", "eth0", "netns", MACHINE),
-                  ("-n", MACHINE, "link", "set", "eth0", "up"),
-                  ("-n", MACHINE, "address", "add", f"{CLIENT}/24", "dev", "eth0")):
+    for words in (
+        ("netns", "add", MACHINE),
+        (
+            "-n",
+            LAB,
+            "link",
+            "add",
+            "outside",
+            "master",
+            "br0",
+            "up",
+            "type",
+            "veth",
+            "peer",
+            "name",
+            "eth0",
+            "netns",
+            MACHINE,
+        ),
+        ("-n", MACHINE, "link", "set", "eth0", "up"),
+        ("-n", MACHINE, "address", "add", f"{CLIENT}/24", "dev", "eth0"),
+    ):
         subprocess.run(["ip", *words], check=True)
-    server = subprocess.Popen(["ip", "netns", "exec", MACHINE, sys.executable, "-c", WHO_CALLS],
-                              stderr=subprocess.DEVNULL)
+    server = subprocess.Popen(
+        ["ip", "netns", "exec", MACHINE, sys.executable, "-c", WHO_CALLS], stderr=subprocess.DEVNULL
+    )
     yield
     server.kill()
     server.wait(20)
@@ -87,8 +106,12 @@ def outside(workload: Workload, machine: None) -> Iterator[Cluster]:
 def call(address: str) -> tuple[str, str]:
     """Call a service from an external client; return which pod answered, and the source address that it saw."""
     url = f"http://{address}"
-    done = subprocess.run(["ip", "netns", "exec", MACHINE, "curl", "-sS", "-m", "2", f"{url}/hostname", "-w", "\n",
-                           f"{url}/clientip"], capture_output=True, text=True, check=False)  # one connection for both
+    done = subprocess.run(
+        ["ip", "netns", "exec", MACHINE, "curl", "-sS", "-m", "2", f"{url}/hostname", "-w", "\n", f"{url}/clientip"],
+        capture_output=True,
+        text=True,
+        check=False,
+    )  # one connection for both
     if done.returncode:
         raise KubernetesError(done.stderr.strip())
     name, _, client = done.stdout.partition("\n")
@@ -97,8 +120,10 @@ def call(address: str) -> tuple[str, str]:
 
 def reasons(cluster: Cluster) -> dict[str, str]:
     """Return the messages of the service's events by their reasons."""
-    return {event["reason"]: event["message"]
-            for event in cluster.objects("events", "--field-selector", "involvedObject.name=shop")}
+    return {
+        event["reason"]: event["message"]
+        for event in cluster.objects("events", "--field-selector", "involvedObject.name=shop")
+    }
 
 
 def everybody_sees_the_client(workload: Workload, nodes: tuple[str, ...], address: str = OUTSIDE) -> None:
@@ -119,8 +144,20 @@ def test_load_balancer_is_reached_through_bird(outside: Cluster, workload: Workl
     (tmp_path / "bird.conf").write_text(BIRD)
     outside.apply(ROUTED_SERVICE)
     workload.look()
-    with subprocess.Popen(["ip", "netns", "exec", MACHINE, "bird", "-f", "-c", str(tmp_path / "bird.conf"),
-                           "-s", str(tmp_path / "bird.ctl")]) as bird:
+    with subprocess.Popen(
+        [
+            "ip",
+            "netns",
+            "exec",
+            MACHINE,
+            "bird",
+            "-f",
+            "-c",
+            str(tmp_path / "bird.conf"),
+            "-s",
+            str(tmp_path / "bird.ctl"),
+        ]
+    ) as bird:
         try:
             everybody_sees_the_client(workload, outside.nodes, ROUTED)
         finally:
@@ -129,8 +166,12 @@ def test_load_balancer_is_reached_through_bird(outside: Cluster, workload: Workl
 
 def test_load_balancer_is_reached_from_outside_while_its_node_is_killed(outside: Cluster, workload: Workload) -> None:
     outside.apply(SERVICE)
-    wait_for(lambda: outside.objects("service", "shop")[0]["status"]["loadBalancer"],
-             lambda status: status.get("ingress", [{}])[0].get("ip") == OUTSIDE, "the service gets no address", 30)
+    wait_for(
+        lambda: outside.objects("service", "shop")[0]["status"]["loadBalancer"],
+        lambda status: status.get("ingress", [{}])[0].get("ip") == OUTSIDE,
+        "the service gets no address",
+        30,
+    )
     workload.look()
     everybody_sees_the_client(workload, outside.nodes)
     events = wait_for(lambda: reasons(outside), lambda seen: "nodeAssigned" in seen, "no event names the node", 30)
@@ -146,10 +187,12 @@ def test_load_balancer_is_reached_from_outside_while_its_node_is_killed(outside:
 
 def test_pods_are_snatted_to_the_egress_ip_of_their_annotation(outside: Cluster, workload: Workload) -> None:
     annotation = f'annotations: {{weave.network/egress: "{LEAVING}"}}, labels: {{app: leaver}}'
-    outside.apply("".join(pod(f"leaver-{node}", node, SERVE).replace("labels: {}", annotation)
-                          for node in outside.nodes))
+    outside.apply(
+        "".join(pod(f"leaver-{node}", node, SERVE).replace("labels: {}", annotation) for node in outside.nodes)
+    )
     workload.ready_pods("app=leaver", len(outside.nodes))
     for node in outside.nodes:
+
         def ask(url: str, leaver: str = f"leaver-{node}") -> str:
             return outside.inside(leaver, "timeout", "5", "wget", "-q", "-O-", f"http://{url}")
 

@@ -87,14 +87,25 @@ def addresses(answer: str) -> set[str]:
 
 def gets(workload: Workload, node: str, name: str, expected: set[str]) -> None:
     """Wait until a pod of the node gets exactly these addresses for a name."""
-    wait_for(lambda: addresses(resolve(workload, node, name)), lambda seen: seen == expected,
-             f"a pod on {node} does not get {sorted(expected)} for {name}", NAMES_S)
+    wait_for(
+        lambda: addresses(resolve(workload, node, name)),
+        lambda seen: seen == expected,
+        f"a pod on {node} does not get {sorted(expected)} for {name}",
+        NAMES_S,
+    )
 
 
 def answer_for_services(cluster: Cluster) -> None:
     """Have the routers answer for the domain of the cluster, too; they restart for that, one after the other."""
-    cluster.kubectl("-n", "kube-system", "patch", "configmap", "weave-net-options", "--patch",
-                    f'{{"data": {{"DNS_CLUSTER_DOMAIN": "{CLUSTER_DOMAIN}"}}}}')
+    cluster.kubectl(
+        "-n",
+        "kube-system",
+        "patch",
+        "configmap",
+        "weave-net-options",
+        "--patch",
+        f'{{"data": {{"DNS_CLUSTER_DOMAIN": "{CLUSTER_DOMAIN}"}}}}',
+    )
     cluster.kubectl("-n", "kube-system", "rollout", "restart", "daemonset/weave-net")
     ready(cluster)
 
@@ -141,8 +152,20 @@ def _asking(workload: Workload, node: str, name: str, servers: tuple[str, ...]) 
     """Have a program ask again and again from the network of the node's pod, until its input is closed."""
     cluster = workload.cluster
     netns = netns_of(cluster, node, workload.addresses[node])
-    command = [str(cluster.scripts / "node.sh"), node, "ip", "netns", "exec", netns,
-               sys.executable, "-I", str(RESOLVER), name, "-", *servers]
+    command = [
+        str(cluster.scripts / "node.sh"),
+        node,
+        "ip",
+        "netns",
+        "exec",
+        netns,
+        sys.executable,
+        "-I",
+        str(RESOLVER),
+        name,
+        "-",
+        *servers,
+    ]
     return subprocess.Popen(command, env=cluster.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
 
@@ -150,17 +173,26 @@ def test_5_a_router_answers_for_services(named: Workload) -> None:
     cluster = named.cluster
     found = {pod["metadata"]["name"]: pod["status"]["podIP"] for pod in cluster.objects("pods", "-l", "app=shop")}
     [web] = cluster.objects("service", "web")
-    for name, expected in (("web", {web["spec"]["clusterIP"]}), ("shop", set(found.values())),
-                           ("shop-1.shop", {found["shop-1"]}), ("alias", set(found.values()))):
+    for name, expected in (
+        ("web", {web["spec"]["clusterIP"]}),
+        ("shop", set(found.values())),
+        ("shop-1.shop", {found["shop-1"]}),
+        ("alias", set(found.values())),
+    ):
         gets(named, DIRECT, f"{name}.default.svc.{CLUSTER_DOMAIN}", expected)
     for name in ("web", "web.default", "web.default.svc"):
         assert named.fetch(DIRECT, f"{name}/hostname") in named.names.values(), "by the pod's search list"
     assert f"shop-1.shop.default.svc.{CLUSTER_DOMAIN}" in resolve(named, DIRECT, found["shop-1"])
     assert f"web.default.svc.{CLUSTER_DOMAIN}" in resolve(named, DIRECT, web["spec"]["clusterIP"])
     for node in cluster.nodes:
-        srv = wait_for(lambda node=node: cluster.on(node, "dig", f"@{WEAVE_DNS[0]}", "+short", "SRV",
-                                                    f"_http._tcp.shop.default.svc.{CLUSTER_DOMAIN}"),
-                       lambda said: len(said.splitlines()) == len(cluster.nodes), f"{node} lacks ports", NAMES_S)
+        srv = wait_for(
+            lambda node=node: cluster.on(
+                node, "dig", f"@{WEAVE_DNS[0]}", "+short", "SRV", f"_http._tcp.shop.default.svc.{CLUSTER_DOMAIN}"
+            ),
+            lambda said: len(said.splitlines()) == len(cluster.nodes),
+            f"{node} lacks ports",
+            NAMES_S,
+        )
         assert f" {HTTP} shop-1.shop.default.svc.{CLUSTER_DOMAIN}." in srv
 
 

@@ -19,22 +19,29 @@ COUNTER = "i=0; while :; do i=$((i+1)); echo $i; sleep 0.1; done | nc {server} 9
 
 def router_of(cluster: Cluster, node: str) -> str:
     """Return the pod of the router of a node."""
-    return next(str(item["metadata"]["name"])
-                for item in cluster.objects("pods", "-n", "kube-system", "-l", "name=weave-net")
-                if item["spec"]["nodeName"] == node)
+    return next(
+        str(item["metadata"]["name"])
+        for item in cluster.objects("pods", "-n", "kube-system", "-l", "name=weave-net")
+        if item["spec"]["nodeName"] == node
+    )
 
 
 def status(cluster: Cluster, node: str) -> dict:  # type: ignore[type-arg]
     """Return the report of the router of a node, asked as an operator would."""
-    return dict(json.loads(cluster.inside(router_of(cluster, node), "weave", "report", container="weave",
-                                          namespace="kube-system")))
+    return dict(
+        json.loads(
+            cluster.inside(router_of(cluster, node), "weave", "report", container="weave", namespace="kube-system")
+        )
+    )
 
 
 def all_is_as_before(workload: Workload) -> None:
     """Wait until a restarted node has its new pods, and all pods reach each other."""
+
     def poll() -> None:
         workload.look()
         assert_full_connectivity(workload)
+
     wait_for(poll, lambda _: True, "some pods cannot reach each other", RETURN_S)
 
 
@@ -69,14 +76,24 @@ def test_04_pods_see_the_source_address_of_the_client(workload: Workload) -> Non
 def test_05_a_trace_between_two_pods_has_results_from_both_routers(workload: Workload) -> None:
     source, destination = "n1", "n2"
     router = router_of(workload.cluster, "n3")
-    command = ("weave", "trace", f"default/{workload.names[source]}", f"default/{workload.names[destination]}",
-               f"tcp/{HTTP}", "--json")
-    trace = wait_for(lambda: json.loads(workload.cluster.inside(router, *command, container="weave",
-                                                               namespace="kube-system")),
-                    lambda trace: all(step["State"] == "ok" for hop in trace["Legs"] for step in hop["Steps"]),
-                    "not every step of the trace is right", 60)
+    command = (
+        "weave",
+        "trace",
+        f"default/{workload.names[source]}",
+        f"default/{workload.names[destination]}",
+        f"tcp/{HTTP}",
+        "--json",
+    )
+    trace = wait_for(
+        lambda: json.loads(workload.cluster.inside(router, *command, container="weave", namespace="kube-system")),
+        lambda trace: all(step["State"] == "ok" for hop in trace["Legs"] for step in hop["Steps"]),
+        "not every step of the trace is right",
+        60,
+    )
     assert (trace["From"]["Address"], trace["To"]["Address"]) == (
-        workload.addresses[source], workload.addresses[destination])
+        workload.addresses[source],
+        workload.addresses[destination],
+    )
     assert [hop["NickName"] for hop in trace["Legs"]] == [source, destination]
     for hop in trace["Legs"]:
         steps = [step["Step"] for step in hop["Steps"]]
@@ -125,30 +142,53 @@ spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080
 """)
     for node in cluster.nodes:
         url = f"http://{cluster.address(node)}:30081/hostname"
-        wait_for(lambda url=url: cluster.in_lab("curl", "-sS", "-m", "3", url),  # type: ignore[misc]
-                 lambda seen: seen in workload.names.values(), f"no answer at {url}", 20)
-        seen = wait_for(lambda node=node: cluster.in_lab(  # type: ignore[misc]
-            "curl", "-sS", "-m", "3", f"http://{cluster.address(node)}:30080/clientip"), bool, "no answer", 20)
+        wait_for(
+            lambda url=url: cluster.in_lab("curl", "-sS", "-m", "3", url),  # type: ignore[misc]
+            lambda seen: seen in workload.names.values(),
+            f"no answer at {url}",
+            20,
+        )
+        seen = wait_for(
+            lambda node=node: cluster.in_lab(  # type: ignore[misc]
+                "curl", "-sS", "-m", "3", f"http://{cluster.address(node)}:30080/clientip"
+            ),
+            bool,
+            "no answer",
+            20,
+        )
         assert seen.rpartition(":")[0] == "172.31.0.1"
     cluster.kubectl("delete", "service", "outside", "outside-cluster")
 
 
 def test_09_a_host_port_is_forwarded_to_its_pod(workload: Workload) -> None:
     cluster = workload.cluster
-    cluster.apply(pod("hostport", "n2", ("/agnhost", "netexec", "--http-port=8080"), labels="{app: hostport}",
-                      ports="[{containerPort: 8080, hostPort: 9080}]"))
+    cluster.apply(
+        pod(
+            "hostport",
+            "n2",
+            ("/agnhost", "netexec", "--http-port=8080"),
+            labels="{app: hostport}",
+            ports="[{containerPort: 8080, hostPort: 9080}]",
+        )
+    )
     workload.ready_pods("app=hostport", 1)
     url = f"http://{cluster.address('n2')}:9080/hostname"
-    wait_for(lambda: cluster.in_lab("curl", "-sS", "-m", "3", url), lambda seen: seen == "hostport",
-             "the host port does not answer", 20)
+    wait_for(
+        lambda: cluster.in_lab("curl", "-sS", "-m", "3", url),
+        lambda seen: seen == "hostport",
+        "the host port does not answer",
+        20,
+    )
     assert workload.fetch("n1", f"{cluster.address('n2')}:9080/hostname") == "hostport"
     cluster.kubectl("delete", "pod", "hostport", "--wait")
 
 
 def test_10_pods_find_each_other_by_weave_dns(workload: Workload) -> None:
     cluster = workload.cluster
-    bridge = {node: json.loads(cluster.on(node, "ip", "-j", "-4", "address", "show", "dev", "weave"))
-              for node in cluster.nodes}
+    bridge = {
+        node: json.loads(cluster.on(node, "ip", "-j", "-4", "address", "show", "dev", "weave"))
+        for node in cluster.nodes
+    }
     for source, destination in workload.pairs():
         [link] = bridge[source]
         server = link["addr_info"][0]["local"]
@@ -160,14 +200,27 @@ def test_10_pods_find_each_other_by_weave_dns(workload: Workload) -> None:
 def test_11_a_burst_of_pods_starts_and_leaks_nothing(workload: Workload) -> None:
     cluster, count = workload.cluster, 30
     before = {node: len(status(cluster, node)["Endpoints"]) for node in ("n1",)}
-    cluster.apply("".join(pod(f"burst-{number}", cluster.nodes[number % len(cluster.nodes)], ("/agnhost", "pause"),
-                              labels="{app: burst}") for number in range(count)))
+    cluster.apply(
+        "".join(
+            pod(
+                f"burst-{number}",
+                cluster.nodes[number % len(cluster.nodes)],
+                ("/agnhost", "pause"),
+                labels="{app: burst}",
+            )
+            for number in range(count)
+        )
+    )
     pods = workload.ready_pods("app=burst", count, 240)
     addresses = {item["status"]["podIP"] for item in pods}
     assert len(addresses) == count
     cluster.kubectl("delete", "pods", "-l", "app=burst", "--wait", deadline_s=240)
-    wait_for(lambda: len(status(cluster, "n1")["Endpoints"]), lambda left: left <= before["n1"],
-             "endpoints of pods that are gone", 240)
+    wait_for(
+        lambda: len(status(cluster, "n1")["Endpoints"]),
+        lambda left: left <= before["n1"],
+        "endpoints of pods that are gone",
+        240,
+    )
     for node in cluster.nodes:
         assert cluster.on(node, "sh", "-c", "ls /sys/class/net | grep -c vethwe").strip() != "0"
 
@@ -182,27 +235,37 @@ def test_12_an_outage_of_the_api_server_is_survived(workload: Workload) -> None:
         for source, destination in workload.pairs():
             address = workload.addresses[destination]
             netns = netns_of(cluster, source, workload.addresses[source])
-            cluster.on(source, "ip", "netns", "exec", netns,
-                       "curl", "-sS", "-m", "3", f"http://{address}:{HTTP}/hostname")
-        wait_for(lambda: our_processes(cluster, "n2"),
-                 lambda found: found.keys() == before.keys() and not set(found.values()) & set(before.values()),
-                 "weave's containers do not start again while the API server is away", OUTAGE_S)
+            cluster.on(
+                source, "ip", "netns", "exec", netns, "curl", "-sS", "-m", "3", f"http://{address}:{HTTP}/hostname"
+            )
+        wait_for(
+            lambda: our_processes(cluster, "n2"),
+            lambda found: found.keys() == before.keys() and not set(found.values()) & set(before.values()),
+            "weave's containers do not start again while the API server is away",
+            OUTAGE_S,
+        )
     finally:
         cluster.resume("kube-apiserver", command)
     wait_for(lambda: cluster.objects("nodes"), bool, "the API server does not come back", OUTAGE_S)
     cluster.apply(DENY_ALL)
     for node, address in workload.addresses.items():
         source = next(other for other in cluster.nodes if other != node)
-        wait_for(lambda: workload.reaches(source, f"{address}:{HTTP}/hostname"),  # noqa: B023 - called at once
-                 lambda is_open: not is_open, f"a new policy does not count on {node}", TAKES_EFFECT_S)
+        wait_for(
+            lambda: workload.reaches(source, f"{address}:{HTTP}/hostname"),  # noqa: B023 - called at once
+            lambda is_open: not is_open,
+            f"a new policy does not count on {node}",
+            TAKES_EFFECT_S,
+        )
     cluster.kubectl("delete", "networkpolicies", "--all")
 
 
 def our_processes(cluster: Cluster, node: str) -> dict[str, str]:
     """Return the process of each weave container, keyed by its command."""
     commands = ("weave.router", "weave-kube agent", "weave-npc")
-    return {command: cluster.on(node, "pgrep", "-of", f"^/opt/weave/bin/python3 .*{command}").strip()
-            for command in commands}
+    return {
+        command: cluster.on(node, "pgrep", "-of", f"^/opt/weave/bin/python3 .*{command}").strip()
+        for command in commands
+    }
 
 
 def netns_of(cluster: Cluster, node: str, address: str) -> str:
@@ -219,8 +282,12 @@ def test_13_a_node_that_crashes_returns_with_its_identity(workload: Workload) ->
     before = status(cluster, "n3")["Router"]["Name"]
     cluster.crash("n3")
     cluster.boot("n3")
-    wait_for(lambda: status(cluster, "n3")["Router"]["Name"], lambda name: name == before,
-             "the router of the node does not return as itself", 180)
+    wait_for(
+        lambda: status(cluster, "n3")["Router"]["Name"],
+        lambda name: name == before,
+        "the router of the node does not return as itself",
+        180,
+    )
     ready(cluster)
     all_is_as_before(workload)
 
@@ -230,13 +297,20 @@ def test_14_the_space_of_a_deleted_node_is_reclaimed_once(workload: Workload) ->
     gone = status(cluster, "n3")["Router"]["Name"]
     cluster.crash("n3")
     cluster.kubectl("delete", "node", "n3")
-    seen = wait_for(lambda: [status(cluster, node)["IPAM"]["Entries"] for node in ("n1", "n2")],
-                    lambda rings: all(gone not in {row["Peer"] for row in ring} for ring in rings)
-                    and rings[0] == rings[1], "the space of the deleted node is not reclaimed", 120)
+    seen = wait_for(
+        lambda: [status(cluster, node)["IPAM"]["Entries"] for node in ("n1", "n2")],
+        lambda rings: all(gone not in {row["Peer"] for row in ring} for ring in rings) and rings[0] == rings[1],
+        "the space of the deleted node is not reclaimed",
+        120,
+    )
     assert {row["Peer"] for row in seen[0]} <= {status(cluster, node)["Router"]["Name"] for node in ("n1", "n2")}
     cluster.boot("n3")
-    wait_for(lambda: cluster.objects("nodes"), lambda nodes: len(nodes) == len(cluster.nodes),
-             "the node does not come back", 120)
+    wait_for(
+        lambda: cluster.objects("nodes"),
+        lambda nodes: len(nodes) == len(cluster.nodes),
+        "the node does not come back",
+        120,
+    )
     ready(cluster)
     all_is_as_before(workload)
 
@@ -268,8 +342,11 @@ def test_16_metrics_are_served_where_the_podmonitor_scrapes(cluster: Cluster) ->
     found = cluster.objects("pods", "-n", "kube-system", "-l", f"{key}={value}")
     assert len(found) == len(cluster.nodes)
     for item in found:
-        ports = {port["name"]: port["containerPort"] for container in item["spec"]["containers"]
-                 for port in container.get("ports", ())}
+        ports = {
+            port["name"]: port["containerPort"]
+            for container in item["spec"]["containers"]
+            for port in container.get("ports", ())
+        }
         for endpoint in monitor["podMetricsEndpoints"]:
             url = f"http://{item['status']['podIP']}:{ports[endpoint['port']]}/metrics"
             assert "# TYPE weave" in cluster.in_lab("curl", "-sS", "-m", "5", url)

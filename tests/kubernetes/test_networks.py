@@ -39,8 +39,10 @@ DEFINITIONS: dict[str, dict[str, object]] = {
 def definition(name: str) -> str:
     """Return the manifest of a network."""
     configuration = json.dumps({"cniVersion": "1.0.0", "name": name, **DEFINITIONS[name]})
-    return (f"apiVersion: k8s.cni.cncf.io/v1\nkind: NetworkAttachmentDefinition\nmetadata: {{name: {name}}}\n"
-            f"spec: {{config: {json.dumps(configuration)}}}\n---\n")
+    return (
+        f"apiVersion: k8s.cni.cncf.io/v1\nkind: NetworkAttachmentDefinition\nmetadata: {{name: {name}}}\n"
+        f"spec: {{config: {json.dumps(configuration)}}}\n---\n"
+    )
 
 
 def selecting(name: str, annotations: dict[str, str]) -> str:
@@ -51,8 +53,17 @@ def selecting(name: str, annotations: dict[str, str]) -> str:
 
 GOOD = {
     "words": "lan, default/lan@cam0",
-    "json": json.dumps([{"name": "lan", "interface": "lan0", "ips": ["192.0.2.77"], "mac": "02:42:ac:11:00:07",
-                         "default-route": ["192.0.2.1"]}]),
+    "json": json.dumps(
+        [
+            {
+                "name": "lan",
+                "interface": "lan0",
+                "ips": ["192.0.2.77"],
+                "mac": "02:42:ac:11:00:07",
+                "default-route": ["192.0.2.1"],
+            }
+        ]
+    ),
     "list": "listed",
     "ours": "second",
     "leased": "own",
@@ -72,8 +83,12 @@ BAD = {
 def networks(cluster: Cluster) -> Iterator[Cluster]:
     """Have definitions and pods, created at once."""
     wait_for(lambda: cluster.objects("nodes"), lambda nodes: all(map(node_is_ready, nodes)), "a node is away", READY_S)
-    wait_for(lambda: cluster.objects("crd"), lambda kinds: any("network-attachment" in kind["metadata"]["name"]
-                                                               for kind in kinds), "the kind is missing", READY_S)
+    wait_for(
+        lambda: cluster.objects("crd"),
+        lambda kinds: any("network-attachment" in kind["metadata"]["name"] for kind in kinds),
+        "the kind is missing",
+        READY_S,
+    )
     for plugin, command in ("babble", "echo rubbish"), ("hang", "exec sleep 600"):
         program = f"/opt/cni/bin/{plugin}"
         cluster.on(NODE, "sh", "-c", f"echo '#!/bin/sh\n{command}' >{program}; chmod +x {program}")
@@ -89,6 +104,7 @@ def networks(cluster: Cluster) -> Iterator[Cluster]:
 
 def started(cluster: Cluster, name: str) -> dict[str, Any]:
     """Wait until a pod runs and says which networks it has; return them by interface."""
+
     def has_networks(pods: list[dict[str, Any]]) -> bool:
         return STATUS in pods[0]["metadata"]["annotations"] and pods[0]["status"]["phase"] == "Running"
 
@@ -99,7 +115,10 @@ def started(cluster: Cluster, name: str) -> dict[str, Any]:
 def test_1_each_annotation_format_creates_interfaces(networks: Cluster) -> None:
     words = started(networks, "words")
     assert [(name, row["name"]) for name, row in words.items()] == [
-        ("eth0", "weave"), ("net1", "default/lan"), ("cam0", "default/lan")]
+        ("eth0", "weave"),
+        ("net1", "default/lan"),
+        ("cam0", "default/lan"),
+    ]
     assert words["eth0"]["default"] is True
     chosen = started(networks, "json")["lan0"]
     assert (chosen["ips"], chosen["mac"]) == (["192.0.2.77"], "02:42:ac:11:00:07")
@@ -120,8 +139,12 @@ def test_2_a_second_weave_interface_is_in_another_subnet(networks: Cluster) -> N
 
 
 def test_3_a_pod_chooses_its_subnet_and_address_on_weave(networks: Cluster) -> None:
-    wait_for(lambda: networks.objects("pod", "placed"), lambda pods: pods[0]["status"].get("podIP") == "10.41.0.9",
-             "the pod does not get its address", READY_S)
+    wait_for(
+        lambda: networks.objects("pod", "placed"),
+        lambda pods: pods[0]["status"].get("podIP") == "10.41.0.9",
+        "the pod does not get its address",
+        READY_S,
+    )
 
 
 def test_3_a_pod_may_replace_weave_with_another_default_network(networks: Cluster) -> None:
@@ -133,9 +156,12 @@ def test_3_a_pod_may_replace_weave_with_another_default_network(networks: Cluste
 
 def test_4_a_configuration_error_becomes_a_pod_event(networks: Cluster) -> None:
     for name, (_, word) in BAD.items():
-        wait_for(lambda name=name: networks.objects("events", "--field-selector", f"involvedObject.name={name}"),
-                 lambda events, word=word: any(word in event["message"] for event in events),
-                 f"nobody says of pod {name}: {word}", 2 * TOLD_S)
+        wait_for(
+            lambda name=name: networks.objects("events", "--field-selector", f"involvedObject.name={name}"),
+            lambda events, word=word: any(word in event["message"] for event in events),
+            f"nobody says of pod {name}: {word}",
+            2 * TOLD_S,
+        )
 
 
 def test_5_a_pod_starts_again_without_the_api_server(networks: Cluster) -> None:
@@ -158,5 +184,9 @@ def test_6_pods_terminate_after_their_network_definition_is_deleted(networks: Cl
     networks.kubectl("delete", "pods", "-l", "app=networks", "--wait=false")
     wait_for(lambda: networks.objects("pods", "-l", "app=networks"), lambda pods: not pods, "pods do not end", GONE_S)
     for name in ("lan", "listed"):
-        wait_for(lambda name=name: networks.on(NODE, "ls", f"{HELD}/{name}"), lambda held: "192." not in held,
-                 f"addresses of the network {name} are still held", GONE_S)
+        wait_for(
+            lambda name=name: networks.on(NODE, "ls", f"{HELD}/{name}"),
+            lambda held: "192." not in held,
+            f"addresses of the network {name} are still held",
+            GONE_S,
+        )

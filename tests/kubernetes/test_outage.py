@@ -35,9 +35,17 @@ type: kubernetes.io/service-account-token
 metadata: {name: weave-net-alone, namespace: kube-system, annotations: {kubernetes.io/service-account.name: weave-net}}
 """
 ALLOW_STILL = ALLOW_RED.replace("app: web", "app: still").replace("allow-red", "allow-still")
-STILL = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "still", "labels": {"app": "still"}},
-         "spec": {"terminationGracePeriodSeconds": 0, "containers": [{
-             "name": "c", "image": IMAGE, "command": SERVE, "ports": [{"containerPort": HTTP, "name": "http"}]}]}}
+STILL = {
+    "apiVersion": "v1",
+    "kind": "Pod",
+    "metadata": {"name": "still", "labels": {"app": "still"}},
+    "spec": {
+        "terminationGracePeriodSeconds": 0,
+        "containers": [
+            {"name": "c", "image": IMAGE, "command": SERVE, "ports": [{"containerPort": HTTP, "name": "http"}]}
+        ],
+    },
+}
 
 
 def static_pods(cluster: Cluster) -> Path:
@@ -52,28 +60,42 @@ def standing_alone(cluster: Cluster) -> dict[str, Any]:
     [daemons] = cluster.objects("daemonset", "weave-net", "-n", "kube-system")
     [options] = cluster.objects("configmap", "weave-net-options", "-n", "kube-system")
     spec = daemons["spec"]["template"]["spec"]
-    reported = {**options.get("data", {}), "NODE_NAME": NODE, "POD_NAMESPACE": "kube-system",
-            "KUBERNETES_SERVICE_HOST": f"{SUBNET}.1", "KUBERNETES_SERVICE_PORT": "6443"}
+    reported = {
+        **options.get("data", {}),
+        "NODE_NAME": NODE,
+        "POD_NAMESPACE": "kube-system",
+        "KUBERNETES_SERVICE_HOST": f"{SUBNET}.1",
+        "KUBERNETES_SERVICE_PORT": "6443",
+    }
     remote = {volume["name"] for volume in spec["volumes"] if volume.keys() & {"secret", "configMap", "projected"}}
     spec["volumes"] = [volume for volume in spec["volumes"] if volume["name"] not in remote]
     for container in spec["containers"]:
         container.pop("envFrom")
         container["volumeMounts"] = [each for each in container["volumeMounts"] if each["name"] not in remote]
         container["env"] = [{"name": name, "value": value} for name, value in reported.items()]
-        container["volumeMounts"].append({"name": "account", "readOnly": True,
-                                          "mountPath": "/var/run/secrets/kubernetes.io/serviceaccount"})
+        container["volumeMounts"].append(
+            {"name": "account", "readOnly": True, "mountPath": "/var/run/secrets/kubernetes.io/serviceaccount"}
+        )
     spec["volumes"].append({"name": "account", "hostPath": {"path": ACCOUNT}})
     for name in ("serviceAccount", "serviceAccountName", "priorityClassName", "nodeSelector"):
         spec.pop(name, None)
-    return {"apiVersion": "v1", "kind": "Pod", "spec": spec,
-            "metadata": {"name": "weave-alone", "namespace": "kube-system", "labels": {"name": "weave-alone"}}}
+    return {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "spec": spec,
+        "metadata": {"name": "weave-alone", "namespace": "kube-system", "labels": {"name": "weave-alone"}},
+    }
 
 
 def keep_account(cluster: Cluster) -> None:
     """Put the credentials of our service account on the node's disk."""
     cluster.apply(TOKEN)
-    [secret] = wait_for(lambda: cluster.objects("secret", "weave-net-alone", "-n", "kube-system"),
-                        lambda found: "token" in found[0].get("data", {}), "the account gets no token", RETURN_S)
+    [secret] = wait_for(
+        lambda: cluster.objects("secret", "weave-net-alone", "-n", "kube-system"),
+        lambda found: "token" in found[0].get("data", {}),
+        "the account gets no token",
+        RETURN_S,
+    )
     place = cluster.state / "nodes" / NODE / "weave" / "account"
     place.mkdir(exist_ok=True)
     for name in ("token", "ca.crt"):
@@ -96,8 +118,11 @@ def still(workload: Workload) -> Iterator[Workload]:
 
 def address_of_still(cluster: Cluster) -> str:
     """Return the address of the static pod, as its own node knows it."""
-    found = [row["Addresses"] for row in report(cluster)["Endpoints"]
-             if row["Local"] and row["Labels"].get("io.kubernetes.pod.name") == f"still-{NODE}"]
+    found = [
+        row["Addresses"]
+        for row in report(cluster)["Endpoints"]
+        if row["Local"] and row["Labels"].get("io.kubernetes.pod.name") == f"still-{NODE}"
+    ]
     if not found:
         raise KubernetesError(f"the router of {NODE} knows no endpoint of the static pod")
     return str(found[-1][0]).partition("/")[0]
@@ -112,8 +137,7 @@ def connects(cluster: Cluster, node: str, source: str, address: str) -> bool:
     """Say whether the pod that has the source's address gets through, without asking the API server for help."""
     try:
         netns = netns_of(cluster, node, source)
-        cluster.on(node, "ip", "netns", "exec", netns, "timeout", "2", "bash", "-c",
-                   f"</dev/tcp/{address}/{HTTP}")
+        cluster.on(node, "ip", "netns", "exec", netns, "timeout", "2", "bash", "-c", f"</dev/tcp/{address}/{HTTP}")
     except KubernetesError:
         return False
     return True
@@ -132,8 +156,12 @@ def test_a_node_reboots_while_there_is_no_api_server(still: Workload) -> None:
     becomes(cluster, "blue", old, is_open=False)
     answer_for_services(cluster)
     web = str(cluster.objects("service", "web")[0]["spec"]["clusterIP"])
-    wait_for(lambda: dig(cluster, "web.default.svc.cluster.local"), lambda seen: seen == web,
-             "the router does not answer for services", RETURN_S)
+    wait_for(
+        lambda: dig(cluster, "web.default.svc.cluster.local"),
+        lambda seen: seen == web,
+        "the router does not answer for services",
+        RETURN_S,
+    )
     red, blue = (str(cluster.objects("pod", name)[0]["status"]["podIP"]) for name in ("red", "blue"))
     alone, alone_pod = static_pods(cluster) / "weave.yaml", json.dumps(standing_alone(cluster))
     command = cluster.halt("kube-apiserver")
@@ -141,8 +169,12 @@ def test_a_node_reboots_while_there_is_no_api_server(still: Workload) -> None:
         cluster.crash(NODE)
         alone.write_text(alone_pod)
         cluster.boot(NODE)
-        wait_for(lambda: report(cluster)["Router"]["Name"], lambda name: name == before["Router"]["Name"],
-                 "the router does not come back as itself", RETURN_S)
+        wait_for(
+            lambda: report(cluster)["Router"]["Name"],
+            lambda name: name == before["Router"]["Name"],
+            "the router does not come back as itself",
+            RETURN_S,
+        )
         address = wait_for(lambda: address_of_still(cluster), bool, "the static pod gets no address", RETURN_S)
         assert ipaddress.ip_address(address) in RANGE
         assert connects(cluster, "n1", red, still.addresses["n2"])
@@ -153,12 +185,15 @@ def test_a_node_reboots_while_there_is_no_api_server(still: Workload) -> None:
         with suppress(FileNotFoundError):
             alone.unlink()  # the kubelet stops no pod before it has synced all pod sources
         cluster.resume("kube-apiserver", command)
-    wait_for(lambda: status(cluster, NODE)["Router"]["Name"], lambda name: name == before["Router"]["Name"],
-             "the router of the DaemonSet does not come back as itself", RETURN_S)
+    wait_for(
+        lambda: status(cluster, NODE)["Router"]["Name"],
+        lambda name: name == before["Router"]["Name"],
+        "the router of the DaemonSet does not come back as itself",
+        RETURN_S,
+    )
     ready(cluster)
     assert address_of_still(cluster) == address
     becomes(cluster, "red", address, is_open=True)
     becomes(cluster, "blue", address, is_open=False)
     cluster.kubectl("delete", "networkpolicies", "--all")
     all_is_as_before(still)
-

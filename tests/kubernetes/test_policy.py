@@ -85,8 +85,12 @@ def can(cluster: Cluster, source: str, address: str, port: int = HTTP) -> bool:
 
 def becomes(cluster: Cluster, source: str, address: str, *, is_open: bool) -> None:
     """Wait until a connection is allowed, or denied."""
-    wait_for(lambda: can(cluster, source, address), lambda seen: seen is is_open,
-             f"{source} to {address} does not become {'open' if is_open else 'closed'}", TAKES_EFFECT_S)
+    wait_for(
+        lambda: can(cluster, source, address),
+        lambda seen: seen is is_open,
+        f"{source} to {address} does not become {'open' if is_open else 'closed'}",
+        TAKES_EFFECT_S,
+    )
 
 
 def test_01_without_policy_all_traffic_is_allowed(colors: Workload) -> None:
@@ -166,11 +170,19 @@ def test_07_a_new_pod_is_isolated_before_its_first_packet(colors: Workload) -> N
     cluster.apply(DENY_EGRESS.replace("color: red", "kind: hasty").replace("ADDRESS", colors.addresses["n2"]))
     foe = colors.addresses["n1"]
     script = f"for i in $(seq 20); do nc -z -w 1 {foe} 8080 && echo open || echo closed; done; sleep 600"
-    cluster.apply("".join(pod(f"hasty-{number}", node, ("sh", "-c", script), labels="{kind: hasty}")
-                          for number, node in enumerate(cluster.nodes)))
+    cluster.apply(
+        "".join(
+            pod(f"hasty-{number}", node, ("sh", "-c", script), labels="{kind: hasty}")
+            for number, node in enumerate(cluster.nodes)
+        )
+    )
     for number in range(len(cluster.nodes)):
-        said = wait_for(lambda number=number: cluster.kubectl("logs", f"hasty-{number}").split(),  # type: ignore[misc]
-                        lambda lines: len(lines) == 20, "the pod does not probe", 90)
+        said = wait_for(
+            lambda number=number: cluster.kubectl("logs", f"hasty-{number}").split(),  # type: ignore[misc]
+            lambda lines: len(lines) == 20,
+            "the pod does not probe",
+            90,
+        )
         assert "open" not in said
     cluster.kubectl("delete", "pods", "-l", "kind=hasty", "--wait")
 
@@ -198,8 +210,20 @@ def test_09_a_change_that_denies_existing_traffic_is_rolled_back(colors: Workloa
         """Run a command about the change that must fail, and return why it did."""
         kubeconfig = cluster.kubectl("config", "view", "--raw", "--minify", "--flatten")
         with pytest.raises(KubernetesError) as failed:
-            cluster.kubectl("-n", "kube-system", "exec", "-i", router, "-c", "weave", "--", "weave", "policy", *words,
-                            stdin=f"{kubeconfig}---{ALLOW_RED.replace('color: red', 'color: blue')}")
+            cluster.kubectl(
+                "-n",
+                "kube-system",
+                "exec",
+                "-i",
+                router,
+                "-c",
+                "weave",
+                "--",
+                "weave",
+                "policy",
+                *words,
+                stdin=f"{kubeconfig}---{ALLOW_RED.replace('color: red', 'color: blue')}",
+            )
         return str(failed.value)
 
     assert "the change would cut" in weave("try", "-")

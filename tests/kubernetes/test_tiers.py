@@ -43,16 +43,36 @@ ODD = {"services": {}}
 
 def tier(name: str, where: str, action: str, peer: Any = RED, priority: int = 10) -> dict[str, Any]:
     """Return a policy of one rule about what enters the pods that serve."""
-    return {"apiVersion": f"{GROUP}/{VERSION}", "kind": "ClusterNetworkPolicy", "metadata": {"name": name}, "spec": {
-        "tier": where, "priority": priority, "subject": {"pods": {"podSelector": {"matchLabels": {"app": "web"}}}},
-        "ingress": [{"action": action, "from": [peer]}]}}
+    return {
+        "apiVersion": f"{GROUP}/{VERSION}",
+        "kind": "ClusterNetworkPolicy",
+        "metadata": {"name": name},
+        "spec": {
+            "tier": where,
+            "priority": priority,
+            "subject": {"pods": {"podSelector": {"matchLabels": {"app": "web"}}}},
+            "ingress": [{"action": action, "from": [peer]}],
+        },
+    }
 
 
 def statuses(cluster: Cluster) -> list[dict[str, Any]]:
     """Return the status of the policy controller of every node."""
     pods = cluster.objects("pods", "-n", "kube-system", "-l", "name=weave-net")
-    return [json.loads(cluster.inside(item["metadata"]["name"], "weave", "policy", "status", "--json",
-                                      container="weave-npc", namespace="kube-system")) for item in pods]
+    return [
+        json.loads(
+            cluster.inside(
+                item["metadata"]["name"],
+                "weave",
+                "policy",
+                "status",
+                "--json",
+                container="weave-npc",
+                namespace="kube-system",
+            )
+        )
+        for item in pods
+    ]
 
 
 def is_absent(cluster: Cluster) -> list[bool]:

@@ -105,9 +105,19 @@ class Cluster:
     @property
     def environment(self) -> dict[str, str]:
         wanted = {} if self.version == OLDEST else {"K8S_VERSION": self.version, "CONTAINERD": "2"}
-        return {**os.environ, "PATH": MACHINE_PATH,  # the testbed installs its own programs
-                "K8S_DIR": str(self.programs), "S": str(self.state), "LAB": self.lab, "SUB": SUBNET,
-                "CNI": "none", "PODCIDR": POD_RANGE, "NODES": str(len(self.nodes)), **wanted, **self.extra}
+        return {
+            **os.environ,
+            "PATH": MACHINE_PATH,  # the testbed installs its own programs
+            "K8S_DIR": str(self.programs),
+            "S": str(self.state),
+            "LAB": self.lab,
+            "SUB": SUBNET,
+            "CNI": "none",
+            "PODCIDR": POD_RANGE,
+            "NODES": str(len(self.nodes)),
+            **wanted,
+            **self.extra,
+        }
 
     @property
     def programs(self) -> Path:
@@ -129,11 +139,13 @@ class Cluster:
         node = self.scripts / "node-init.sh"
         before = node.read_text()
         after = before.replace("cni-lib:/var/lib/cni ", "cni-lib:/var/lib/cni weave:/var/lib/weave ").replace(
-            "/var/lib/cni /etc/cni", "/var/lib/cni /var/lib/weave $D/weave /etc/cni")
+            "/var/lib/cni /etc/cni", "/var/lib/cni /var/lib/weave $D/weave /etc/cni"
+        )
         assert after.count("/var/lib/weave") == 2, "the testbed's node script mounts /var/lib/cni in another way now"
         assert after.count("\nmode: iptables\n") == 1, "the testbed's node script sets kube-proxy's mode otherwise now"
-        after = after.replace("clusterDNS: [$DNSIP]", "clusterDNS: [$([ $n = n3 ] && echo "
-                              f"{', '.join(WEAVE_DNS)} || echo $DNSIP)]")
+        after = after.replace(
+            "clusterDNS: [$DNSIP]", f"clusterDNS: [$([ $n = n3 ] && echo {', '.join(WEAVE_DNS)} || echo $DNSIP)]"
+        )
         assert WEAVE_DNS[0] in after, "the testbed's node script sets the kubelet's clusterDNS otherwise now"
         node.write_text(after.replace("\nmode: iptables\n", f"\nmode: {self.proxy_mode}\n"))
 
@@ -152,6 +164,7 @@ class Cluster:
 
     def load_image(self, archive: Path) -> None:
         """Import an image on every node."""
+
         def load(node: str) -> None:
             self.on(node, "ctr", "-n", "k8s.io", "images", "import", str(archive), deadline_s=300)
 
@@ -162,8 +175,9 @@ class Cluster:
         return self._run([str(script), *words], deadline_s)
 
     def _run(self, command: Sequence[str], deadline_s: float = COMMAND_DEADLINE_S, stdin: str | None = None) -> str:
-        done = subprocess.run(command, env=self.environment, input=stdin, capture_output=True, text=True,
-                              timeout=deadline_s, check=False)
+        done = subprocess.run(
+            command, env=self.environment, input=stdin, capture_output=True, text=True, timeout=deadline_s, check=False
+        )
         if done.returncode:
             output = (done.stderr or done.stdout).strip()
             raise KubernetesError(f"`{' '.join(command)[:300]}` ended with {done.returncode}: {output[-1500:]}")
@@ -192,8 +206,9 @@ class Cluster:
         """Run a command beside the control plane, outside of every node."""
         return self._run(["nsenter", f"--net=/run/netns/{self.lab}", "--", *words], deadline_s)
 
-    def inside(self, pod: str, *words: str, deadline_s: float = 30.0, container: str | None = None,
-               namespace: str = "default") -> str:
+    def inside(
+        self, pod: str, *words: str, deadline_s: float = 30.0, container: str | None = None, namespace: str = "default"
+    ) -> str:
         """Run a command inside a pod."""
         which = () if container is None else ("-c", container)
         return self.kubectl("-n", namespace, "exec", pod, *which, "--", *words, deadline_s=deadline_s)
@@ -229,16 +244,20 @@ class Cluster:
 
     def resume(self, name: str, command: Sequence[str]) -> None:
         """Start a part of the control plane that was ended."""
-        self._start(name, ["nsenter", f"--net=/run/netns/{self.lab}", "--", *command],
-                    self.state / "log" / f"{name}.log")
+        self._start(
+            name, ["nsenter", f"--net=/run/netns/{self.lab}", "--", *command], self.state / "log" / f"{name}.log"
+        )
 
     def crash(self, node: str) -> None:
         """Cut the power of a node: processes, devices and rules are gone, disks stay."""
         self.kill(node)
         netns = f"{self.lab}-{node}"
-        wait_for(lambda: subprocess.run(["ip", "netns", "pids", netns], capture_output=True, text=True,
-                                        check=False).stdout, lambda pids: not pids.strip(),
-                 f"processes of {node} did not end", 20)
+        wait_for(
+            lambda: subprocess.run(["ip", "netns", "pids", netns], capture_output=True, text=True, check=False).stdout,
+            lambda pids: not pids.strip(),
+            f"processes of {node} did not end",
+            20,
+        )
         self._run(["ip", "-n", self.lab, "link", "delete", f"v{self.lab}{node[1:]}"])
         self._run(["ip", "netns", "delete", netns])
         wait_for(lambda: _drop_control_groups(self.lab, node), bool, f"control groups of {node} are still in use", 20)
@@ -247,20 +266,52 @@ class Cluster:
         """Start a node that had crashed."""
         netns, number, address = f"{self.lab}-{node}", node[1:], self.address(node)
         self._run(["ip", "netns", "add", netns])
-        self._run(["ip", "link", "add", f"v{self.lab}{number}", "netns", self.lab, "type", "veth",
-                   "peer", "name", "eth0", "netns", netns])
+        self._run(
+            [
+                "ip",
+                "link",
+                "add",
+                f"v{self.lab}{number}",
+                "netns",
+                self.lab,
+                "type",
+                "veth",
+                "peer",
+                "name",
+                "eth0",
+                "netns",
+                netns,
+            ]
+        )
         self._run(["ip", "-n", self.lab, "link", "set", f"v{self.lab}{number}", "master", "br0", "up"])
-        for words in (("link", "set", "lo", "up"), ("link", "set", "eth0", "up"),
-                      ("addr", "add", f"{address}/24", "dev", "eth0"),
-                      ("route", "add", "default", "via", f"{SUBNET}.1")):
+        for words in (
+            ("link", "set", "lo", "up"),
+            ("link", "set", "eth0", "up"),
+            ("addr", "add", f"{address}/24", "dev", "eth0"),
+            ("route", "add", "default", "via", f"{SUBNET}.1"),
+        ):
             self._run(["ip", "-n", netns, *words])
         spaces = ("--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--propagation", "private")
-        self._start(node, ["nsenter", f"--net=/run/netns/{netns}", "--", "unshare", *spaces, "bash",
-                           str(self.scripts / "node-init.sh"), node, address], self.state / "log" / f"{node}.log")
+        self._start(
+            node,
+            [
+                "nsenter",
+                f"--net=/run/netns/{netns}",
+                "--",
+                "unshare",
+                *spaces,
+                "bash",
+                str(self.scripts / "node-init.sh"),
+                node,
+                address,
+            ],
+            self.state / "log" / f"{node}.log",
+        )
 
     def _start(self, name: str, command: Sequence[str], log_file: Path) -> None:
         with log_file.open("a") as log:
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.environment,
-                                       start_new_session=True)
+            process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.environment, start_new_session=True
+            )
         self.booted.append(process)
         (self.state / "pids" / name).write_text(str(process.pid))

@@ -57,15 +57,23 @@ class Workload:
 
     def ready_pods(self, selector: str, count: int, deadline_s: float = START_DEADLINE_S) -> list[dict]:  # type: ignore[type-arg]
         """Wait until this many pods are ready and none is terminating; return them."""
+
         def look() -> list[dict]:  # type: ignore[type-arg]
             return self.cluster.objects("pods", "-l", selector)
-        return wait_for(look, lambda pods: len(pods) == count and all(map(is_ready, pods)),
-                        f"there are not {count} ready pods {selector}", deadline_s)
+
+        return wait_for(
+            look,
+            lambda pods: len(pods) == count and all(map(is_ready, pods)),
+            f"there are not {count} ready pods {selector}",
+            deadline_s,
+        )
 
     def add_colors(self) -> None:
         """Add a red and a blue pod on two nodes beside the pods that serve; they serve, too."""
-        self.cluster.apply(pod("red", "n1", SERVE, labels="{color: red, kind: color}")
-                           + pod("blue", "n2", SERVE, labels="{color: blue, kind: color}"))
+        self.cluster.apply(
+            pod("red", "n1", SERVE, labels="{color: red, kind: color}")
+            + pod("blue", "n2", SERVE, labels="{color: blue, kind: color}")
+        )
         self.ready_pods("kind=color", 2)
 
     def fetch(self, node: str, url: str, timeout_s: int = 3) -> str:

@@ -17,10 +17,23 @@ from weave.lab.probes import wait_for
 DEADLINE_S = 90.0
 PROGRAM = "chromium"
 FLAGS = (
-    "--headless=new", "--remote-debugging-pipe", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run",
-    "--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-dev-shm-usage",
-    "--no-proxy-server", "--password-store=basic", "--disable-hang-monitor", "--disable-renderer-backgrounding",
-    "--disable-background-timer-throttling", "--disable-backgrounding-occluded-windows")
+    "--headless=new",
+    "--remote-debugging-pipe",
+    "--no-sandbox",
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--disable-dev-shm-usage",
+    "--no-proxy-server",
+    "--password-store=basic",
+    "--disable-hang-monitor",
+    "--disable-renderer-backgrounding",
+    "--disable-background-timer-throttling",
+    "--disable-backgrounding-occluded-windows",
+)
 """Chromium's sandbox does not work as root. The other flags stop requests to the internet, to a proxy and to the
 desktop's keyring, and keep Chromium from throttling the page."""
 
@@ -73,8 +86,12 @@ class Page:
             self.call("Page.setLifecycleEventsEnabled", enabled=True)
             self.call("Emulation.setFocusEmulationEnabled", enabled=True)
         # Chromium aborts a navigation if an address of the machine changes, as it does while other tests run.
-        loader = wait_for(lambda: self.call("Page.navigate", url=url), lambda result: not result.get("errorText"),
-                          f"the browser did not load {url}", DEADLINE_S)["loaderId"]
+        loader = wait_for(
+            lambda: self.call("Page.navigate", url=url),
+            lambda result: not result.get("errorText"),
+            f"the browser did not load {url}",
+            DEADLINE_S,
+        )["loaderId"]
         while loader not in self._loaded:
             self._read()
 
@@ -88,13 +105,17 @@ class Page:
 
     def go(self, **parameters: str) -> None:
         """Replace the parameters in the URL's fragment, and wait until the page is drawn."""
-        self.run(f"history.replaceState(null, '', {json.dumps('#' + urlencode(parameters))});"
-                 "dispatchEvent(new Event('hashchange'))")
+        self.run(
+            f"history.replaceState(null, '', {json.dumps('#' + urlencode(parameters))});"
+            "dispatchEvent(new Event('hashchange'))"
+        )
 
     def click(self, selector: str, text: str = "") -> None:
         """Wait for an element that matches a selector and contains a text; then click the element."""
-        found = (f"[...document.querySelectorAll({json.dumps(selector)})]"
-                 f".find(element => element.textContent.includes({json.dumps(text)}))")
+        found = (
+            f"[...document.querySelectorAll({json.dumps(selector)})]"
+            f".find(element => element.textContent.includes({json.dumps(text)}))"
+        )
         self.until(f"(element => element?.dispatchEvent(new MouseEvent('click', {{bubbles: true}})))({found})")
 
     def texts(self, selector: str) -> list[str]:
@@ -118,8 +139,10 @@ class Page:
         """Emulate a screen of this size and colour scheme."""
         self.call("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)
         self.call("Emulation.setScrollbarsHidden", hidden=True)
-        self.call("Emulation.setEmulatedMedia", features=[
-            {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}])
+        self.call(
+            "Emulation.setEmulatedMedia",
+            features=[{"name": "prefers-color-scheme", "value": "dark" if dark else "light"}],
+        )
         self.until(f"innerWidth === {width} && innerHeight === {height}")
 
     def picture(self, path: Path) -> None:
@@ -137,8 +160,14 @@ def browser(inside: Sequence[str] = ()) -> Iterator[Page]:
         words = ["bash", "-c", start, "bash", *inside, PROGRAM, *FLAGS, f"--user-data-dir={profile}", "about:blank"]
         # Chromium's crash handler needs a writable configuration directory, whatever the profile is.
         environment = {**os.environ, "XDG_CONFIG_HOME": profile, "XDG_CACHE_HOME": profile}
-        with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
-                              env=environment, start_new_session=True) as process:
+        with subprocess.Popen(
+            words,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            env=environment,
+            start_new_session=True,
+        ) as process:
             assert process.stdin is not None
             assert process.stdout is not None
             try:

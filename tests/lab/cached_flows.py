@@ -49,6 +49,7 @@ class Sockets:
 
 def captured(tap: socket.socket, payload: bytes) -> list[bytes]:
     """Empty a capture, and return its frames that contain the payload."""
+
     def frames() -> Iterator[bytes]:
         with suppress(BlockingIOError):
             while True:
@@ -77,8 +78,11 @@ class UdpFlow:
 
     def send_uncached(self, payload: bytes, number: int) -> None:
         """Send a datagram on the normal path. Its TTL depends on `number`, and each TTL is a flow that is not busy."""
-        option = ((socket.IPPROTO_IP, socket.IP_TTL) if self.sender.family == socket.AF_INET
-                  else (socket.IPPROTO_IPV6, socket.IPV6_HOPLIMIT))
+        option = (
+            (socket.IPPROTO_IP, socket.IP_TTL)
+            if self.sender.family == socket.AF_INET
+            else (socket.IPPROTO_IPV6, socket.IPV6_HOPLIMIT)
+        )
         self.sender.sendmsg([payload], [(*option, array("i", [100 + number % 100]))])
 
     def deliver(self, number: int = BURST, padding: int = 0) -> list[int]:

@@ -27,19 +27,40 @@ FIRST = ip_address("10.46.0.1")
 def endpoints(count: int) -> list[Endpoint]:
     """Return interfaces with addresses in a row."""
     macs = (f"0a:00:00:00:{number >> 8:02x}:{number & 0xFF:02x}" for number in range(count))
-    return [Endpoint(mac, (ip_interface(f"{FIRST + number}/12"),), f"crowd{number}", "ethwe", None)
-            for number, mac in enumerate(macs)]
+    return [
+        Endpoint(mac, (ip_interface(f"{FIRST + number}/12"),), f"crowd{number}", "ethwe", None)
+        for number, mac in enumerate(macs)
+    ]
 
 
 def service(own: str) -> MeshService:
     """Return a peer that reaches others by VXLAN, at least so it says."""
     identity, uid = Identity.from_seed(secrets.token_bytes(32)), secrets.randbits(63)
-    me = LocalPeer(name=identity.public.name, identity=identity.public.encode(), nickname="crowd", uid=uid,
-                   incarnation=1, control_port=PORT, addresses=(own,), features={"encrypted": False})
-    core = MeshCore(me=me, signer=identity, verifier=KeyVerifier(), config=MeshConfig(), rng=random.SystemRandom(),
-                    now=trio.current_time())
-    return MeshService(identity, core, ServiceConfig(
-        listen=ip_address("0.0.0.0"), port=PORT, psks=(OPEN_PSK,), nickname="crowd", uid=uid, trusted_subnets=()))
+    me = LocalPeer(
+        name=identity.public.name,
+        identity=identity.public.encode(),
+        nickname="crowd",
+        uid=uid,
+        incarnation=1,
+        control_port=PORT,
+        addresses=(own,),
+        features={"encrypted": False},
+    )
+    core = MeshCore(
+        me=me,
+        signer=identity,
+        verifier=KeyVerifier(),
+        config=MeshConfig(),
+        rng=random.SystemRandom(),
+        now=trio.current_time(),
+    )
+    return MeshService(
+        identity,
+        core,
+        ServiceConfig(
+            listen=ip_address("0.0.0.0"), port=PORT, psks=(OPEN_PSK,), nickname="crowd", uid=uid, trusted_subnets=()
+        ),
+    )
 
 
 async def main() -> None:

@@ -44,8 +44,17 @@ def daemon_program(version: str) -> str:
 class Dockerd:
     """Own one daemon; it sees the rest of the machine's files, but only its own driver sockets."""
 
-    def __init__(self, lab: str, host: str, place: Path, *, daemon_options: tuple[str, ...] = (),
-                 back_end: str = "", version: str = INSTALLED, real_name_server: str = "") -> None:
+    def __init__(
+        self,
+        lab: str,
+        host: str,
+        place: Path,
+        *,
+        daemon_options: tuple[str, ...] = (),
+        back_end: str = "",
+        version: str = INSTALLED,
+        real_name_server: str = "",
+    ) -> None:
         """Prepare a daemon of a version of Docker (`VERSIONS`).
 
         `back_end` is the kind of iptables that it uses (nft, legacy), the machine's by default. With `real_name_server`
@@ -55,9 +64,12 @@ class Dockerd:
         self._host = namespace(lab, host)
         self.socket = place / "docker.sock"
         self._program = daemon_program(version)
-        self._options = (f"--userland-proxy-path={Path(self._program).with_name('docker-proxy')}",
-                         "--init",  # otherwise busybox does not end when it is asked to
-                         f"--init-path={program('tini-static')}", *daemon_options)
+        self._options = (
+            f"--userland-proxy-path={Path(self._program).with_name('docker-proxy')}",
+            "--init",  # otherwise busybox does not end when it is asked to
+            f"--init-path={program('tini-static')}",
+            *daemon_options,
+        )
         self._process: subprocess.Popen[bytes] | None = None
         for directory in ("plugins", "bin"):
             (place / directory).mkdir(exist_ok=True)
@@ -70,21 +82,35 @@ class Dockerd:
             (place / "resolve").mkdir()
             (place / "resolve" / "resolv.conf").write_text(f"nameserver {real_name_server}\n")
             (place / "stub").write_text("nameserver 127.0.0.53\noptions edns0 trust-ad\n")
-            resolver = (f"mount --bind {place}/stub /etc/resolv.conf && mkdir -p /run/systemd && "
-                        f"mount -t tmpfs tmpfs /run/systemd && ln -s {place}/resolve /run/systemd/resolve")
-        private = (f"{resolver} && mkdir -p /run/docker && mount -t tmpfs tmpfs /run/docker && ln -s {place}/plugins "
-                   "/run/docker/plugins && echo && exec sleep infinity")
+            resolver = (
+                f"mount --bind {place}/stub /etc/resolv.conf && mkdir -p /run/systemd && "
+                f"mount -t tmpfs tmpfs /run/systemd && ln -s {place}/resolve /run/systemd/resolve"
+            )
+        private = (
+            f"{resolver} && mkdir -p /run/docker && mount -t tmpfs tmpfs /run/docker && ln -s {place}/plugins "
+            "/run/docker/plugins && echo && exec sleep infinity"
+        )
         netns = kernel.NETNS_DIR / self._host
-        self._mounts = subprocess.Popen(["nsenter", f"--net={netns}", "unshare", "--mount", "sh", "-c", private],
-                                        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
+        self._mounts = subprocess.Popen(
+            ["nsenter", f"--net={netns}", "unshare", "--mount", "sh", "-c", private],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+        )
         assert self._mounts.stdout is not None
         assert self._mounts.stdout.readline() == b"\n", "cannot mount for dockerd"
 
     def start(self) -> None:
         """Start the daemon and wait until it answers."""
-        command = [*self._inside(), self._program,
-                   f"--data-root={self.place}/data", f"--exec-root={self.place}/exec", f"--pidfile={self.place}/pid",
-                   "--storage-driver=vfs", f"--host=unix://{self.socket}", *self._options]
+        command = [
+            *self._inside(),
+            self._program,
+            f"--data-root={self.place}/data",
+            f"--exec-root={self.place}/exec",
+            f"--pidfile={self.place}/pid",
+            "--storage-driver=vfs",
+            f"--host=unix://{self.socket}",
+            *self._options,
+        ]
         environment = {**os.environ, "PATH": f"{self.place}/bin:{UNPACKED}/bin:{os.environ['PATH']}"}
         with (self.place / "log").open("a") as log:
             self._process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
@@ -111,8 +137,9 @@ class Dockerd:
                 os.kill(pid, signal.SIGKILL)
         self._process.wait(timeout=READY_S)
         self._process = None
-        kernel.run(*self._inside(), "sh", "-c",
-                   "umount /run/docker/netns/*; rm -rf /run/docker/netns; nft flush ruleset")
+        kernel.run(
+            *self._inside(), "sh", "-c", "umount /run/docker/netns/*; rm -rf /run/docker/netns; nft flush ruleset"
+        )
         shutil.rmtree(self.place / "exec")
         (self.place / "pid").unlink()
         for device in kernel.device_names(self._host):
@@ -142,8 +169,14 @@ class Dockerd:
 
     def call(self, *words: str) -> "subprocess.CompletedProcess[str]":
         """Run a `docker` command."""
-        return subprocess.run([program("docker"), *words], capture_output=True, text=True, check=False, timeout=60,
-                              env={**os.environ, "DOCKER_HOST": f"unix://{self.socket}"})
+        return subprocess.run(
+            [program("docker"), *words],
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=60,
+            env={**os.environ, "DOCKER_HOST": f"unix://{self.socket}"},
+        )
 
     def run(self, *words: str) -> str:
         """Run a `docker` command that must succeed, and return what it printed."""
@@ -154,15 +187,25 @@ class Dockerd:
     def create_network(self, name: str, *options: str) -> None:
         """Create a weave network, and wait until the router has recreated it with the weave IPAM driver."""
         self.run("network", "create", "-d", "weave", *options, name)
-        probes.wait_for(lambda: self.call("network", "inspect", "-f", "{{.IPAM.Driver}}", name).stdout,
-                        "weave\n".__eq__, f"the network {name} does not get the weave IPAM driver", READY_S)
+        probes.wait_for(
+            lambda: self.call("network", "inspect", "-f", "{{.IPAM.Driver}}", name).stdout,
+            "weave\n".__eq__,
+            f"the network {name} does not get the weave IPAM driver",
+            READY_S,
+        )
 
     def compose(self, project: str, file: Path, *words: str) -> str:
         """Run the compose of the same release, or else the machine's; it must succeed. Return what it printed."""
         beside = Path(self._program).parents[1] / "bin" / "docker-compose"
         environment = {**os.environ, "DOCKER_HOST": f"unix://{self.socket}", "IMAGE": IMAGE, "PROJECT": project}
-        done = subprocess.run([beside if beside.exists() else "docker-compose", "-p", project, "-f", file, *words],
-                              env=environment, text=True, capture_output=True, check=False, timeout=100)
+        done = subprocess.run(
+            [beside if beside.exists() else "docker-compose", "-p", project, "-f", file, *words],
+            env=environment,
+            text=True,
+            capture_output=True,
+            check=False,
+            timeout=100,
+        )
         assert done.returncode == 0, done.stderr
         return done.stdout
 
@@ -179,14 +222,22 @@ class Dockerd:
             return f"{container} {addresses}: {output.stdout}{output.stderr}"
 
         with ThreadPoolExecutor(4) as pool:
-            return "\n".join([
-                self.call("network", "inspect", "-f", "{{.Name}} {{json .IPAM}}", *networks).stdout,
-                self.call("ps", "-a", "--format={{.Names}}: {{.Status}}").stdout, *pool.map(ask, running)])
+            return "\n".join(
+                [
+                    self.call("network", "inspect", "-f", "{{.Name}} {{json .IPAM}}", *networks).stdout,
+                    self.call("ps", "-a", "--format={{.Names}}: {{.Status}}").stdout,
+                    *pool.map(ask, running),
+                ]
+            )
 
     def service(self, project: str, name: str) -> str:
         """Return the id of the container that compose made for a service."""
-        [found] = self.run("ps", "-q", f"--filter=label=com.docker.compose.project={project}",
-                           f"--filter=label=com.docker.compose.service={name}").split()
+        [found] = self.run(
+            "ps",
+            "-q",
+            f"--filter=label=com.docker.compose.project={project}",
+            f"--filter=label=com.docker.compose.service={name}",
+        ).split()
         return found
 
 
@@ -199,17 +250,28 @@ class DockerHosts:
 
     def logs(self) -> str:
         """Return what may explain the failure of a test."""
-        parts = [f"--- Docker on {host}\n{daemon.explain()}\n{self.net.lab.execute(host, 'weave', 'check').stdout}"
-                 for host, daemon in self.docker.items()]
+        parts = [
+            f"--- Docker on {host}\n{daemon.explain()}\n{self.net.lab.execute(host, 'weave', 'check').stdout}"
+            for host, daemon in self.docker.items()
+        ]
         return "\n".join([*parts, self.net.logs()])
 
 
 @contextmanager
-def docker_hosts(name: str, version: str = INSTALLED, *, real_name_server: str = "",
-                 daemon_options: tuple[str, ...] = (), router_options: tuple[str, ...] = ()) -> Iterator[DockerHosts]:
+def docker_hosts(
+    name: str,
+    version: str = INSTALLED,
+    *,
+    real_name_server: str = "",
+    daemon_options: tuple[str, ...] = (),
+    router_options: tuple[str, ...] = (),
+) -> Iterator[DockerHosts]:
     """Have two hosts with a daemon each; with a real name server they run systemd-resolved (see `Dockerd`)."""
-    with TemporaryDirectory(prefix=name, ignore_cleanup_errors=True) as place, fresh(name) as net, \
-            ThreadPoolExecutor() as pool:
+    with (
+        TemporaryDirectory(prefix=name, ignore_cleanup_errors=True) as place,
+        fresh(name) as net,
+        ThreadPoolExecutor() as pool,
+    ):
         daemons: dict[str, Dockerd] = {}
 
         def start(daemon: Dockerd) -> None:
@@ -227,8 +289,14 @@ def docker_hosts(name: str, version: str = INSTALLED, *, real_name_server: str =
                 its_place = Path(place) / host
                 its_place.mkdir()
                 net.lab.up(number, options=[*TRUSTED, *router_options, f"--docker={its_place}/docker.sock"])
-                daemons[host] = Dockerd(net.lab.name, host, its_place, version=version,
-                                        daemon_options=daemon_options, real_name_server=real_name_server)
+                daemons[host] = Dockerd(
+                    net.lab.name,
+                    host,
+                    its_place,
+                    version=version,
+                    daemon_options=daemon_options,
+                    real_name_server=real_name_server,
+                )
                 starting.append(pool.submit(start, daemons[host]))
             for started in starting:
                 started.result()

@@ -104,10 +104,21 @@ for line in sys.stdin:
 def policy(number: int) -> object:
     """Return rules for both streams, with others that change each time."""
     patterns = [{"method": "POST", "path": "/demo\\.Echo/.*"}, {"method": "GET", "path": "/chat"}]
-    patterns[number % 3:number % 3] = [{"path": f"/change{number}/{index}"} for index in range(number % 7)]
-    return {"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": "echo"}, "spec": {
-        "endpointSelector": {"matchLabels": {"app": "api"}}, "ingress": [{"fromEndpoints": [{}], "toPorts": [
-            {"ports": [{"port": "50051", "protocol": "TCP"}], "rules": {"http": patterns}}]}]}}
+    patterns[number % 3 : number % 3] = [{"path": f"/change{number}/{index}"} for index in range(number % 7)]
+    return {
+        "apiVersion": "cilium.io/v2",
+        "kind": "CiliumNetworkPolicy",
+        "metadata": {"name": "echo"},
+        "spec": {
+            "endpointSelector": {"matchLabels": {"app": "api"}},
+            "ingress": [
+                {
+                    "fromEndpoints": [{}],
+                    "toPorts": [{"ports": [{"port": "50051", "protocol": "TCP"}], "rules": {"http": patterns}}],
+                }
+            ],
+        },
+    }
 
 
 def keep_streams(running: Controllers, host: str, client: str, changes: int, pause_s: float = 0.0) -> None:

@@ -48,8 +48,11 @@ RESPONSES = {
     "/error": sized(b"later", b"HTTP/1.1 503 Back Soon\r\nRetry-After: 1\r\n"),
     "/hints": b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n" + sized(b"page"),
 }
-LAST_RESPONSES = {"/until-close": OK + b"\r\nno length", "/crash": b"",
-                  "/too-large": sized(b"", b"HTTP/1.1 413 Too Large\r\nConnection: close\r\n")}
+LAST_RESPONSES = {
+    "/until-close": OK + b"\r\nno length",
+    "/crash": b"",
+    "/too-large": sized(b"", b"HTTP/1.1 413 Too Large\r\nConnection: close\r\n"),
+}
 """The responses that the server sends without reading the body, before it closes the connection."""
 
 
@@ -86,11 +89,14 @@ class Handler(BaseHTTPRequestHandler):
             return
         headers = header_list(self.headers.items())
         body, trailers = read_body(self.rfile, dict(headers), until_close=False)
-        seen = json.dumps([self.client_address[0], self.requestline, headers, hashlib.sha256(body).hexdigest(),
-                           trailers]).encode()
+        seen = json.dumps(
+            [self.client_address[0], self.requestline, headers, hashlib.sha256(body).hexdigest(), trailers]
+        ).encode()
         if self.path == "/websocket":
-            self.wfile.write(b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
-                             b"Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n")
+            self.wfile.write(
+                b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+                b"Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n"
+            )
             self.wfile.write(self.rfile.read(6))
         elif self.path == "/events":
             self.wfile.write(OK + b"Content-Type: text/event-stream\r\n" + CHUNKED + chunk(b"data: 1\n\n"))
@@ -138,8 +144,12 @@ class Connection:
         if not has_body or status[9] == "1" or status[9:12] in ("204", "304"):
             return [status, headers]
         body, trailers = read_body(self.stream, dict(headers), until_close=True)
-        return [status, headers, body.decode("latin-1") if len(body) < 999 else hashlib.sha256(body).hexdigest(),
-                trailers]
+        return [
+            status,
+            headers,
+            body.decode("latin-1") if len(body) < 999 else hashlib.sha256(body).hexdigest(),
+            trailers,
+        ]
 
     def close(self) -> None:
         self.stream.close()
@@ -174,8 +184,12 @@ def byte_by_byte() -> list[object]:
 
 
 def websocket() -> list[object]:
-    connection = Connection().send(request("GET /websocket", (
-        "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n")))
+    connection = Connection().send(
+        request(
+            "GET /websocket",
+            ("Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"),
+        )
+    )
     return [connection.response(), connection.send(b"\x89\x80mask").stream.read(6).hex()]
 
 

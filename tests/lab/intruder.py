@@ -38,10 +38,22 @@ class Intruder:
 
     def __init__(self, address: str, password: str) -> None:
         self.identity = Identity.from_seed(secrets.token_bytes(32))
-        hello = Hello(identity=self.identity.public, nickname="intruder", uid=secrets.randbits(63),
-                      protocol_min=PROTOCOL_MIN, protocol_max=PROTOCOL_MAX, control_port=PORT, trusts_remote=False)
-        handshake = Handshake(identity=self.identity, hello=hello, initiator=True, ephemeral=secrets.token_bytes(32),
-                              psks=[stretch(password) if password else OPEN_PSK])
+        hello = Hello(
+            identity=self.identity.public,
+            nickname="intruder",
+            uid=secrets.randbits(63),
+            protocol_min=PROTOCOL_MIN,
+            protocol_max=PROTOCOL_MAX,
+            control_port=PORT,
+            trusts_remote=False,
+        )
+        handshake = Handshake(
+            identity=self.identity,
+            hello=hello,
+            initiator=True,
+            ephemeral=secrets.token_bytes(32),
+            psks=[stretch(password) if password else OPEN_PSK],
+        )
         self.socket = socket.create_connection((address, PORT), timeout=TIMEOUT_S)
         self.socket.sendall(handshake.start())
         while handshake.established is None:
@@ -113,8 +125,17 @@ def bad_entries(peer: Intruder) -> None:
     dice = random.Random(7)
     key = bytes.fromhex("0a00000000aa")
     for channel in ("dns", "endpoints", "ipam", "topology", "nonsense"):
-        entries = [write_entry(channel, peer.me, dice.randbytes(dice.randrange(1, 40)), 1 << 32 | number,
-                               dice.randbytes(dice.randrange(200)), peer.identity) for number in range(1, 50)]
+        entries = [
+            write_entry(
+                channel,
+                peer.me,
+                dice.randbytes(dice.randrange(1, 40)),
+                1 << 32 | number,
+                dice.randbytes(dice.randrange(200)),
+                peer.identity,
+            )
+            for number in range(1, 50)
+        ]
         peer.say(delta(peer, channel, entries))
     peer.say(delta(peer, "ipam", [entry(peer, "ipam", key, b"\xc1") for key in IPAM_KEYS]))
     peer.say(delta(peer, "dns", [replace(entry(peer, "dns", key, b"value"), signature=bytes(64))]))
@@ -142,8 +163,11 @@ def flood_of_unicasts(peer: Intruder) -> None:
     target = peer.established.hello.identity.name
     rng = random.Random(1)  # with some other seeds, a few payloads are well-formed messages about another ring
     for number in range(2000):
-        peer.say(Unicast(peer.me, target, 0, "ipam", rng.randbytes(number % 300)),
-                 Unicast(target, target, 32, "ipam", b"\xc0"), Unicast(peer.me, UNKNOWN_PEER, 0, "x", b""))
+        peer.say(
+            Unicast(peer.me, target, 0, "ipam", rng.randbytes(number % 300)),
+            Unicast(target, target, 32, "ipam", b"\xc0"),
+            Unicast(peer.me, UNKNOWN_PEER, 0, "x", b""),
+        )
 
 
 def entry(peer: Intruder, channel: str, key: bytes, value: bytes) -> Entry:
@@ -155,8 +179,18 @@ def delta(peer: Intruder, channel: str, entries: list[Entry]) -> Delta:
 
 
 DEEDS: dict[str, Callable[[Intruder], None]] = {
-    deed.__name__: deed for deed in (random_records, random_messages, endless_message, unknown_messages, bad_entries,
-                                     forged_entries, flood_of_entries, flood_of_unicasts)}
+    deed.__name__: deed
+    for deed in (
+        random_records,
+        random_messages,
+        endless_message,
+        unknown_messages,
+        bad_entries,
+        forged_entries,
+        flood_of_entries,
+        flood_of_unicasts,
+    )
+}
 
 
 def main() -> None:

@@ -1,8 +1,8 @@
 """An external client: it resolves external IPs by ARP, and connects to their services.
 
-             underlay 198.51.100.0/24, fd00:51::/64
-     ┌──────────┬──────────┬──────────┐
-    h1         h2         h3       outside (198.51.100.250)
+         underlay 198.51.100.0/24, fd00:51::/64
+ ┌──────────┬──────────┬──────────┐
+h1         h2         h3       outside (198.51.100.250)
 """
 
 import subprocess
@@ -107,14 +107,25 @@ class Outside:
 
     def holder(self, address: str, by: str) -> str:
         """Return the nickname of the owner of a VIP, as the host `by` reports it."""
-        return next((str(item["Holder"]) for service in self.net.report(by)["Services"] for item in service["Outside"]
-                     if item["Address"] == address), "")
+        return next(
+            (
+                str(item["Holder"])
+                for service in self.net.report(by)["Services"]
+                for item in service["Outside"]
+                if item["Address"] == address
+            ),
+            "",
+        )
 
     @contextmanager
     def judging(self, address: str) -> Iterator[None]:
         """Check that only the owner answers for a VIP while the block runs."""
-        with subprocess.Popen(kernel.inside(self.netns, sys.executable, "-ISuc", JUDGE, address, MAC),
-                              stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        with subprocess.Popen(
+            kernel.inside(self.netns, sys.executable, "-ISuc", JUDGE, address, MAC),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        ) as process:
             assert process.stdout is not None
             try:
                 assert process.stdout.readline() == "up\n"
@@ -127,8 +138,12 @@ class Outside:
     @contextmanager
     def hearing(self, address: str, lost: str) -> Iterator[None]:
         """Have servers send while the block runs. Afterwards their streams must go on, but for those of `lost`."""
-        with subprocess.Popen(kernel.inside(self.netns, sys.executable, "-ISuc", HEAR, address),
-                              stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        with subprocess.Popen(
+            kernel.inside(self.netns, sys.executable, "-ISuc", HEAR, address),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        ) as process:
             assert process.stdout is not None
             try:
                 servers = process.stdout.readline().split()
@@ -159,11 +174,13 @@ def machine_outside(net: World) -> Iterator[Outside]:
     """Have a machine beside the hosts, and give all of them IPv6 addresses there too."""
     netns = namespace(net.lab.name, SWITCH, "outside")
     kernel.add_namespace(netns)
-    kernel.plug(namespace(net.lab.name, SWITCH), netns, port="outside", mac=MAC,
-                address=f"{CLIENT[4]}/{UNDERLAY.prefixlen}")
+    kernel.plug(
+        namespace(net.lab.name, SWITCH), netns, port="outside", mac=MAC, address=f"{CLIENT[4]}/{UNDERLAY.prefixlen}"
+    )
     kernel.run("ip", "-n", netns, "address", "add", f"{CLIENT[6]}/64", "dev", "eth0", "nodad")
     for number, host in enumerate(HOSTS, 1):
-        kernel.run("ip", "-n", namespace(net.lab.name, host), "address", "add", f"fd00:51::{number}/64", "dev", "eth0",
-                   "nodad")
+        kernel.run(
+            "ip", "-n", namespace(net.lab.name, host), "address", "add", f"fd00:51::{number}/64", "dev", "eth0", "nodad"
+        )
         net.inside(host, "sysctl", "-qw", "net.ipv6.conf.all.forwarding=1")
     yield Outside(net, netns)

@@ -82,12 +82,26 @@ class Controllers:
 
     def start(self, host: str, *options: str, prefix: Sequence[str] = ()) -> None:
         """Start the controller of a host, and wait until it enforces."""
-        words = [*prefix, sys.executable, "-m", "weave.npc", "--policy-dir", str(self.directory), "--socket",
-                 str(self.world.lab.socket(host)), "--status-socket", str(self.socket(host)), *options]
+        words = [
+            *prefix,
+            sys.executable,
+            "-m",
+            "weave.npc",
+            "--policy-dir",
+            str(self.directory),
+            "--socket",
+            str(self.world.lab.socket(host)),
+            "--status-socket",
+            str(self.socket(host)),
+            *options,
+        ]
         with self.log_file(host).open("ab") as output:
             self.processes[host] = subprocess.Popen(
-                kernel.inside(namespace(self.world.lab.name, host), *words), stdin=subprocess.DEVNULL, stdout=output,
-                stderr=output)
+                kernel.inside(namespace(self.world.lab.name, host), *words),
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+            )
         self.until(host, lambda status: status["ready"], "does not enforce policy")
 
     def kill(self, host: str) -> None:
@@ -119,8 +133,9 @@ class Controllers:
     def until(self, host: str, holds: Callable[[dict[str, Any]], object], otherwise: str) -> dict[str, Any]:
         """Wait until something holds in the status of a controller."""
         try:
-            return probes.wait_for(lambda: self.status(host), lambda seen: bool(holds(seen)), f"{host} {otherwise}",
-                                   READY_S)
+            return probes.wait_for(
+                lambda: self.status(host), lambda seen: bool(holds(seen)), f"{host} {otherwise}", READY_S
+            )
         except WeaveError as exc:
             exc.add_note(self.log(host)[-2000:] if self.log_file(host).exists() else "it has no log")
             raise
@@ -132,15 +147,22 @@ class Controllers:
         (self.directory / "next").write_text(json.dumps({"items": [*policies, mark]}))
         (self.directory / "next").rename(self.directory / "policies.json")
         for host in self.processes:
-            probes.wait_for(partial(self.revisions, host), lambda seen: seen == [f"revision-{self.revision}"],
-                            f"{host} does not follow", READY_S)
+            probes.wait_for(
+                partial(self.revisions, host),
+                lambda seen: seen == [f"revision-{self.revision}"],
+                f"{host} does not follow",
+                READY_S,
+            )
 
     def revisions(self, host: str) -> list[str]:
         """Return which sets of policies a controller enforces."""
         value = Client(self.socket(host)).value("GET", "policy", "state")
         assert isinstance(value, dict)
-        return [manifest["metadata"]["name"] for manifest in value["manifests"]
-                if manifest["metadata"]["name"].startswith("revision-")]
+        return [
+            manifest["metadata"]["name"]
+            for manifest in value["manifests"]
+            if manifest["metadata"]["name"].startswith("revision-")
+        ]
 
     def stop(self) -> None:
         for host in list(self.processes):
@@ -162,9 +184,16 @@ def controllers(name: str, hosts: int, directory: Path, *, options: Sequence[str
 
 def policy(name: str, app: str, **rules: list[dict[str, Any]]) -> dict[str, Any]:
     """Return a policy over the containers labelled with an app; it governs the directions that have rules."""
-    return {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name},
-            "spec": {"podSelector": {"matchLabels": {"app": app}}, **rules,
-                     "policyTypes": [direction.capitalize() for direction in rules]}}
+    return {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {"name": name},
+        "spec": {
+            "podSelector": {"matchLabels": {"app": app}},
+            **rules,
+            "policyTypes": [direction.capitalize() for direction in rules],
+        },
+    }
 
 
 def from_app(app: str) -> dict[str, Any]:

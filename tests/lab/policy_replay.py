@@ -1,6 +1,6 @@
 """Apply random rulesets incrementally, and compare the kernel with a full load of the last; runs in a namespace.
 
-    python -m tests.lab.policy_replay      exit status 0 where every change led where a fresh load leads
+python -m tests.lab.policy_replay      exit status 0 where every change led where a fresh load leads
 """
 
 import json
@@ -53,8 +53,10 @@ async def enforce(rulesets: Sequence[PolicyRuleset]) -> None:
 @given(st.lists(clusters(), min_size=2, max_size=4))
 def check(worlds: list[Cluster]) -> None:
     compiler = Compiler()
-    rulesets = [compiler.compile(cluster, LocalPods({key: pod.addresses for key, pod in cluster.pods.items()}))
-                for cluster in worlds]
+    rulesets = [
+        compiler.compile(cluster, LocalPods({key: pod.addresses for key, pod in cluster.pods.items()}))
+        for cluster in worlds
+    ]
     trio.run(enforce, rulesets)
     changed = listing()
     trio.run(enforce, rulesets[-1:])

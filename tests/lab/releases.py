@@ -42,8 +42,9 @@ def release(suite: str, setup_command: str = "make setup") -> Release:
 
 def weave_release(commit: str, folder: Path) -> Path:
     """Unpack the source of a released commit into a folder; skip the test if this checkout lacks the commit."""
-    done = subprocess.run(["git", "-C", Path(__file__).parents[2], "archive", commit, "weave", "store"],
-                          capture_output=True, check=False)
+    done = subprocess.run(
+        ["git", "-C", Path(__file__).parents[2], "archive", commit, "weave", "store"], capture_output=True, check=False
+    )
     if done.returncode:
         pytest.skip(f"this checkout lacks the commit {commit}")
     subprocess.run(["tar", "-x", "-C", folder], input=done.stdout, check=True)

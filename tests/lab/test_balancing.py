@@ -1,7 +1,7 @@
 """Services: each connection reaches a living container, whatever happens to the others. The servers count.
 
-    h1             h2           h3
-    client  web1   web2  late   web3      one address in front of all containers with the label app=web
+h1             h2           h3
+client  web1   web2  late   web3      one address in front of all containers with the label app=web
 """
 
 import json
@@ -159,8 +159,11 @@ def test_clients_of_both_families_and_protocols_reach_all_backends(net: World, s
 def test_datagrams_stop_when_their_service_is_removed(net: World, shop: tuple[str, str]) -> None:
     address = net.weave("h1", "service", "add", "names", "53:8080/udp", "--of", "label:app=web").split()[0]
     assert address not in shop
-    net.until(lambda: net.lab.execute("client", sys.executable, "-ISc", TALK, address).returncode,
-              lambda status: status == 0, "the service does not answer")
+    net.until(
+        lambda: net.lab.execute("client", sys.executable, "-ISc", TALK, address).returncode,
+        lambda status: status == 0,
+        "the service does not answer",
+    )
     tracked = partial(net.inside, "client", "conntrack", "-L", "-p", "udp", "--orig-dst", address)
     assert "dport=53" in tracked()
     net.weave("h2", "service", "rm", "names")
@@ -172,10 +175,12 @@ def test_no_connection_fails_while_backends_are_added_and_removed(
 ) -> None:
     end, before = tmp_path / "end", {name: served(net, name) for name in WEBS}
     with ExitStack() as stack:
-        keeping = stack.enter_context(probes.background(
-            net.lab, "client", sys.executable, "-ISc", KEEP, shop[0], str(end)))
-        client = stack.enter_context(probes.background(
-            net.lab, "client", sys.executable, "-ISc", CONNECT, shop[0], "1000", str(end)))
+        keeping = stack.enter_context(
+            probes.background(net.lab, "client", sys.executable, "-ISc", KEEP, shop[0], str(end))
+        )
+        client = stack.enter_context(
+            probes.background(net.lab, "client", sys.executable, "-ISc", CONNECT, shop[0], "1000", str(end))
+        )
         net.container("h2", "late", "--label=app=web")
         stack.callback(net.lab.remove, "late")
         stack.enter_context(serving(net, "late"))
@@ -215,12 +220,18 @@ def test_a_connection_to_a_removed_backend_ends_with_an_error(net: World, tmp_pa
     address = net.weave("h1", "service", "add", "solo", "80:8080").split()[0]
     net.container("h3", "solo")
     with serving(net, "solo"):
-        net.until(lambda: net.lab.execute("client", sys.executable, "-ISc", CONNECT, address, "1").returncode,
-                  lambda status: status == 0, "the service does not answer")
+        net.until(
+            lambda: net.lab.execute("client", sys.executable, "-ISc", CONNECT, address, "1").returncode,
+            lambda status: status == 0,
+            "the service does not answer",
+        )
         words = (sys.executable, "-ISc", KEEP, address, str(tmp_path / "end"))
         with probes.background(net.lab, "client", *words) as client:
-            net.until(lambda: net.inside("client", "ss", "-Htn", "state", "established", "dst", address), bool,
-                      "there is no connection")
+            net.until(
+                lambda: net.inside("client", "ss", "-Htn", "state", "established", "dst", address),
+                bool,
+                "there is no connection",
+            )
             net.lab.client("h3").call("DELETE", "attachment", namespace(net.lab.name, "h3", "solo"))
             assert "ConnectionAbortedError" in client.communicate(timeout=20)[1]
     net.lab.remove("solo")
@@ -229,10 +240,14 @@ def test_a_connection_to_a_removed_backend_ends_with_an_error(net: World, tmp_pa
 
 def test_a_router_may_restart_at_any_time(net: World, shop: tuple[str, str], tmp_path: Path) -> None:
     end = tmp_path / "end"
-    with (probes.background(net.lab, "client", sys.executable, "-ISc", CONNECT, shop[0], "100", str(end)) as client,
-          ExitStack() as stack):
-        keeping = [stack.enter_context(probes.background(
-            net.lab, "client", sys.executable, "-ISc", KEEP, shop[0], str(end))) for _ in range(4)]
+    with (
+        probes.background(net.lab, "client", sys.executable, "-ISc", CONNECT, shop[0], "100", str(end)) as client,
+        ExitStack() as stack,
+    ):
+        keeping = [
+            stack.enter_context(probes.background(net.lab, "client", sys.executable, "-ISc", KEEP, shop[0], str(end)))
+            for _ in range(4)
+        ]
         for host in ("h1", "h2", "h3"):
             net.lab.kill(host, signal.SIGKILL)
             net.lab.start(host)
@@ -247,9 +262,15 @@ def test_a_router_may_restart_at_any_time(net: World, shop: tuple[str, str], tmp
     net.lab.start("h1")
     net.container("h1", "fresh")
     for client in ("client", "fresh"):
-        net.until(lambda client=client: set(json.loads(  # type: ignore[misc]
-            net.lab.execute(client, sys.executable, "-ISc", CONNECT, shop[0], "60").stdout or "[]")),
-            lambda seen: seen == {"web2", "web3"}, f"{client} does not call just the containers that are up")
+        net.until(
+            lambda client=client: set(
+                json.loads(  # type: ignore[misc]
+                    net.lab.execute(client, sys.executable, "-ISc", CONNECT, shop[0], "60").stdout or "[]"
+                )
+            ),
+            lambda seen: seen == {"web2", "web3"},
+            f"{client} does not call just the containers that are up",
+        )
 
 
 def test_connections_are_refused_immediately_if_no_backend_is_ready(net: World, shop: tuple[str, str]) -> None:
@@ -257,9 +278,15 @@ def test_connections_are_refused_immediately_if_no_backend_is_ready(net: World, 
     for host in ("h1", "h2", "h3"):
         net.until(partial(up, net, host), lambda seen: not seen, f"{host} still has containers")
     for address in shop:
-        net.until(lambda address=address: net.lab.execute(  # type: ignore[misc]
-            "client", sys.executable, "-ISc", CONNECT, address, "1").stderr,
-            lambda errors: "ConnectionRefusedError" in errors, "connections are not refused")
+        net.until(
+            lambda address=address: (
+                net.lab.execute(  # type: ignore[misc]
+                    "client", sys.executable, "-ISc", CONNECT, address, "1"
+                ).stderr
+            ),
+            lambda errors: "ConnectionRefusedError" in errors,
+            "connections are not refused",
+        )
     net.weave("h3", "service", "rm", "shop")
     for host in ("h1", "h2", "h3"):
         net.wait(host, lambda seen: not seen["Services"], "still has the service")
@@ -287,8 +314,10 @@ def test_of_two_services_that_were_created_during_a_partition_one_wins_everywher
     net.wait("h1", lambda seen: not any(peer(seen, other)["Reachable"] for other in ("h2", "h3")), "is not cut off", 60)
     made = [net.weave(host, "service", "add", "twin", "80:8080", "--of", "web1").split()[0] for host in ("h1", "h2")]
     net.lab.heal()
-    seen = {net.until(partial(twin, net, host), lambda found: {*found} == {*made}, f"{host} does not know both", 60)
-            for host in ("h1", "h2", "h3")}
+    seen = {
+        net.until(partial(twin, net, host), lambda found: {*found} == {*made}, f"{host} does not know both", 60)
+        for host in ("h1", "h2", "h3")
+    }
     assert len(seen) == 1, "they disagree which one answers"
     net.weave("h3", "service", "rm", "twin")
     for host in ("h1", "h2", "h3"):
@@ -297,8 +326,10 @@ def test_of_two_services_that_were_created_during_a_partition_one_wins_everywher
 
 def twin(net: World, host: str) -> tuple[str, ...]:
     """Return the address of the service that counts, and that of the other one."""
-    return next(((row["Addresses"][0], *row["Conflicts"][:1]) for row in net.report(host)["Services"]
-                 if row["Name"] == "twin"), ())
+    return next(
+        ((row["Addresses"][0], *row["Conflicts"][:1]) for row in net.report(host)["Services"] if row["Name"] == "twin"),
+        (),
+    )
 
 
 def test_reset_removes_the_table_of_a_running_container(net: World) -> None:

@@ -1,6 +1,6 @@
 """Real BGP routers learn the routes to containers and services, and forward the traffic of an external client.
 
-             client (203.0.113.9) -- router (198.51.100.200) -- underlay -- h1, h2, h3
+client (203.0.113.9) -- router (198.51.100.200) -- underlay -- h1, h2, h3
 """
 
 import resource
@@ -59,28 +59,37 @@ template bgp host {{
     local {ROUTER} as 64512; ipv4 {{ import all; export none; }}; graceful restart on; error wait time 1, 1;
 }}
 """
-BIRD = HEAD + "".join(f"""
+BIRD = HEAD + "".join(
+    f"""
 protocol bgp h{number} from host {{ neighbor {UNDERLAY.network_address + number} as 64513; password "{PASSWORD}"; }}
-""" for number in (1, 2, 3))
+"""
+    for number in (1, 2, 3)
+)
 FRR_CONFIG = f"""
 router bgp 64512
  bgp router-id {ROUTER}
  no bgp ebgp-requires-policy
-""" + "".join(f"""
+""" + "".join(
+    f"""
  neighbor {UNDERLAY.network_address + number} remote-as 64513
  neighbor {UNDERLAY.network_address + number} password {PASSWORD}
-""" for number in (1, 2, 3))
+"""
+    for number in (1, 2, 3)
+)
 GOBGP = f"""
 [global.config]
 as = 64512
 router-id = "{ROUTER}"
-""" + "".join(f"""
+""" + "".join(
+    f"""
 [[neighbors]]
 [neighbors.config]
 neighbor-address = "{UNDERLAY.network_address + number}"
 peer-as = 64513
 auth-password = "{PASSWORD}"
-""" for number in (1, 2, 3))
+"""
+    for number in (1, 2, 3)
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,8 +116,9 @@ class Rack:
     def daemon(self, *words: str) -> Iterator["subprocess.Popen[bytes]"]:
         """Run a process on the BGP router for the duration of the block."""
         with (self.directory / f"{Path(words[0]).name}.log").open("wb") as log:
-            process = subprocess.Popen(kernel.inside(self.router, *words), stdin=subprocess.DEVNULL, stdout=log,
-                                       stderr=log)
+            process = subprocess.Popen(
+                kernel.inside(self.router, *words), stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
         try:
             yield process
         finally:
@@ -118,8 +128,19 @@ class Rack:
     @contextmanager
     def frr(self, name: str, directory: str, *options: str) -> Iterator[None]:
         """Run a daemon of FRR with the configuration in this directory."""
-        words = ("-f", f"{directory}/{name}.conf", "-i", f"{directory}/{name}.pid", "-z", f"{directory}/zebra",
-                 "--vty_socket", directory, "-P", "0", *options)
+        words = (
+            "-f",
+            f"{directory}/{name}.conf",
+            "-i",
+            f"{directory}/{name}.pid",
+            "-z",
+            f"{directory}/zebra",
+            "--vty_socket",
+            directory,
+            "-P",
+            "0",
+            *options,
+        )
         with self.daemon(str(FRR / name), *words):
             self.net.until(lambda: Path(directory, f"{name}.pid").exists(), bool, f"{name} does not start")
             yield
@@ -132,13 +153,19 @@ class Rack:
     def has_paths(self, address: str, hosts: Sequence[str]) -> None:
         """Wait until the BGP router's ECMP route to an address has exactly these hosts as next hops."""
         hops = {str(UNDERLAY.network_address + int(host.removeprefix("h"))) for host in hosts}
-        self.net.until(lambda: self.run("ip", "route", "show", address), lambda seen: {
-            after for word, after in pairwise(seen.split()) if word == "via"} == hops, f"there are no paths by {hosts}")
+        self.net.until(
+            lambda: self.run("ip", "route", "show", address),
+            lambda seen: {after for word, after in pairwise(seen.split()) if word == "via"} == hops,
+            f"there are no paths by {hosts}",
+        )
 
     def until_reported(self, host: str, words: str) -> None:
         """Wait until `weave status routes` on a host contains `words`."""
-        self.net.until(lambda: " ".join(self.net.weave(host, "status", "routes").split()),
-                       lambda seen: words in seen, f"{host} does not say {words!r}")
+        self.net.until(
+            lambda: " ".join(self.net.weave(host, "status", "routes").split()),
+            lambda seen: words in seen,
+            f"{host} does not say {words!r}",
+        )
 
     def learned(self, wanted: Callable[[], str]) -> None:
         """Wait until the router knows the blocks of all hosts."""
@@ -160,16 +187,23 @@ def rack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rack]:
         router, client = (namespace(net.lab.name, SWITCH, name) for name in ("router", "client"))
         for name in (router, client):
             kernel.add_namespace(name)
-        kernel.plug(namespace(net.lab.name, SWITCH), router, port="router", mac="02:1a:b0:01:00:01",
-                    address=f"{ROUTER}/{UNDERLAY.prefixlen}")
-        kernel.run("ip", "-n", router, "link", "add", "lan", "up", "type", "veth",
-                   "peer", "name", "eth0", "netns", client)
+        kernel.plug(
+            namespace(net.lab.name, SWITCH),
+            router,
+            port="router",
+            mac="02:1a:b0:01:00:01",
+            address=f"{ROUTER}/{UNDERLAY.prefixlen}",
+        )
+        kernel.run(
+            "ip", "-n", router, "link", "add", "lan", "up", "type", "veth", "peer", "name", "eth0", "netns", client
+        )
         kernel.run("ip", "-n", router, "address", "add", "203.0.113.1/24", "dev", "lan")
         kernel.run("ip", "-n", client, "address", "add", f"{CLIENT}/24", "dev", "eth0")
         kernel.run("ip", "-n", client, "link", "set", "eth0", "up")
         kernel.run("ip", "-n", client, "route", "add", "default", "via", "203.0.113.1")
-        kernel.run(*kernel.inside(router, "sysctl", "-qw", "net.ipv4.ip_forward=1",
-                                  "net.ipv4.fib_multipath_hash_policy=1"))
+        kernel.run(
+            *kernel.inside(router, "sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv4.fib_multipath_hash_policy=1")
+        )
         for host in HOSTS:
             net.inside(host, "ip", "route", "add", "203.0.113.0/24", "via", str(ROUTER))
             net.inside(host, "sysctl", "-qw", "net.ipv4.ip_forward=1")
@@ -197,8 +231,7 @@ def servers(rack: Rack) -> Iterator[dict[str, str]]:
 
 
 @NEEDS_BIRD
-def test_client_behind_bird_reaches_containers_and_services_on_every_host(
-        rack: Rack, servers: dict[str, str]) -> None:
+def test_client_behind_bird_reaches_containers_and_services_on_every_host(rack: Rack, servers: dict[str, str]) -> None:
     shop, webs = servers["shop"], servers.keys() - {"shop"}
     with rack.bird(BIRD):
         rack.learned(lambda: rack.run("ip", "route"))
@@ -246,17 +279,28 @@ def test_a_failed_session_is_explained(rack: Rack) -> None:
     net = rack.net
     pid = net.pid("h3")
     memory = resident_kib(pid)
-    neighbors = [f"protocol bgp h{number} from host {{ neighbor {UNDERLAY.network_address + number} as {asn}; "
-                 f'password "{password}"; {more} }}' for number, asn, password, more in (
-                     (1, 65000, PASSWORD, ""), (2, 64513, "another", ""),
-                     (3, 64513, PASSWORD, "hold time 3; ipv4 { import all; export all; };"))]
+    neighbors = [
+        f"protocol bgp h{number} from host {{ neighbor {UNDERLAY.network_address + number} as {asn}; "
+        f'password "{password}"; {more} }}'
+        for number, asn, password, more in (
+            (1, 65000, PASSWORD, ""),
+            (2, 64513, "another", ""),
+            (3, 64513, PASSWORD, "hold time 3; ipv4 { import all; export all; };"),
+        )
+    ]
     table = "\n".join(f"route {ip_network((0x14000000 + 256 * number, 24))} blackhole;" for number in range(TABLE))
     with rack.bird("\n".join([HEAD, *neighbors, f"protocol static full {{ ipv4; {table} }}"])) as bird:
         rack.until_reported("h3", "established")
-        net.until(lambda: rack.run("birdc", "-s", str(rack.directory / "bird.ctl"), "show", "protocols", "all", "h3"),
-                  lambda seen: f"{TABLE} exported" in seen, "does not send its table")
-        net.until(lambda: rack.run("ss", "-Htn", "dst", f"{UNDERLAY.network_address + 3}"),
-                  lambda seen: seen.split()[2] == "0", "h3 does not read the table")
+        net.until(
+            lambda: rack.run("birdc", "-s", str(rack.directory / "bird.ctl"), "show", "protocols", "all", "h3"),
+            lambda seen: f"{TABLE} exported" in seen,
+            "does not send its table",
+        )
+        net.until(
+            lambda: rack.run("ss", "-Htn", "dst", f"{UNDERLAY.network_address + 3}"),
+            lambda seen: seen.split()[2] == "0",
+            "h3 does not read the table",
+        )
         assert resident_kib(pid) - memory < TABLE_KIB, "it keeps the table"
         bird.send_signal(signal.SIGSTOP)
         rack.until_reported("h3", "the neighbour has sent nothing for 3 s")
@@ -264,9 +308,11 @@ def test_a_failed_session_is_explained(rack: Rack) -> None:
         rack.until_reported("h3", "established")
         words = "the neighbour expects another AS number; compare --bgp-as with its configuration"
         rack.until_reported("h1", words)
-        net.until(lambda: " ".join(net.lab.execute("h1", "weave", "check").stdout.split()),
-                  lambda seen: words in seen and "h3" not in seen and "does not work" not in seen,
-                  "weave check does not report the session of h1, or blames h3 or the service")
+        net.until(
+            lambda: " ".join(net.lab.execute("h1", "weave", "check").stdout.split()),
+            lambda seen: words in seen and "h3" not in seen and "does not work" not in seen,
+            "weave check does not report the session of h1, or blames h3 or the service",
+        )
         rack.until_reported("h2", "that the passwords match")
 
 

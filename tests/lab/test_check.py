@@ -1,6 +1,6 @@
 """`weave check` names the cause of what is broken, place and remedy, for each kind of cause; else it says ok.
 
-    h1: web        h2: db        h3: far        app labels are the names; a policy controller on each host
+h1: web        h2: db        h3: far        app labels are the names; a policy controller on each host
 """
 
 import sys
@@ -45,56 +45,155 @@ class Break:
     """Part of the output; addresses of containers stand in braces."""
 
 
-def filtered(title: str, place: str, hook: str, rule: str, arguments: str, expected: str, *,
-             family: str = "inet") -> Break:
+def filtered(
+    title: str, place: str, hook: str, rule: str, arguments: str, expected: str, *, family: str = "inet"
+) -> Break:
     """Return a rule of another firewall."""
-    return Break(title, place, FILTER.format(family=family, hook=hook, rule=rule), f"nft delete table {family} userfw",
-                 arguments, expected)
+    return Break(
+        title,
+        place,
+        FILTER.format(family=family, hook=hook, rule=rule),
+        f"nft delete table {family} userfw",
+        arguments,
+        expected,
+    )
 
 
 BREAKS = [
     # routes, rules and other interfaces
-    Break("a VPN in the container", "web", "ip link add tun0 type veth peer name tun1; ip link set tun0 up; "
-          "ip link set tun1 up; ip route add {db} dev tun0", "ip link del tun0", "web db",
-          "BROKEN route on h1: web routes packets for {db} via tun0 instead of ethwe; remove the conflicting route"),
-    Break("no route in the container", "web", "ip route del 10.32.0.0/12",
-          "ip route add 10.32.0.0/12 dev ethwe src {web}", "web db",
-          "BROKEN route on h1: the routes or ip rules of web reject tcp/80 to {db} (Network is unreachable)"),
-    Break("an ip rule for one port", "web", "ip rule add ipproto tcp dport 81 prohibit pref 50", "ip rule del pref 50",
-          "web db tcp/81", "BROKEN route on h1: the routes or ip rules of web reject tcp/81 to {db} (Permission"),
-    Break("no route to a host", "h1", f"ip route add blackhole {H2}", f"ip route del blackhole {H2}", "",
-          f"BROKEN route on h1: this host has no usable route to h2 at {H2}"),
-    Break("a route to a host by a wrong device", "h1", f"ip route add {H2} dev lo", f"ip route del {H2} dev lo", "",
-          f"BROKEN route on h1: this host routes packets for h2 at {H2} via lo, although the peer is on-link on eth0"),
+    Break(
+        "a VPN in the container",
+        "web",
+        "ip link add tun0 type veth peer name tun1; ip link set tun0 up; "
+        "ip link set tun1 up; ip route add {db} dev tun0",
+        "ip link del tun0",
+        "web db",
+        "BROKEN route on h1: web routes packets for {db} via tun0 instead of ethwe; remove the conflicting route",
+    ),
+    Break(
+        "no route in the container",
+        "web",
+        "ip route del 10.32.0.0/12",
+        "ip route add 10.32.0.0/12 dev ethwe src {web}",
+        "web db",
+        "BROKEN route on h1: the routes or ip rules of web reject tcp/80 to {db} (Network is unreachable)",
+    ),
+    Break(
+        "an ip rule for one port",
+        "web",
+        "ip rule add ipproto tcp dport 81 prohibit pref 50",
+        "ip rule del pref 50",
+        "web db tcp/81",
+        "BROKEN route on h1: the routes or ip rules of web reject tcp/81 to {db} (Permission",
+    ),
+    Break(
+        "no route to a host",
+        "h1",
+        f"ip route add blackhole {H2}",
+        f"ip route del blackhole {H2}",
+        "",
+        f"BROKEN route on h1: this host has no usable route to h2 at {H2}",
+    ),
+    Break(
+        "a route to a host by a wrong device",
+        "h1",
+        f"ip route add {H2} dev lo",
+        f"ip route del {H2} dev lo",
+        "",
+        f"BROKEN route on h1: this host routes packets for h2 at {H2} via lo, although the peer is on-link on eth0",
+    ),
     # other firewalls
-    filtered("a firewall in the container", "db", "input", "tcp dport 80 drop", "web db tcp/80",
-             "BROKEN firewall on h2: in db, a rule in chain c (inet userfw) drops tcp/80 from web: "
-             "`tcp dport 80 drop`"),
-    filtered("a firewall on the bridge", "h1", "forward", "ip daddr {db} drop", "web db",
-             "BROKEN firewall on h1: a rule in chain c (bridge userfw) drops tcp/80 between", family="bridge"),
-    filtered("large TCP segments are dropped", "db", "input", "tcp dport 80 meta length > 1000 drop", "web db",
-             "tcp/80: connections from web to db open, but large packets are lost"),
-    filtered("DNS queries are dropped", "h1", "input", "udp dport 53 drop", "web db",
-             "BROKEN names on h1: web cannot resolve db: its nameserver {bridge} does not respond"),
-    filtered("routers are rejected", "h2", "input", "tcp dport 6783 reject", "",
-             "firewall on h2: a rule in chain c (inet userfw) rejects mesh connections from h"),
-    filtered("VXLAN is dropped", "h2", "input", "udp dport 6784 drop", "",
-             "firewall on h2: a rule in chain c (inet userfw) drops UDP 6784 (vxlan) from h"),
+    filtered(
+        "a firewall in the container",
+        "db",
+        "input",
+        "tcp dport 80 drop",
+        "web db tcp/80",
+        "BROKEN firewall on h2: in db, a rule in chain c (inet userfw) drops tcp/80 from web: `tcp dport 80 drop`",
+    ),
+    filtered(
+        "a firewall on the bridge",
+        "h1",
+        "forward",
+        "ip daddr {db} drop",
+        "web db",
+        "BROKEN firewall on h1: a rule in chain c (bridge userfw) drops tcp/80 between",
+        family="bridge",
+    ),
+    filtered(
+        "large TCP segments are dropped",
+        "db",
+        "input",
+        "tcp dport 80 meta length > 1000 drop",
+        "web db",
+        "tcp/80: connections from web to db open, but large packets are lost",
+    ),
+    filtered(
+        "DNS queries are dropped",
+        "h1",
+        "input",
+        "udp dport 53 drop",
+        "web db",
+        "BROKEN names on h1: web cannot resolve db: its nameserver {bridge} does not respond",
+    ),
+    filtered(
+        "routers are rejected",
+        "h2",
+        "input",
+        "tcp dport 6783 reject",
+        "",
+        "firewall on h2: a rule in chain c (inet userfw) rejects mesh connections from h",
+    ),
+    filtered(
+        "VXLAN is dropped",
+        "h2",
+        "input",
+        "udp dport 6784 drop",
+        "",
+        "firewall on h2: a rule in chain c (inet userfw) drops UDP 6784 (vxlan) from h",
+    ),
     # state of the kernel that others changed
-    Break("an interface is down", "db", "ip link set ethwe down",
-          "ip link set ethwe up; ip address add {db6} dev ethwe", "web db",
-          "BROKEN container on h2: ethwe is down in db; `nsenter --net="),
-    Break("an address is gone", "db", "ip address flush dev ethwe",
-          "ip address add {db}/12 dev ethwe; ip address add {db6} dev ethwe", "web db",
-          "BROKEN container on h2: ethwe in db is missing the address {db}"),
-    Break("a small MTU", "db", "ip link set ethwe mtu 1300", "ip link set ethwe mtu {mtu}", "web db",
-          "container on h2: ethwe has MTU 1300 instead of {mtu}, so larger incoming packets are lost"),
-    Break("a wrong neighbour", "web", "ip neigh replace {db} lladdr 02:00:00:00:00:99 dev ethwe nud permanent",
-          "ip neigh del {db} dev ethwe", "web db",
-          "BROKEN neighbour on h1: web has a permanent neighbour entry that maps {db} to 02:00:00:00:00:99"),
+    Break(
+        "an interface is down",
+        "db",
+        "ip link set ethwe down",
+        "ip link set ethwe up; ip address add {db6} dev ethwe",
+        "web db",
+        "BROKEN container on h2: ethwe is down in db; `nsenter --net=",
+    ),
+    Break(
+        "an address is gone",
+        "db",
+        "ip address flush dev ethwe",
+        "ip address add {db}/12 dev ethwe; ip address add {db6} dev ethwe",
+        "web db",
+        "BROKEN container on h2: ethwe in db is missing the address {db}",
+    ),
+    Break(
+        "a small MTU",
+        "db",
+        "ip link set ethwe mtu 1300",
+        "ip link set ethwe mtu {mtu}",
+        "web db",
+        "container on h2: ethwe has MTU 1300 instead of {mtu}, so larger incoming packets are lost",
+    ),
+    Break(
+        "a wrong neighbour",
+        "web",
+        "ip neigh replace {db} lladdr 02:00:00:00:00:99 dev ethwe nud permanent",
+        "ip neigh del {db} dev ethwe",
+        "web db",
+        "BROKEN neighbour on h1: web has a permanent neighbour entry that maps {db} to 02:00:00:00:00:99",
+    ),
     # ports
-    Break("nothing listens", "db", "true", "true", "web db tcp/81",
-          "BROKEN service on h2: nothing listens on tcp/81 in db; start the server"),
+    Break(
+        "nothing listens",
+        "db",
+        "true",
+        "true",
+        "web db tcp/81",
+        "BROKEN service on h2: nothing listens on tcp/81 in db; start the server",
+    ),
 ]
 
 
@@ -116,8 +215,12 @@ class Place:
 
     def sees(self, line: str, *arguments: str) -> tuple[int, str]:
         """Wait until the check reports a finding, and return that run: updates from other hosts take a few seconds."""
-        return self.net.until(lambda: self.check(*arguments), lambda found: line in found[1],
-                              f"`weave check {' '.join(arguments)}` does not say: {line}", SILENCE_S)
+        return self.net.until(
+            lambda: self.check(*arguments),
+            lambda found: line in found[1],
+            f"`weave check {' '.join(arguments)}` does not say: {line}",
+            SILENCE_S,
+        )
 
     def shell(self, where: str, text: str) -> None:
         self.net.inside(where, "sh", "-ec", text)
@@ -127,12 +230,15 @@ class Place:
 def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
     with controllers("check", 3, tmp_path_factory.mktemp("policies")) as running:
         net = running.world
-        words = {name: net.container(host, name, "--label", f"app={name}")
-                 for host, name in (("h1", "web"), ("h2", "db"), ("h3", "far"))}
+        words = {
+            name: net.container(host, name, "--label", f"app={name}")
+            for host, name in (("h1", "web"), ("h2", "db"), ("h3", "far"))
+        }
         net.agreed("h1", "h2", "h3")
         bridge = net.report("h1")["Bridge"]
-        [db6] = [text for row in net.report("h2")["Endpoints"] if row["Local"] for text in row["Addresses"]
-                 if ":" in text]
+        [db6] = [
+            text for row in net.report("h2")["Endpoints"] if row["Local"] for text in row["Addresses"] if ":" in text
+        ]
         words |= {"db6": db6, "bridge": bridge["Addresses"][0].partition("/")[0], "mtu": str(bridge["MTU"])}
         for host in ("h1", "h2", "h3"):
             running.until(host, lambda status: status["pods"] >= 3, "does not know the containers")
@@ -146,10 +252,12 @@ def healthy(place: Place) -> Iterator[None]:
     place.net.connected("h1", "h2", "h3")
     for arguments, summary in (((), "ok: 3 hosts, 3 containers"), (("web", "db"), "ok: web reaches db ({db})")):
         wanted = (0, _filled(summary, place))
-        place.net.until(lambda arguments=arguments: place.check(*arguments),  # type: ignore[misc]
-                        lambda found,
-                        wanted=wanted: (found[0], found[1].splitlines()[0]) == wanted,  # type: ignore[misc]
-                        f"`weave check {' '.join(arguments)}` does not say that all is well again", RECOVERY_S)
+        place.net.until(
+            lambda arguments=arguments: place.check(*arguments),  # type: ignore[misc]
+            lambda found, wanted=wanted: (found[0], found[1].splitlines()[0]) == wanted,  # type: ignore[misc]
+            f"`weave check {' '.join(arguments)}` does not say that all is well again",
+            RECOVERY_S,
+        )
 
 
 @contextmanager
@@ -178,14 +286,30 @@ def test_check_reports_the_root_cause(place: Place, what: Break) -> None:
 
 # -- policy -----------------------------------------------------------------------------------------------------------
 
-@pytest.mark.parametrize(("rules", "other", "expected"), [
-    (policy("shut", "db", ingress=[]), "db", "BROKEN policy on h2: tcp/80: ingress is denied: default/shut"),
-    (policy("typo", "db", ingress=[from_app("wep")]), "db",
-     "? selector on h1: ingress from pods app=wep of its namespace in policy default/typo matches no container"),
-    (policy("nobody", "dp", ingress=[]), "", "? selector on h1, h2, h3: podSelector app=dp in policy default/nobody"),
-    (policy("names", "web", egress=[{"to": [{"podSelector": {"matchLabels": {"app": "db"}}}]}]), "db",
-     "BROKEN names on h1: web cannot resolve db: network policy blocks DNS queries from {web} to {bridge} (udp/53)"),
-], ids=["denied", "peer without pods", "policy without pods", "no names"])
+
+@pytest.mark.parametrize(
+    ("rules", "other", "expected"),
+    [
+        (policy("shut", "db", ingress=[]), "db", "BROKEN policy on h2: tcp/80: ingress is denied: default/shut"),
+        (
+            policy("typo", "db", ingress=[from_app("wep")]),
+            "db",
+            "? selector on h1: ingress from pods app=wep of its namespace in policy default/typo matches no container",
+        ),
+        (
+            policy("nobody", "dp", ingress=[]),
+            "",
+            "? selector on h1, h2, h3: podSelector app=dp in policy default/nobody",
+        ),
+        (
+            policy("names", "web", egress=[{"to": [{"podSelector": {"matchLabels": {"app": "db"}}}]}]),
+            "db",
+            "BROKEN names on h1: web cannot resolve db: network policy blocks DNS queries "
+            "from {web} to {bridge} (udp/53)",
+        ),
+    ],
+    ids=["denied", "peer without pods", "policy without pods", "no names"],
+)
 def test_check_reports_a_denying_policy(place: Place, rules: object, other: str, expected: str) -> None:
     place.running.set(rules)
     try:
@@ -204,6 +328,7 @@ def test_check_reports_a_missing_controller(place: Place) -> None:
 
 # -- names ------------------------------------------------------------------------------------------------------------
 
+
 def test_check_inspects_the_name_server_of_a_container(place: Place) -> None:
     conf = Path("/etc/netns") / namespace(place.net.lab.name, "h1", "web") / "resolv.conf"
     before = conf.read_text()
@@ -217,12 +342,14 @@ def test_check_inspects_the_name_server_of_a_container(place: Place) -> None:
 
 # -- services and VIPs ------------------------------------------------------------------------------------------------
 
+
 def test_check_probes_a_service_at_the_addresses_that_its_clients_use(place: Place) -> None:
     net, vip = place.net, str(underlay_address(50))
     for host in ("h1", "h2"):
         net.weave(host, "expose")
-    net.weave("h1", "service", "add", "shop", "80:9999", "--of=db", "--check=none", f"--external-ip={vip}",
-              "--prefer-host=h1")
+    net.weave(
+        "h1", "service", "add", "shop", "80:9999", "--of=db", "--check=none", f"--external-ip={vip}", "--prefer-host=h1"
+    )
     try:
         net.wait("h1", lambda seen: [row["Holder"] for row in seen["Outside"]] == ["h1"], "does not own the VIP")
         place.sees("BROKEN service on h2: nothing listens on tcp/9999 in db", "web", "shop")
@@ -241,8 +368,14 @@ def test_check_probes_a_service_at_the_addresses_that_its_clients_use(place: Pla
 
 
 def test_an_unused_nic_and_a_smaller_mtu_are_no_faults(place: Place) -> None:
-    spare = Break("", "h1", f"ip link add aaa0 type veth peer name aaa1; ip address add {H1}/23 dev aaa0",
-                  "ip link del aaa0", "", "")
+    spare = Break(
+        "",
+        "h1",
+        f"ip link add aaa0 type veth peer name aaa1; ip address add {H1}/23 dev aaa0",
+        "ip link del aaa0",
+        "",
+        "",
+    )
     with broken(place, spare), place.net.box("h2", "small") as box:
         address = place.net.weave("h2", "attach", "--mtu=1280", box.netns).split()[0]
         place.sees("ok: web reaches", "web", address)
@@ -250,6 +383,7 @@ def test_an_unused_nic_and_a_smaller_mtu_are_no_faults(place: Place) -> None:
 
 
 # -- hosts ------------------------------------------------------------------------------------------------------------
+
 
 def test_a_suspended_router_is_reported_locally_and_by_its_peers(place: Place) -> None:
     pid = place.net.pid("h2")
@@ -262,8 +396,10 @@ def test_check_reports_a_password_mismatch(place: Place) -> None:
     place.net.lab.kill("h3")
     place.net.lab.start("h3", options=["--password", "another", "--ipalloc-range=10.32.0.0/12,fd00:77::/64"])
     try:
-        place.sees("BROKEN mesh on h1: the router of h3 cannot be reached: no connection to 198.51.100.3: the two ends "
-                   "have different passwords; give both the same")
+        place.sees(
+            "BROKEN mesh on h1: the router of h3 cannot be reached: no connection to 198.51.100.3: the two ends "
+            "have different passwords; give both the same"
+        )
     finally:
         place.net.lab.kill("h3")
         place.net.lab.start("h3", options=[*TRUSTED, "--ipalloc-range=10.32.0.0/12,fd00:77::/64"])

@@ -37,8 +37,7 @@ SITES = {"h2": ("west", "192.168.1.2"), "h3": ("west", "192.168.1.3"), "h4": ("e
 GATEWAYS = {"west": 101, "east": 102}
 """The host numbers of the NAT gateways. The lab removes only namespaces that are named like hosts."""
 OPTIONS = {
-    "h1": ["--password=hub", "--ipalloc-range=none", "--cluster-name=hub",
-           "--network-range=10.32.0.0/11,fd00:32::/48"],
+    "h1": ["--password=hub", "--ipalloc-range=none", "--cluster-name=hub", "--network-range=10.32.0.0/11,fd00:32::/48"],
     "h2": ["--password=west", "--ipalloc-range=10.32.0.0/12,fd00:32::/64", "192.168.1.3"],
     "h3": ["--password=west", "--ipalloc-range=10.32.0.0/12,fd00:32::/64", "192.168.1.2"],
     "h4": ["--password=east", "--ipalloc-range=10.48.0.0/13,fd00:32:0:1::/64"],
@@ -78,8 +77,13 @@ class SitesLab(Lab):
         gateway, host = namespace(self.name, f"h{GATEWAYS[site]}"), namespace(self.name, name)
         if gateway not in kernel.namespaces(gateway):
             kernel.add_switch(gateway)
-            kernel.plug(namespace(self.name, SWITCH), gateway, port=site, mac=underlay_mac(GATEWAYS[site]),
-                        address=f"{underlay_address(GATEWAYS[site])}/{UNDERLAY.prefixlen}")
+            kernel.plug(
+                namespace(self.name, SWITCH),
+                gateway,
+                port=site,
+                mac=underlay_mac(GATEWAYS[site]),
+                address=f"{underlay_address(GATEWAYS[site])}/{UNDERLAY.prefixlen}",
+            )
             kernel.run("ip", "-n", gateway, "address", "add", "192.168.1.1/24", "dev", "br0")
             kernel.run(*kernel.inside(gateway, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"))
             kernel.run(*kernel.inside(gateway, "nft", "-f", "-"), stdin=MASQUERADE)
@@ -107,8 +111,9 @@ def restart(net: World, host: str, options: list[str]) -> None:
 
 def join_hub(net: World, host: str, token: str, folder: Path) -> None:
     site = SITES[host][0]
-    status, options = join(net, host, token, "cluster", "join", HUB, f"--name={site}",
-                           f"--save-password={folder}/{site}.new")
+    status, options = join(
+        net, host, token, "cluster", "join", HUB, f"--name={site}", f"--save-password={folder}/{site}.new"
+    )
     assert status == 0, options
     (folder / site).write_text(site)
     restart(net, host, [*options.split(), f"--accept-password-file={folder / site}", *OPTIONS[host][1:]])
@@ -131,8 +136,18 @@ def test_two_sites_behind_nat_join_through_a_relay_and_leave_again(tmp_path: Pat
         join_hub(net, "h2", token, tmp_path)
 
         token = net.weave("h1", "cluster", "invite").split()[-1]
-        status, error = join(net, "h4", token, f"--socket={tmp_path}/none", "cluster", "join", HUB, "--name=twin",
-                             "--ipalloc-range=10.32.0.0/12", f"--save-password={tmp_path}/twin")
+        status, error = join(
+            net,
+            "h4",
+            token,
+            f"--socket={tmp_path}/none",
+            "cluster",
+            "join",
+            HUB,
+            "--name=twin",
+            "--ipalloc-range=10.32.0.0/12",
+            f"--save-password={tmp_path}/twin",
+        )
         assert status == 1
         assert "overlaps cluster west; use --ipalloc-range 10.48.0.0/12" in error
         join_hub(net, "h4", token, tmp_path)
@@ -158,8 +173,12 @@ def check_joined(net: World, web: list[str], db: list[str]) -> None:
         assert server.stdout.readline() == "up\n"
         assert net.python("web", ASK, "db.east.weave.local").strip() == web[0]
         # `weave check` probes the ports that web has used, so the server must still run.
-        net.until(lambda: net.lab.execute("h2", "weave", "check", "web", "db.east").stdout,
-                  lambda seen: f"web reaches db.east ({db[0]})" in seen, "`weave check` does not reach db.east", 60)
+        net.until(
+            lambda: net.lab.execute("h2", "weave", "check", "web", "db.east").stdout,
+            lambda seen: f"web reaches db.east ({db[0]})" in seen,
+            "`weave check` does not reach db.east",
+            60,
+        )
     net.until(lambda: net.weave("h4", "flows"), lambda seen: "web.west" in seen, "flows do not name the cluster")
     assert [net.weave("h2", "dns-lookup", name).split()[0] for name in ("web", "web.east")] == [web[0], db[0]]
     assert net.reaches("h2", db[0])
@@ -167,8 +186,12 @@ def check_joined(net: World, web: list[str], db: list[str]) -> None:
     assert cluster_routes(net, "new") == {"10.48.0.0/13", "fd00:32:0:1::/64"}
     assert "reserved for other clusters" in net.refused("h2", "expose", "10.48.9.9/11")
     assert "west (local), east (connected), hub (connected)" in net.weave("h2", "status")
-    net.until(lambda: net.lab.execute("h4", "weave", "check").stdout,
-              lambda seen: "west (connected)" in seen and "BROKEN" not in seen, "east is not healthy", 60)
+    net.until(
+        lambda: net.lab.execute("h4", "weave", "check").stdout,
+        lambda seen: "west (connected)" in seen and "BROKEN" not in seen,
+        "east is not healthy",
+        60,
+    )
     report = net.report("h2")
     assert report["Router"]["Warnings"] == []
     assert {row["NickName"] for row in report["Endpoints"]} == {"h2", "h3"}, "policy would select foreign containers"
@@ -176,19 +199,31 @@ def check_joined(net: World, web: list[str], db: list[str]) -> None:
 
 def check_services(net: World, web: list[str], db: list[str]) -> None:
     """A weave service and an exported service of east work in west, through IPs of west's range."""
-    export = {"service": "shop/db", "created": 1, "headless": False, "families": [4, 6],
-              "ports": [["", "tcp", 7000, 0, ""]], "backends": [[address, "", [7000]] for address in db]}
+    export = {
+        "service": "shop/db",
+        "created": 1,
+        "headless": False,
+        "families": [4, 6],
+        "ports": [["", "tcp", 7000, 0, ""]],
+        "backends": [[address, "", [7000]] for address in db],
+    }
     with probes.background(net.lab, "db", sys.executable, "-ISuc", SHOW_CLIENT) as server:
         assert server.stdout is not None
         assert server.stdout.readline() == "up\n"
         net.weave("h4", "service", "add", "store", "7000", "--of=db", "--check=none")
         net.python("h4", EXPORT, json.dumps({"changed": [export]}))
         for name in ("store.east.weave.local", "db.shop.svc.clusterset.local"):
-            found = net.until(lambda name=name: net.lab.execute("h2", "weave", "dns-lookup", name).stdout.split(), bool,
-                              f"{name} does not resolve")
+            found = net.until(
+                lambda name=name: net.lab.execute("h2", "weave", "dns-lookup", name).stdout.split(),
+                bool,
+                f"{name} does not resolve",
+            )
             assert ip_address(found[0]) in ip_network("10.32.0.0/12")
-            net.until(lambda name=name: net.lab.execute("web", sys.executable, "-ISc", ASK, name).stdout.strip(),
-                      lambda client: client == web[0], f"{name} does not answer")
+            net.until(
+                lambda name=name: net.lab.execute("web", sys.executable, "-ISc", ASK, name).stdout.strip(),
+                lambda client: client == web[0],
+                f"{name} does not answer",
+            )
     assert "2 in east" in net.weave("h2", "cluster", "services")
 
 
@@ -205,14 +240,25 @@ def check_old_router(net: World, web: str, old: str) -> None:
 
 def check_policy(net: World, controllers: Controllers) -> None:
     """A container that allows `world` admits only the containers of the other cluster that a selector names."""
-    ingress = [{"fromEntities": ["world"]},
-               {"fromEndpoints": [{"matchLabels": {"app": "client", "io.cilium.k8s.policy.cluster": "east"}}]},
-               {"fromEndpoints": [{"matchLabels": {"io.cilium.k8s.policy.cluster": "east"}}],
-                "toPorts": [{"ports": [{"port": "8080", "protocol": "TCP"}], "rules": {"http": [{"method": "GET"}]}}]}]
+    ingress = [
+        {"fromEntities": ["world"]},
+        {"fromEndpoints": [{"matchLabels": {"app": "client", "io.cilium.k8s.policy.cluster": "east"}}]},
+        {
+            "fromEndpoints": [{"matchLabels": {"io.cilium.k8s.policy.cluster": "east"}}],
+            "toPorts": [{"ports": [{"port": "8080", "protocol": "TCP"}], "rules": {"http": [{"method": "GET"}]}}],
+        },
+    ]
     controllers.directory.mkdir()
-    (controllers.directory / "server.json").write_text(json.dumps({
-        "apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": "server"},
-        "spec": {"endpointSelector": {"matchLabels": {"app": "server"}}, "ingress": ingress}}))
+    (controllers.directory / "server.json").write_text(
+        json.dumps(
+            {
+                "apiVersion": "cilium.io/v2",
+                "kind": "CiliumNetworkPolicy",
+                "metadata": {"name": "server"},
+                "spec": {"endpointSelector": {"matchLabels": {"app": "server"}}, "ingress": ingress},
+            }
+        )
+    )
     server = net.container("h2", "server", "--label=app=server")
     net.until(lambda: net.reaches("db", server), bool, "the server is not reached without policy")
     controllers.start("h2")
@@ -221,13 +267,19 @@ def check_policy(net: World, controllers: Controllers) -> None:
     assert not net.reaches("db", server)
     assert "in clusters io.cilium.k8s.policy.cluster=east" in net.weave("h2", "policy", "trace", client, server)
     with probes.background(net.lab, "server", sys.executable, "-m", "http.server", "8080"):
-        net.until(lambda: [net.lab.execute("db", sys.executable, "-ISc", HTTP_STATUS, server, method).stdout.strip()
-                           for method in ("GET", "POST")], lambda statuses: statuses == ["200", "403"],
-                  "the HTTP proxy does not filter the requests from east")
+        net.until(
+            lambda: [
+                net.lab.execute("db", sys.executable, "-ISc", HTTP_STATUS, server, method).stdout.strip()
+                for method in ("GET", "POST")
+            ],
+            lambda statuses: statuses == ["200", "403"],
+            "the HTTP proxy does not filter the requests from east",
+        )
 
 
 def check_leaving(net: World, db: str) -> None:
     """Leaving removes routes, names and endpoints. A restart without the options removes the routes too."""
+
     def neighbours() -> str:
         return net.inside("h2", "ip", "neighbour", "show", "dev", "weave", "nud", "permanent", "nud", "noarp")
 

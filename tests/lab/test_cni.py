@@ -1,7 +1,7 @@
 """What CNI asks beyond the table of `tests.conformance.cni`: capabilities, chains, failures, and a router that is down.
 
-    h1   router <- weave-net (the script), as a runtime calls it
-    h2   router, to see what others learn
+h1   router <- weave-net (the script), as a runtime calls it
+h2   router, to see what others learn
 """
 
 import json
@@ -68,10 +68,14 @@ def plugin(hosts: World, programs: Path) -> Plugin:
 
 def make(hosts: World, programs: Path, kind: str, **conf: Any) -> Plugin:
     return Plugin(
-        name=kind, program=programs / kind, configuration={"name": "pods", "type": kind, **conf},
-        host=namespace(hosts.lab.name, "h1"), path=f"{programs}:{REFERENCE}",
+        name=kind,
+        program=programs / kind,
+        configuration={"name": "pods", "type": kind, **conf},
+        host=namespace(hosts.lab.name, "h1"),
+        path=f"{programs}:{REFERENCE}",
         environment={"WEAVE_SOCKET": str(hosts.lab.socket("h1"))},
-        held=lambda: sum(map(len, held_on(hosts).values())))
+        held=lambda: sum(map(len, held_on(hosts).values())),
+    )
 
 
 @contextmanager
@@ -84,11 +88,15 @@ def added(plugin: Plugin, cni_args: str = "", **extra: Any) -> Iterator[Containe
 # -- what a runtime may ask for ------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("args", "extra"), [
-    ("", {"runtimeConfig": {"ips": ["10.40.77.1/12"], "mac": "02:42:AC:11:00:02"}}),
-    ("MAC=02:42:ac:11:00:02", {"args": {"cni": {"ips": ["10.40.77.1"]}}}),
-    ("IgnoreUnknown=1;IP=10.40.77.1;MAC=02:42:ac:11:00:02", {}),
-], ids=["capabilities", "args", "CNI_ARGS"])
+@pytest.mark.parametrize(
+    ("args", "extra"),
+    [
+        ("", {"runtimeConfig": {"ips": ["10.40.77.1/12"], "mac": "02:42:AC:11:00:02"}}),
+        ("MAC=02:42:ac:11:00:02", {"args": {"cni": {"ips": ["10.40.77.1"]}}}),
+        ("IgnoreUnknown=1;IP=10.40.77.1;MAC=02:42:ac:11:00:02", {}),
+    ],
+    ids=["capabilities", "args", "CNI_ARGS"],
+)
 def test_address_and_mac_can_be_chosen(plugin: Plugin, args: str, extra: dict[str, Any]) -> None:
     with nothing_leaks(plugin), added(plugin, args, **extra) as made:
         assert made.addresses() == ["10.40.77.1/12"]
@@ -101,13 +109,19 @@ def test_pod_labels_and_names_propagate_to_every_host(plugin: Plugin, hosts: Wor
     args = "K8S_POD_UID=12-ab;K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web-0;K8S_POD_INFRA_CONTAINER_ID=c0ffee"
     extra = {"runtimeConfig": {"aliases": ["shopfront", "deep.name"]}, "podNames": True, "weaveDNS": True}
     with added(plugin, args, **extra) as made:
-        labels = {"io.kubernetes.pod.name": "web-0", "io.kubernetes.pod.namespace": "shop",
-                  "io.kubernetes.pod.uid": "12-ab"}
+        labels = {
+            "io.kubernetes.pod.name": "web-0",
+            "io.kubernetes.pod.namespace": "shop",
+            "io.kubernetes.pod.uid": "12-ab",
+        }
         address = made.result["ips"][0]["address"].partition("/")[0]
         names = {"shopfront.weave.local.", "deep.name.weave.local.", "web-0.shop.weave.local."}
         hosts.wait("h2", lambda seen: any(row["Labels"] == labels for row in seen["Endpoints"]), "labels of the pod")
-        hosts.wait("h2", lambda seen: names <= {row["Hostname"] for row in seen["DNS"]["Entries"]
-                                                if row["Address"] == address}, "names of the pod")
+        hosts.wait(
+            "h2",
+            lambda seen: names <= {row["Hostname"] for row in seen["DNS"]["Entries"] if row["Address"] == address},
+            "names of the pod",
+        )
         server = made.result["ips"][0]["gateway"]
         assert made.result["dns"] == {"nameservers": [server], "domain": "weave.local", "search": ["weave.local"]}
         answer = kernel.run(*kernel.inside(str(made.netns), "dig", "+short", f"@{server}", "shopfront.weave.local"))
@@ -121,9 +135,16 @@ def hairpin(made: Container) -> bool:
 
 
 def test_mtu_gateway_and_routes_are_those_of_the_configuration(plugin: Plugin) -> None:
-    ipam = {"subnet": "10.40.0.0/16", "gateway": "10.40.255.1",
-            "routes": [{"dst": "10.40.0.0/16"}, {"dst": "192.0.2.0/24", "mtu": 1200, "advmss": 1100, "priority": 7},
-                       {"dst": "198.18.0.0/15", "gw": "10.40.255.2"}, {"dst": "203.0.113.0/24", "table": 1000}]}
+    ipam = {
+        "subnet": "10.40.0.0/16",
+        "gateway": "10.40.255.1",
+        "routes": [
+            {"dst": "10.40.0.0/16"},
+            {"dst": "192.0.2.0/24", "mtu": 1200, "advmss": 1100, "priority": 7},
+            {"dst": "198.18.0.0/15", "gw": "10.40.255.2"},
+            {"dst": "203.0.113.0/24", "table": 1000},
+        ],
+    }
     with added(plugin, ipam=ipam, mtu=1300, hairpinMode=False, dns={"nameservers": ["192.0.2.53"]}) as made:
         routes = {route["dst"]: route.get("gateway") for route in json.loads(made.ip("-j", "route"))}
         assert routes == {"10.40.0.0/16": None, "192.0.2.0/24": "10.40.255.1", "198.18.0.0/15": "10.40.255.2"}
@@ -154,8 +175,12 @@ def test_bandwidth_is_limited_in_both_directions_or_refused(plugin: Plugin, host
 def measured(client: Box, server: str, *, reverse: bool) -> float:
     """Return how many bits a second TCP carries to a server, or from it."""
     command = ("iperf3", "--json", "-c", server, "-t", "2", *(["--reverse"] if reverse else []))
-    said = probes.wait_for(lambda: json.loads(client.run(*command)), lambda said: "server is busy" not in str(said),
-                           "the server does not finish the test before this one", 10.0)
+    said = probes.wait_for(
+        lambda: json.loads(client.run(*command)),
+        lambda said: "server is busy" not in str(said),
+        "the server does not finish the test before this one",
+        10.0,
+    )
     return float(said["end"]["sum_received"]["bits_per_second"])
 
 
@@ -163,8 +188,11 @@ def measured(client: Box, server: str, *, reverse: bool) -> float:
 @pytest.mark.needs("iperf3")
 def test_ingress_and_egress_throughput_match_the_bandwidth_limit(plugin: Plugin, hosts: World) -> None:
     rates = {"ingressRate": 40_000_000, "egressRate": 20_000_000, "ingressBurst": 400_000, "egressBurst": 400_000}
-    with added(plugin, runtimeConfig={"bandwidth": rates}) as limited, added(plugin) as free, \
-            hosts.box("h2", "far") as far:
+    with (
+        added(plugin, runtimeConfig={"bandwidth": rates}) as limited,
+        added(plugin) as free,
+        hosts.box("h2", "far") as far,
+    ):
         server = hosts.attach("h2", far)[0].partition("/")[0]
         hosts.wait("h1", lambda seen: any(row["ContainerID"] == far.netns for row in seen["Endpoints"]), "endpoint")
         with far.running("iperf3", "-s", "--forceflush") as serving:
@@ -178,10 +206,15 @@ def test_ingress_and_egress_throughput_match_the_bandwidth_limit(plugin: Plugin,
 
 
 def test_another_bridge_and_impossible_values_are_refused(plugin: Plugin) -> None:
-    for extra, word in (({"bridge": "cni0"}, "bridge"), ({"mtu": 9999}, "9999"), ({"mtu": "big"}, "mtu"),
-                        ({"ipam": {"subnet": "172.16.0.0/16"}}, "range"), ({"ipam": {"type": "../x"}}, "ipam.type"),
-                        ({"ipam": {"type": "no-such-plugin"}}, "no-such-plugin"),
-                        ({"runtimeConfig": {"ips": ["203.0.113.9"]}}, "prefix length")):
+    for extra, word in (
+        ({"bridge": "cni0"}, "bridge"),
+        ({"mtu": 9999}, "9999"),
+        ({"mtu": "big"}, "mtu"),
+        ({"ipam": {"subnet": "172.16.0.0/16"}}, "range"),
+        ({"ipam": {"type": "../x"}}, "ipam.type"),
+        ({"ipam": {"type": "no-such-plugin"}}, "no-such-plugin"),
+        ({"runtimeConfig": {"ips": ["203.0.113.9"]}}, "prefix length"),
+    ):
         with nothing_leaks(plugin), container(plugin, VERSION, extra=extra) as made:
             assert word in made.call("ADD").check_failure().value["msg"]
             assert not made.has_interface()
@@ -191,10 +224,13 @@ def test_another_bridge_and_impossible_values_are_refused(plugin: Plugin) -> Non
 
 
 def test_the_previous_result_of_the_chain_is_passed_through(plugin: Plugin) -> None:
-    before = {"cniVersion": VERSION, "dns": {"domain": "example.com"},
-              "interfaces": [{"name": "first0", "sandbox": "/run/netns/x", "mac": "02:00:00:00:00:01"}],
-              "ips": [{"address": "192.0.2.1/24", "interface": 0}],
-              "routes": [{"dst": "0.0.0.0/0", "gw": "192.0.2.254"}]}
+    before = {
+        "cniVersion": VERSION,
+        "dns": {"domain": "example.com"},
+        "interfaces": [{"name": "first0", "sandbox": "/run/netns/x", "mac": "02:00:00:00:00:01"}],
+        "ips": [{"address": "192.0.2.1/24", "interface": 0}],
+        "routes": [{"dst": "0.0.0.0/0", "gw": "192.0.2.254"}],
+    }
     with added(plugin, prevResult=before) as made:
         result = made.result
         assert result["interfaces"][0] == before["interfaces"][0]
@@ -207,10 +243,20 @@ def test_the_previous_result_of_the_chain_is_passed_through(plugin: Plugin) -> N
 def test_portmap_works_when_chained_after_weave(plugin: Plugin, hosts: World, outside: str) -> None:
     with added(plugin) as made:
         kept_for(made, hosts)
-        portmap = Plugin("portmap", REFERENCE / "portmap", {
-            "name": "pods", "type": "portmap", "capabilities": {"portMappings": True}, "snat": True,
-            "runtimeConfig": {"portMappings": [{"hostPort": 8080, "containerPort": 7000, "protocol": "tcp"}]},
-            "prevResult": {**made.result, "cniVersion": "1.0.0"}}, plugin.host, plugin.held)
+        portmap = Plugin(
+            "portmap",
+            REFERENCE / "portmap",
+            {
+                "name": "pods",
+                "type": "portmap",
+                "capabilities": {"portMappings": True},
+                "snat": True,
+                "runtimeConfig": {"portMappings": [{"hostPort": 8080, "containerPort": 7000, "protocol": "tcp"}]},
+                "prevResult": {**made.result, "cniVersion": "1.0.0"},
+            },
+            plugin.host,
+            plugin.held,
+        )
         chained = Container(portmap, "1.0.0", made.ident, made.netns)
         output = chained.call("ADD")
         assert output.check_success().value["ips"] == made.result["ips"]
@@ -234,8 +280,10 @@ def test_a_failure_after_delegation_leaves_nothing(plugin: Plugin, tmp_path: Pat
 
 def test_routes_of_another_ipam_plugin_keep_their_options(hosts: World, programs: Path, tmp_path: Path) -> None:
     ipam = tmp_path / "some-ipam"
-    routes = [{"dst": "192.0.2.0/24", "gw": "10.74.0.1", "mtu": 1200, "advmss": 1100, "priority": 7},
-              {"dst": "203.0.113.0/24", "gw": "10.74.0.1", "table": 1000}]
+    routes = [
+        {"dst": "192.0.2.0/24", "gw": "10.74.0.1", "mtu": 1200, "advmss": 1100, "priority": 7},
+        {"dst": "203.0.113.0/24", "gw": "10.74.0.1", "table": 1000},
+    ]
     answer = {"cniVersion": VERSION, "ips": [{"address": "10.74.0.5/24"}], "routes": routes}
     ipam.write_text(f"#!/bin/sh\ncat >/dev/null\necho '{json.dumps(answer)}'\n")
     ipam.chmod(0o755)
@@ -290,7 +338,8 @@ def kept_for(made: Container, hosts: World) -> str:
 
 
 def test_local_containers_see_the_external_client_ip_and_remote_ones_see_the_host_ip(
-        plugin: Plugin, hosts: World, outside: str) -> None:
+    plugin: Plugin, hosts: World, outside: str
+) -> None:
     with added(plugin) as here, hosts.box("h2", "there") as there:
         address = kept_for(here, hosts)
         assert seen_by(Box(str(here.netns)), address, outside) == str(OUTSIDE)
@@ -311,7 +360,7 @@ def test_a_hundred_concurrent_adds_get_the_requested_addresses(plugin: Plugin) -
         assert len({result["ips"][0]["address"] for result in results}) == 100
         assert len({result["interfaces"][2]["mac"] for result in results}) == 100
         for start in range(0, len(made), 10):  # the kernel deletes one interface at a time, and each DEL has a deadline
-            list(pool.map(lambda each: each.delete().check_success(), made[start:start + 10]))
+            list(pool.map(lambda each: each.delete().check_success(), made[start : start + 10]))
 
 
 def test_the_plugin_is_available_throughout_a_restart(plugin: Plugin, hosts: World) -> None:
@@ -345,7 +394,8 @@ def test_del_while_the_router_is_down_completes_after_its_restart(plugin: Plugin
                 assert made.delete().check_success().stdout == ""
             spool = hosts.lab.socket("h1").parent / DIRECTORY
             assert {path.name for path in spool.iterdir()} == {
-                file_name("weave-net", made.ident, "eth0") for made in (gone, returning)}
+                file_name("weave-net", made.ident, "eth0") for made in (gone, returning)
+            }
             assert sorted(path.stat().st_mode & 0o777 for path in spool.iterdir()) == [0o600, 0o600]
         finally:
             hosts.lab.start("h1")
@@ -404,8 +454,9 @@ def controller(hosts: World) -> Iterator[str]:
 
 def endpoint_of(hosts: World, made: Container) -> str:
     """Wait for the endpoint of a container that is being added; return its address with prefix length."""
-    seen = hosts.wait("h1", lambda report: any(row["ContainerID"] == made.ident for row in report["Endpoints"]),
-                      "the new endpoint")
+    seen = hosts.wait(
+        "h1", lambda report: any(row["ContainerID"] == made.ident for row in report["Endpoints"]), "the new endpoint"
+    )
     [endpoint] = [row for row in seen["Endpoints"] if row["ContainerID"] == made.ident]
     return str(endpoint["Addresses"][0])
 
@@ -424,8 +475,12 @@ def test_an_add_waits_for_the_policy_controller(plugin: Plugin, hosts: World, co
 @pytest.mark.usefixtures("controller")
 def test_an_add_that_the_runtime_aborts_is_rolled_back(plugin: Plugin, hosts: World) -> None:
     with nothing_leaks(plugin), container(plugin, VERSION) as made:
-        process = subprocess.Popen([plugin.program], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL,
-                                   env={**plugin.environment, **made.environment("ADD")})
+        process = subprocess.Popen(
+            [plugin.program],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            env={**plugin.environment, **made.environment("ADD")},
+        )
         assert process.stdin is not None
         process.stdin.write(json.dumps(plugin.conf(VERSION)).encode())
         process.stdin.close()

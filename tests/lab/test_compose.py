@@ -22,10 +22,20 @@ from weave.lab.names import underlay_address
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker", "docker-compose")]
 APPLICATIONS = Path(__file__).parent / "applications"
 SERVICES = {
-    "h1": {"blog": ("web",), "shop": ("proxy", "web", "db"), "tasks": ("api", "worker"),
-           "metrics": ("dashboard", "agent"), "forum": ("proxy", "forum")},
-    "h2": {"blog": ("db",), "shop": ("api", "cache"), "tasks": ("broker", "db"), "metrics": ("store",),
-           "forum": ("db", "mail")},
+    "h1": {
+        "blog": ("web",),
+        "shop": ("proxy", "web", "db"),
+        "tasks": ("api", "worker"),
+        "metrics": ("dashboard", "agent"),
+        "forum": ("proxy", "forum"),
+    },
+    "h2": {
+        "blog": ("db",),
+        "shop": ("api", "cache"),
+        "tasks": ("broker", "db"),
+        "metrics": ("store",),
+        "forum": ("db", "mail"),
+    },
 }
 ANSWERS = {
     ("blog", "web"): "blog-web(blog-db)",
@@ -64,8 +74,14 @@ class Hosts(DockerHosts):
         """Return the container of a service on h1, with its application started on both hosts."""
         if name not in self.running:
             with ThreadPoolExecutor() as pool:
-                list(pool.map(lambda host: self.docker[host].compose(
-                    name, APPLICATIONS / f"{name}.yaml", "up", "-d", "--no-deps", *SERVICES[host][name]), HOSTS))
+                list(
+                    pool.map(
+                        lambda host: self.docker[host].compose(
+                            name, APPLICATIONS / f"{name}.yaml", "up", "-d", "--no-deps", *SERVICES[host][name]
+                        ),
+                        HOSTS,
+                    )
+                )
             self.running.add(name)
         return self.docker["h1"].service(name, service)
 
@@ -73,17 +89,23 @@ class Hosts(DockerHosts):
 @pytest.fixture(scope="module", params=VERSIONS)
 def hosts(request: pytest.FixtureRequest) -> Iterator[Hosts]:
     """Give two hosts, and the name servers that they ask."""
-    with docker_hosts("compose", request.param, real_name_server=NAME_SERVER) as made, \
-            probes.background(made.net.lab, "h1", sys.executable, "-ISc", SERVE_NAMES, RESOLVED, OUTSIDE), \
-            probes.background(made.net.lab, "h2", sys.executable, "-ISc", SERVE_NAMES, NAME_SERVER, OUTSIDE):
+    with (
+        docker_hosts("compose", request.param, real_name_server=NAME_SERVER) as made,
+        probes.background(made.net.lab, "h1", sys.executable, "-ISc", SERVE_NAMES, RESOLVED, OUTSIDE),
+        probes.background(made.net.lab, "h2", sys.executable, "-ISc", SERVE_NAMES, NAME_SERVER, OUTSIDE),
+    ):
         yield Hosts(made.net, made.docker)
 
 
 @pytest.mark.parametrize(("name", "service"), ANSWERS)
 def test_services_resolve_services_on_the_other_host(hosts: Hosts, name: str, service: str) -> None:
     container = hosts.service(name, service)
-    probes.wait_for(lambda: hosts.docker["h1"].call("exec", container, "wget", "-qO-", "http://127.0.0.1/").stdout,
-                    ANSWERS[name, service].__eq__, f"{service} of {name} does not reach all that it uses", 90.0)
+    probes.wait_for(
+        lambda: hosts.docker["h1"].call("exec", container, "wget", "-qO-", "http://127.0.0.1/").stdout,
+        ANSWERS[name, service].__eq__,
+        f"{service} of {name} does not reach all that it uses",
+        90.0,
+    )
 
 
 def test_only_the_api_reaches_the_database(hosts: Hosts) -> None:
@@ -96,17 +118,24 @@ def test_only_the_api_reaches_the_database(hosts: Hosts) -> None:
 
 def test_a_label_gives_containers_of_another_host_a_shared_name(hosts: Hosts) -> None:
     docker, proxy = hosts.docker["h1"], hosts.service("shop", "proxy")
-    probes.wait_for(lambda: docker.call("exec", proxy, "wget", "-qO-", "http://store:8000/").stdout,
-                    ANSWERS["shop", "proxy"].removeprefix("shop-proxy(shop-web(").removesuffix("))").__eq__,
-                    "the service does not answer", 30.0)
+    probes.wait_for(
+        lambda: docker.call("exec", proxy, "wget", "-qO-", "http://store:8000/").stdout,
+        ANSWERS["shop", "proxy"].removeprefix("shop-proxy(shop-web(").removesuffix("))").__eq__,
+        "the service does not answer",
+        30.0,
+    )
 
 
 # not the worker of `tasks`: with `dns_opt` alone Docker 20.10 asks 127.0.0.53 inside the container, on any network
 @pytest.mark.parametrize(("name", "service"), [("blog", "web"), ("tasks", "api")])
 def test_external_names_are_resolved_by_the_host_name_server(hosts: Hosts, name: str, service: str) -> None:
     container = hosts.service(name, service)
-    probes.wait_for(lambda: hosts.docker["h1"].call("exec", container, "ping", "-c1", "-W1", "www.example.net").stdout,
-                    lambda said: f"PING www.example.net ({OUTSIDE})" in said, "the name has no address", 10.0)
+    probes.wait_for(
+        lambda: hosts.docker["h1"].call("exec", container, "ping", "-c1", "-W1", "www.example.net").stdout,
+        lambda said: f"PING www.example.net ({OUTSIDE})" in said,
+        "the name has no address",
+        10.0,
+    )
 
 
 def test_a_new_name_resolves_on_the_other_host(hosts: Hosts) -> None:

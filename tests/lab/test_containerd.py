@@ -37,8 +37,14 @@ class Containerd:
     process: "subprocess.Popen[bytes]"
 
     def run(self, *words: str, environment: dict[str, str] | None = None) -> str:
-        done = subprocess.run(["nsenter", f"--mount=/proc/{self.process.pid}/ns/mnt", "--", *words], check=False,
-                              env=environment, capture_output=True, text=True, timeout=60)
+        done = subprocess.run(
+            ["nsenter", f"--mount=/proc/{self.process.pid}/ns/mnt", "--", *words],
+            check=False,
+            env=environment,
+            capture_output=True,
+            text=True,
+            timeout=60,
+        )
         assert done.returncode == 0, f"{' '.join(words)}: {done.stderr}"
         return done.stdout.strip()
 
@@ -56,8 +62,12 @@ class Containerd:
 def containerd(tmp_path: Path) -> Iterator[Containerd]:
     (tmp_path / "config.toml").write_text(CONFIGURATION.format(place=tmp_path))
     with (tmp_path / "log").open("wb") as log:
-        process = subprocess.Popen(["unshare", "--mount", "--propagation", "private", "sh", "-c", PRIVATE_RUN,
-                                    str(tmp_path / "config.toml")], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        process = subprocess.Popen(
+            ["unshare", "--mount", "--propagation", "private", "sh", "-c", PRIVATE_RUN, str(tmp_path / "config.toml")],
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+        )
     made = Containerd(process)
     try:
         probes.wait_for(lambda: "serving" in (tmp_path / "log").read_text(), bool, "containerd does not serve", START_S)

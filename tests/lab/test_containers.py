@@ -48,8 +48,9 @@ def test_attach_is_idempotent(shared: World, box: Box) -> None:
     def state() -> tuple[str, str]:
         return box.run("ip", "-d", "address"), box.run("ip", "route")
 
-    before = shared.until(state, lambda seen: "state UP" in seen[0] and "tentative" not in seen[0],
-                          "the interface does not come up")
+    before = shared.until(
+        state, lambda seen: "state UP" in seen[0] and "tentative" not in seen[0], "the interface does not come up"
+    )
     assert shared.weave("h1", "attach", "--json", box.netns) == first
     assert state() == before
     assert addresses_held(shared, "h1")[box.netns] == json.loads(first)["addresses"]
@@ -57,7 +58,9 @@ def test_attach_is_idempotent(shared: World, box: Box) -> None:
 
 def test_static_ips_are_reserved_for_their_container(shared: World, box: Box) -> None:
     assert shared.weave("h1", "attach", "10.40.77.9/12", "ip:10.40.77.10/12", box.netns).split() == [
-        "10.40.77.9", "10.40.77.10"]
+        "10.40.77.9",
+        "10.40.77.10",
+    ]
     assert box.addresses() == ["10.40.77.9/12", "10.40.77.10/12"]
     with shared.box("h2", "other") as other:
         assert "10.40.77.9" in shared.refused("h2", "attach", "10.40.77.9/12", other.netns)
@@ -90,8 +93,11 @@ def test_mac_mtu_and_default_route_are_as_requested(shared: World, box: Box) -> 
     assert (link["address"], link["mtu"]) == ("02:42:ac:11:00:99", 1400)
     [route] = json.loads(box.run("ip", "-j", "route", "show", "default"))
     assert f"{route['gateway']}/12" in shared.report("h1")["Bridge"]["Addresses"]
-    shared.wait("h3", lambda seen: any(row["MAC"] == "02:42:ac:11:00:99" for row in seen["Endpoints"]),
-                "has not received the MAC")
+    shared.wait(
+        "h3",
+        lambda seen: any(row["MAC"] == "02:42:ac:11:00:99" for row in seen["Endpoints"]),
+        "has not received the MAC",
+    )
 
 
 def test_an_interface_name_conflict_is_reported(shared: World, box: Box) -> None:
@@ -118,8 +124,14 @@ def test_a_namespace_deleted_without_detach_is_garbage_collected(shared: World, 
         shared.wait(host, lambda seen: names_of(seen).get("swept") == address, "has not received the name")
     kernel.delete_namespace(box.netns)
     for host in ("h1", "h2", "h3"):
-        shared.wait(host, lambda seen: "swept" not in names_of(seen) and all(
-            row["ContainerID"] != box.netns for row in seen["Endpoints"]), "still knows the container", 10.0)
+        shared.wait(
+            host,
+            lambda seen: (
+                "swept" not in names_of(seen) and all(row["ContainerID"] != box.netns for row in seen["Endpoints"])
+            ),
+            "still knows the container",
+            10.0,
+        )
     assert box.netns not in addresses_held(shared, "h1")
 
 
@@ -129,8 +141,9 @@ def test_a_failed_attach_leaves_nothing(shared: World) -> None:
     assert "no container 'nowhere'" in shared.refused("h1", "attach", "nowhere")
     assert "is not running" in shared.refused("h1", "attach", "/run/netns/nowhere")
     with pytest.raises(Refused, match="cannot open the network namespace"):
-        shared.lab.client("h1").call("PUT", "attachment", "nowhere", body={"netns": "/run/netns/nowhere",
-                                                                          "fqdns": ["nowhere.weave.local."]})
+        shared.lab.client("h1").call(
+            "PUT", "attachment", "nowhere", body={"netns": "/run/netns/nowhere", "fqdns": ["nowhere.weave.local."]}
+        )
     with pytest.raises(Refused, match="not a network namespace"):
         shared.lab.client("h1").call("PUT", "attachment", "nowhere", body={"netns": "/etc/hostname"})
     assert addresses_held(shared, "h1") == before
@@ -190,7 +203,10 @@ def test_labels_propagate_to_every_host_and_to_watchers(shared: World, box: Box)
     assert seen["generation"] != before["generation"]
     [endpoint] = [row for row in seen["endpoints"] if row["container"] == box.netns]
     assert (endpoint["labels"], endpoint["local"], endpoint["interface"]) == (labels, True, "ethwe")
-    shared.wait("h2", lambda report: any(row["Labels"] == labels for row in report["Endpoints"]
-                                         if row["ContainerID"] == box.netns), "labels of a container on h1")
+    shared.wait(
+        "h2",
+        lambda report: any(row["Labels"] == labels for row in report["Endpoints"] if row["ContainerID"] == box.netns),
+        "labels of a container on h1",
+    )
     [attachment] = json.loads(shared.weave("h1", "ps", "--json", box.netns))
     assert attachment["labels"] == labels

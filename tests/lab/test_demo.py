@@ -14,8 +14,9 @@ pytestmark = LAB
 
 
 def test_every_step_of_the_demo_passes_and_nothing_is_left() -> None:
-    done = subprocess.run([sys.executable, "-m", "weave", "demo", "--json"], capture_output=True, text=True,
-                          timeout=110, check=False)
+    done = subprocess.run(
+        [sys.executable, "-m", "weave", "demo", "--json"], capture_output=True, text=True, timeout=110, check=False
+    )
     result = json.loads(done.stdout)
     assert [step for step in result["steps"] if not step["ok"]] == [], done.stderr
     assert (done.returncode, result["ok"], len(result["steps"])) == (0, True, 10)

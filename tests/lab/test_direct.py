@@ -1,6 +1,6 @@
 """IP packets between containers leave VXLAN where both hosts allow it, and return to it when they are lost.
 
-    c1 ── h1 ════ underlay 198.51.100.0/24 ════ h2 ── c2        both with --direct-subnets and both families
+c1 ── h1 ════ underlay 198.51.100.0/24 ════ h2 ── c2        both with --direct-subnets and both families
 """
 
 import re
@@ -58,30 +58,48 @@ def net() -> Iterator[World]:
 
 def wait_for_mode(net: World, mode: str, deadline_s: float = RETURNS_S) -> None:
     for host in ("h1", "h2"):
-        net.wait(host, lambda seen: [row["Mode"] for row in seen["Links"]] == [mode], f"has no link by {mode}",
-                 deadline_s)
+        net.wait(
+            host, lambda seen: [row["Mode"] for row in seen["Links"]] == [mode], f"has no link by {mode}", deadline_s
+        )
 
 
 def addresses(net: World, host: str) -> list[str]:
     """Return the addresses of the container of a host."""
-    [found] = [row["Addresses"] for row in net.report(host)["Endpoints"]
-               if row["Local"] and row["ContainerID"] != "weave:expose"]
+    [found] = [
+        row["Addresses"]
+        for row in net.report(host)["Endpoints"]
+        if row["Local"] and row["ContainerID"] != "weave:expose"
+    ]
     return [address.partition("/")[0] for address in found]
 
 
 def is_announced(net: World, host: str) -> bool:
     """Say whether a host sends directly to the container of the other one, by both families."""
-    return len(re.findall("goto to-", "".join(
-        kernel.run(*kernel.inside(namespace(net.lab.name, host), "nft", "list", "map", *str(DIRECT).split(), name))
-        for name in ("remote4", "remote6")))) == 2
+    return (
+        len(
+            re.findall(
+                "goto to-",
+                "".join(
+                    kernel.run(
+                        *kernel.inside(namespace(net.lab.name, host), "nft", "list", "map", *str(DIRECT).split(), name)
+                    )
+                    for name in ("remote4", "remote6")
+                ),
+            )
+        )
+        == 2
+    )
 
 
 def use_direct(net: World) -> None:
     """Wait until both containers send directly to each other."""
     wait_for_mode(net, "direct")
     for host in ("h1", "h2"):
-        net.until(lambda host=host: is_announced(net, host), bool,  # type: ignore[misc]
-                  f"{host} does not send directly to the other container")
+        net.until(
+            lambda host=host: is_announced(net, host),
+            bool,  # type: ignore[misc]
+            f"{host} does not send directly to the other container",
+        )
 
 
 def test_only_ip_packets_are_routed_without_encapsulation(net: World) -> None:
@@ -105,8 +123,22 @@ def test_packets_are_accepted_only_from_the_peer_host(net: World) -> None:
         assert listener.stdout.readline() == "ready\n"
         for number, word in ((3, b"stranger"), (2, b"neighbour")):
             udp = struct.pack(">HHHH", 5555, 5555, 8 + len(word), 0) + word
-            ip = with_checksum(struct.pack(">BBHHHBBH4s4s", 0x45, 0, 20 + len(udp), 0, 0, 64, 17, 0,
-                                           ip_address(there).packed, ip_address(here).packed), at=10)
+            ip = with_checksum(
+                struct.pack(
+                    ">BBHHHBBH4s4s",
+                    0x45,
+                    0,
+                    20 + len(udp),
+                    0,
+                    0,
+                    64,
+                    17,
+                    0,
+                    ip_address(there).packed,
+                    ip_address(here).packed,
+                ),
+                at=10,
+            )
             frame = mac_bytes(underlay_mac(1)) + mac_bytes(underlay_mac(number)) + b"\x08\x00" + ip + udp
             kernel.run(*kernel.inside(namespace(net.lab.name, SWITCH), sys.executable, "-ISc", SEND, "h1", frame.hex()))
         assert listener.stdout.readline() == "neighbour\n"
@@ -143,8 +175,12 @@ def test_a_router_without_the_option_removes_all_rules(net: World) -> None:
     assert "weave-direct" in kernel.run("ip", "-n", host, "link")
     net.lab.kill("h2")
     net.lab.start("h2", options=(f"--ipalloc-range={RANGES}",))
-    net.until(lambda: kernel.run("ip", "-n", host, "link"), lambda seen: "weave-direct" not in seen,
-              "h2 keeps the devices")
+    net.until(
+        lambda: kernel.run("ip", "-n", host, "link"), lambda seen: "weave-direct" not in seen, "h2 keeps the devices"
+    )
     assert str(DIRECT) not in kernel.run(*kernel.inside(host, "nft", "list", "tables"))
-    net.wait("h1", lambda seen: seen["Links"][0]["Reason"].endswith("not direct: that host has no --direct-subnets"),
-             "does not say why the link is not direct")
+    net.wait(
+        "h1",
+        lambda seen: seen["Links"][0]["Reason"].endswith("not direct: that host has no --direct-subnets"),
+        "does not say why the link is not direct",
+    )

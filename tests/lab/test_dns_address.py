@@ -22,7 +22,8 @@ sys.stdin.read()
 PUBLISH_PORT_53 = "add table ip published; " + "; ".join(
     f"add chain ip published {hook} {{ type nat hook {hook} priority -100; }}; add rule ip published {hook} "
     "fib daddr type local meta l4proto { tcp, udp } th dport 53 dnat to 127.0.0.9:9"
-    for hook in ("prerouting", "output"))
+    for hook in ("prerouting", "output")
+)
 
 
 @pytest.fixture(scope="module")
@@ -41,8 +42,11 @@ def net() -> Iterator[World]:
 def wait_for_failover(net: World) -> None:
     """Wait until h1 has the rule that forwards DNS queries to h2."""
     other = net.report("h2")["Bridge"]["Addresses"][0].partition("/")[0]
-    net.until(lambda: net.lab.execute("h1", "nft", "list", "table", "inet", "weave_dns").stdout,
-              lambda shown: other in shown.replace(",", " ").split(), "h1 does not forward DNS queries to h2")
+    net.until(
+        lambda: net.lab.execute("h1", "nft", "list", "table", "inet", "weave_dns").stdout,
+        lambda shown: other in shown.replace(",", " ").split(),
+        "h1 does not forward DNS queries to h2",
+    )
 
 
 def asked(net: World, place: str, server: str, *words: str) -> str:
@@ -54,8 +58,11 @@ def test_each_host_answers_at_both_addresses(net: World) -> None:
     [address] = {asked(net, "a1", FIRST), asked(net, "a1", FIRST, "+tcp"), asked(net, "a2", FIRST)}
     assert address
     for place in ("a1", "a2"):
-        net.until(lambda place=place: asked(net, place, SECOND), lambda seen: seen == address,  # type: ignore[misc]
-                  "the second address does not answer")
+        net.until(
+            lambda place=place: asked(net, place, SECOND),
+            lambda seen: seen == address,  # type: ignore[misc]
+            "the second address does not answer",
+        )
         assert asked(net, place, SECOND, "+tcp") == address
     assert net.lab.execute("h1", "dig", f"@{SECOND}", "+short", "a1.weave.local").stdout.strip() == address
 
@@ -68,18 +75,28 @@ def test_another_dns_server_can_use_port_53(net: World) -> None:
     with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as other:
         assert other.stdout is not None
         assert other.stdout.readline() == "bound\n"
-        answers = {asked(net, place, server, transport) for place in ("a1", "h1") for server in (bridge, FIRST)
-                   for transport in ("+tcp", "+notcp")}
+        answers = {
+            asked(net, place, server, transport)
+            for place in ("a1", "h1")
+            for server in (bridge, FIRST)
+            for transport in ("+tcp", "+notcp")
+        }
     net.inside("h1", "nft", "delete table ip published")
     assert answers == {asked(net, "a2", FIRST)}
 
 
 def test_port_53_is_released_again_after_the_ruleset_is_flushed(net: World) -> None:
     net.inside("h1", "nft", "flush", "ruleset")
-    net.until(lambda: net.inside("h1", "nft", "list", "tables"),
-              lambda tables: {"weave_dns", "weave_dns_port"} <= set(tables.split()), "the tables are not restored")
-    net.until(lambda: net.inside("h1", "ss", "-Hltun", "sport = :53"), lambda sockets: not sockets.strip(),
-              "the router does not release port 53")
+    net.until(
+        lambda: net.inside("h1", "nft", "list", "tables"),
+        lambda tables: {"weave_dns", "weave_dns_port"} <= set(tables.split()),
+        "the tables are not restored",
+    )
+    net.until(
+        lambda: net.inside("h1", "ss", "-Hltun", "sport = :53"),
+        lambda sockets: not sockets.strip(),
+        "the router does not release port 53",
+    )
     assert asked(net, "a1", FIRST) == asked(net, "a2", FIRST)
 
 
@@ -102,7 +119,8 @@ def test_both_addresses_answer_while_the_router_is_down(net: World) -> None:
 def test_a_restart_fails_no_dns_query(net: World, place: str, name: str) -> None:
     wait_for_failover(net)
     command, environment = net.lab.command(
-        place, [sys.executable, "-I", str(RESOLVER), f"{name}.weave.local", "8", FIRST, SECOND])
+        place, [sys.executable, "-I", str(RESOLVER), f"{name}.weave.local", "8", FIRST, SECOND]
+    )
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as asking:
         net.lab.kill("h1")
         net.lab.start("h1")

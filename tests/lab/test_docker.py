@@ -58,8 +58,11 @@ def test_connections_survive_start_restart_and_stop_of_docker(net: World, docker
             docker.start()
             assert net.reaches("a", "b.weave.local")
             assert net.reaches("b", "a2.weave.local")
-            net.until(lambda: net.lab.execute("h1", "weave", "check").returncode, lambda status: status == 0,
-                      "`weave check` finds something broken beside Docker")
+            net.until(
+                lambda: net.lab.execute("h1", "weave", "check").returncode,
+                lambda status: status == 0,
+                "`weave check` finds something broken beside Docker",
+            )
             docker.stop()
             assert net.reaches("a", "a2.weave.local")
 
@@ -83,8 +86,23 @@ def test_docker_containers_stay_isolated_from_an_exposed_network(net: World, doc
     docker.start()
     net.inside("a", "ip", "route", "add", "default", "via", net.weave("h1", "expose").strip())
     with net.box("h1", "guest") as guest:
-        net.inside("h1", "ip", "link", "add", "guest", "master", "docker0", "up", "type", "veth",
-                   "peer", "name", "eth0", "netns", guest.netns)
+        net.inside(
+            "h1",
+            "ip",
+            "link",
+            "add",
+            "guest",
+            "master",
+            "docker0",
+            "up",
+            "type",
+            "veth",
+            "peer",
+            "name",
+            "eth0",
+            "netns",
+            guest.netns,
+        )
         for words in ("address add 172.17.0.9/16 dev eth0", "link set eth0 up", "route add default via 172.17.0.1"):
             guest.run("ip", *words.split())
         net.until(lambda: net.reaches("h1", "172.17.0.9"), bool, "h1 does not reach the container of Docker")

@@ -1,6 +1,6 @@
 """`docker network create -d weave` on two hosts of the lab, each with a router and Debian's dockerd.
 
-    h1   router <- plugins/weave.sock <- dockerd: web, ...          h2   the same: client, ...
+h1   router <- plugins/weave.sock <- dockerd: web, ...          h2   the same: client, ...
 """
 
 import json
@@ -48,6 +48,7 @@ def create_network(daemon: Dockerd, name: str, *options: str) -> None:
 
 def await_addresses(daemon: Dockerd, name: str) -> None:
     """Wait until a network has addresses of weave instead of Docker's own."""
+
     def address_driver() -> str:
         return daemon.call("network", "inspect", "-f", "{{.IPAM.Driver}}", name).stdout
 
@@ -72,10 +73,20 @@ def web(docker: Mapping[str, Dockerd]) -> Iterator[str]:
 
 
 def test_containers_of_two_daemons_reach_each_other_by_name_and_alias(net, docker, web):
-    net.wait("h2", lambda report: any(entry["Hostname"].startswith("shop") for entry in report["DNS"]["Entries"]),
-             "the alias is not known")
-    docker["h2"].run("run", "--rm", "--network=mesh", IMAGE, "sh", "-c",
-                     f"ping -c1 {web} && ping -c1 web && ping -c1 shop.weave.local")
+    net.wait(
+        "h2",
+        lambda report: any(entry["Hostname"].startswith("shop") for entry in report["DNS"]["Entries"]),
+        "the alias is not known",
+    )
+    docker["h2"].run(
+        "run",
+        "--rm",
+        "--network=mesh",
+        IMAGE,
+        "sh",
+        "-c",
+        f"ping -c1 {web} && ping -c1 web && ping -c1 shop.weave.local",
+    )
 
 
 def test_a_driver_container_is_an_ordinary_weave_endpoint(net, docker, web):
@@ -86,15 +97,33 @@ def test_a_driver_container_is_an_ordinary_weave_endpoint(net, docker, web):
 
 
 def test_addresses_can_be_released_and_requested(net, docker):
-    assert docker["h1"].run("run", "--rm", "--network=mesh", "--ip=10.32.0.77", "--mac-address=02:00:00:00:00:77",
-                            IMAGE, "ip", "address", "show", "ethwe0").count("10.32.0.77/12") == 1
+    assert (
+        docker["h1"]
+        .run(
+            "run",
+            "--rm",
+            "--network=mesh",
+            "--ip=10.32.0.77",
+            "--mac-address=02:00:00:00:00:77",
+            IMAGE,
+            "ip",
+            "address",
+            "show",
+            "ethwe0",
+        )
+        .count("10.32.0.77/12")
+        == 1
+    )
     assert "10.32.0.77" not in net.weave("h1", "ps")
 
 
 def test_published_ports_and_external_connectivity_work(net, docker):
     docker["h1"].run("run", "-d", "--network=mesh", "--publish=8080:80", "--name=shown", IMAGE, "httpd", "-f")
-    net.until(lambda: net.lab.execute("h2", "busybox", "wget", "-qO-", f"http://{underlay_address(1)}:8080/").stderr,
-              lambda said: "404" in said, "the published port does not answer")
+    net.until(
+        lambda: net.lab.execute("h2", "busybox", "wget", "-qO-", f"http://{underlay_address(1)}:8080/").stderr,
+        lambda said: "404" in said,
+        "the published port does not answer",
+    )
     docker["h1"].run("exec", "shown", "ping", "-c1", str(underlay_address(2)))
     docker["h1"].run("rm", "-f", "shown")
 
@@ -140,8 +169,12 @@ def test_a_container_returns_to_another_network(net, docker, web, tmp_path):
     runtime = f"DOCKER_HOST=unix://{docker['h1'].socket}"
     net.inside("h1", "env", runtime, "weave", "attach", "--plugin", str(lan), "web")
     docker["h1"].run("restart", "-t0", "web")
-    probes.wait_for(lambda: docker["h1"].call("exec", "web", "ip", "address", "show", "net1").stdout,
-                    lambda shown: "192.0.2." in shown, "the container does not return to the network", 10.0)
+    probes.wait_for(
+        lambda: docker["h1"].call("exec", "web", "ip", "address", "show", "net1").stdout,
+        lambda shown: "192.0.2." in shown,
+        "the container does not return to the network",
+        10.0,
+    )
     assert "lan@net1" in ps(net, docker["h1"], "web")
     net.inside("h1", "env", runtime, "weave", "detach", "--interface", "net1", "web")
     assert "lan@net1" not in ps(net, docker["h1"], "web")
@@ -158,7 +191,12 @@ def test_the_example_works_with_compose(docker):
 
 
 def compose(daemon: Dockerd, *words: str) -> None:
-    done = subprocess.run(["docker-compose", "-p", "example", "-f", str(EXAMPLE), *words], capture_output=True,
-                          text=True, check=False, timeout=100,
-                          env={**os.environ, "DOCKER_HOST": f"unix://{daemon.socket}", "IMAGE": IMAGE})
+    done = subprocess.run(
+        ["docker-compose", "-p", "example", "-f", str(EXAMPLE), *words],
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=100,
+        env={**os.environ, "DOCKER_HOST": f"unix://{daemon.socket}", "IMAGE": IMAGE},
+    )
     assert done.returncode == 0, done.stderr

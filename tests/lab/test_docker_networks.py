@@ -56,19 +56,30 @@ def answer(daemon: Dockerd, project: str) -> str:
 
 def answers_come(hosts: DockerHosts, otherwise: str) -> None:
     for project in PROJECTS:
-        probes.wait_for(lambda name=project: answer(hosts.docker["h1"], name),  # type: ignore[misc]
-                        f"{project}-client({project}-web)".__eq__, f"{project}: {otherwise}", 90.0)
+        probes.wait_for(
+            lambda name=project: answer(hosts.docker["h1"], name),  # type: ignore[misc]
+            f"{project}-client({project}-web)".__eq__,
+            f"{project}: {otherwise}",
+            90.0,
+        )
 
 
 def test_projects_with_the_same_service_names_are_isolated(hosts: DockerHosts) -> None:
     answers_come(hosts, "the client does not reach its web")
     for project in PROJECTS * 3:  # there are three of each; none may be the other project's
         assert answer(hosts.docker["h1"], project) == f"{project}-client({project}-web)"
-    webs = {project: address_of(hosts.docker["h2"], hosts.docker["h2"].run(
-        "ps", "-q", "-n1", f"--filter=name={project}.web")) for project in PROJECTS}
+    webs = {
+        project: address_of(
+            hosts.docker["h2"], hosts.docker["h2"].run("ps", "-q", "-n1", f"--filter=name={project}.web")
+        )
+        for project in PROJECTS
+    }
     client = hosts.docker["h1"].service("one", "client")
-    reached = [project for project, address in webs.items()
-               if hosts.docker["h1"].call("exec", client, "ping", "-c1", "-W1", address).returncode == 0]
+    reached = [
+        project
+        for project, address in webs.items()
+        if hosts.docker["h1"].call("exec", client, "ping", "-c1", "-W1", address).returncode == 0
+    ]
     assert reached == ["one"]
 
 
@@ -116,18 +127,28 @@ def test_a_container_joins_the_default_network_and_an_isolated_network(hosts: Do
 def test_addresses_come_from_the_range_of_a_network(hosts: DockerHosts) -> None:
     found = []
     for docker in hosts.docker.values():
-        docker.run("network", "create", "-d", "weave", "--ipam-driver=weave", "--subnet=10.40.8.0/24", "part",
-                   "--ip-range=10.40.8.192/29", "--gateway=10.40.8.193", "--aux-address=printer=10.40.8.198")
+        docker.run(
+            "network",
+            "create",
+            "-d",
+            "weave",
+            "--ipam-driver=weave",
+            "--subnet=10.40.8.0/24",
+            "part",
+            "--ip-range=10.40.8.192/29",
+            "--gateway=10.40.8.193",
+            "--aux-address=printer=10.40.8.198",
+        )
         docker.run("run", "-d", "--name=parted", "--network=part", *SLEEP)
         found.append(address_of(docker, "parted"))
     assert len(set(found)) == 2
     assert set(found) < {f"10.40.8.{number}" for number in range(194, 198)}
 
 
-@pytest.mark.parametrize(("option", "reason"), [
-    ("--subnet=10.99.0.0/24", "10.99.0.0/24 is not part of weave's range 10.32.0.0/12"),
-    ("--ipv6", "no IPv6 range"),
-])
+@pytest.mark.parametrize(
+    ("option", "reason"),
+    [("--subnet=10.99.0.0/24", "10.99.0.0/24 is not part of weave's range 10.32.0.0/12"), ("--ipv6", "no IPv6 range")],
+)
 def test_an_invalid_network_is_refused(hosts: DockerHosts, option: str, reason: str) -> None:
     refused = hosts.docker["h1"].call("network", "create", "-d", "weave", "--ipam-driver=weave", option, "bad")
     assert refused.returncode == 1
@@ -140,8 +161,12 @@ def test_containers_keep_their_addresses_after_a_docker_restart(hosts: DockerHos
     before = [address_of(docker, web) for web in webs]
     docker.stop()
     docker.start()
-    probes.wait_for(lambda: set(docker.run("ps", "-q", "--filter=name=web").split()), set(webs).__eq__,
-                    "not all containers run again", 90.0)
+    probes.wait_for(
+        lambda: set(docker.run("ps", "-q", "--filter=name=web").split()),
+        set(webs).__eq__,
+        "not all containers run again",
+        90.0,
+    )
     assert [address_of(docker, web) for web in webs] == before
     answers_come(hosts, "the client does not reach its web after a restart of Docker")
 

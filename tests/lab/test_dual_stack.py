@@ -66,8 +66,14 @@ def test_the_default_route_is_for_both_families(net: World) -> None:
 
 
 def test_a_runtime_gets_an_address_gateway_and_route_of_each_family(net: World) -> None:
-    plugin = Plugin("weave-net", SHIM, {"name": "pods", "type": "weave-net"}, namespace(net.lab.name, "h1"), lambda: 0,
-                    environment={"WEAVE_SOCKET": str(net.lab.socket("h1"))})
+    plugin = Plugin(
+        "weave-net",
+        SHIM,
+        {"name": "pods", "type": "weave-net"},
+        namespace(net.lab.name, "h1"),
+        lambda: 0,
+        environment={"WEAVE_SOCKET": str(net.lab.socket("h1"))},
+    )
     with container(plugin, "1.1.0") as made:
         result = made.add()
         inside = [ip_interface(item["address"]) for item in result["ips"]]

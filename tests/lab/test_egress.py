@@ -1,8 +1,8 @@
 """Containers are SNATed to an egress IP. An external machine captures the source of every packet that arrives.
 
-       b1 (bank)      b2 (bank)                   outside: 198.51.100.252, on the switch of the underlay
-          h1             h2                          |
-          +--------------+---------------------------+
+b1 (bank)      b2 (bank)                   outside: 198.51.100.252, on the switch of the underlay
+   h1             h2                          |
+   +--------------+---------------------------+
 """
 
 import json
@@ -119,8 +119,12 @@ class Probe:
 def probing(net: World) -> Iterator[Probe]:
     switch = namespace(net.lab.name, SWITCH)
     kernel.run("ip", "-n", switch, "address", "add", f"{OUTSIDE}/{UNDERLAY.prefixlen}", "dev", "br0")
-    process = subprocess.Popen(kernel.inside(switch, sys.executable, "-ISc", PROBE, str(PORT)), text=True,
-                               stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    process = subprocess.Popen(
+        kernel.inside(switch, sys.executable, "-ISc", PROBE, str(PORT)),
+        text=True,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    )
     try:
         assert process.stdout is not None
         assert process.stdout.readline() == "ready\n"
@@ -187,13 +191,19 @@ def test_containers_use_the_egress_ip_whichever_host_owns_it(net: World, probe: 
         net.lab.client(first).call("DELETE", "expose")
         try:
             net.until(lambda: owner(net), lambda now: now not in ("", first), "no other host took the address")
-            net.until(lambda: (probe.sees("b1"), probe.sees("b2")), lambda seen: seen == (str(FIXED),) * 2,
-                      "do not leave by the other host")
+            net.until(
+                lambda: (probe.sees("b1"), probe.sees("b2")),
+                lambda seen: seen == (str(FIXED),) * 2,
+                "do not leave by the other host",
+            )
             [second] = {*HOSTS} - {first}
             net.lab.client(second).call("DELETE", "expose")
             net.until(lambda: owner(net), lambda now: not now, "keeps the address")
-            net.until(lambda: (probe.sees("b1"), probe.sees("b2")), lambda seen: seen == ("", ""),
-                      "the egress IP is still used without an owner")  # the report changes before the kernel does
+            net.until(
+                lambda: (probe.sees("b1"), probe.sees("b2")),
+                lambda seen: seen == ("", ""),
+                "the egress IP is still used without an owner",
+            )  # the report changes before the kernel does
         finally:
             for host in HOSTS:
                 net.lab.client(host).call("POST", "expose")
@@ -209,15 +219,25 @@ def test_external_clients_get_replies_and_only_established_connections_are_track
     address = json.loads(net.inside("b1", "ip", "-j", "-4", "address", "show", "ethwe"))[0]["addr_info"][0]["local"]
     kernel.run("ip", "-n", switch, "route", "add", address, "via", str(UNDERLAY.network_address + 1))
     with ExitStack() as stack:
-        net.inside("h1", "nft", "table ip keep { chain c { type nat hook postrouting priority 50; "
-                                f"ip saddr {OUTSIDE} snat to {OUTSIDE}; }}; }}")  # as for a published port
+        net.inside(
+            "h1",
+            "nft",
+            "table ip keep { chain c { type nat hook postrouting priority 50; "
+            f"ip saddr {OUTSIDE} snat to {OUTSIDE}; }}; }}",
+        )  # as for a published port
         stack.callback(net.inside, "h1", "nft", "delete table ip keep")
         net.weave("h1", "egress", "add", str(FIXED), "--from", "label:app=bank")
         stack.callback(net.weave, "h1", "egress", "rm", str(FIXED))
         server = stack.enter_context(probes.background(net.lab, "b1", sys.executable, "-ISc", ECHO))
         assert server.stdout.readline() == "up\n"
-        client = stack.enter_context(subprocess.Popen(kernel.inside(switch, sys.executable, "-ISc", VISIT, address),
-                                                      stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
+        client = stack.enter_context(
+            subprocess.Popen(
+                kernel.inside(switch, sys.executable, "-ISc", VISIT, address),
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
+        )
         assert client.stdout.readline() == "udp\n"
         assert len(net.expiries("h1", called)) == 1
         assert client.communicate("tcp", timeout=SETTLE_S)[0] == "tcp\n"

@@ -41,8 +41,11 @@ def test_an_exposed_host_and_containers_everywhere_reach_each_other(net: World, 
 
 
 def test_expose_is_idempotent(net: World, exposed: str) -> None:
-    bridge = net.until(lambda: net.inside("h1", "ip", "address", "show", "dev", "weave"),
-                       lambda seen: "tentative" not in seen, "the kernel does not accept the bridge's own address")
+    bridge = net.until(
+        lambda: net.inside("h1", "ip", "address", "show", "dev", "weave"),
+        lambda seen: "tentative" not in seen,
+        "the kernel does not accept the bridge's own address",
+    )
     rules = net.inside("h1", "nft", "--stateless", "list", "ruleset")
     assert net.weave("h1", "expose").strip() == exposed
     assert net.inside("h1", "ip", "address", "show", "dev", "weave") == bridge

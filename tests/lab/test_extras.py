@@ -1,7 +1,7 @@
 """A container gets a second interface in another network, created by the reference plugins.
 
-    h1   eth0 ── macvlan ── net1 of left, net1 of right (192.0.2.0/24)
-         weave ── ethwe of left
+h1   eth0 ── macvlan ── net1 of left, net1 of right (192.0.2.0/24)
+     weave ── ethwe of left
 """
 
 import json
@@ -21,9 +21,18 @@ def lan(tmp_path: Path) -> Path:
     """Give the configuration of a network that the host is connected to."""
     path = tmp_path / "lan.conf"
     ranges = [[{"subnet": "192.0.2.0/24"}]]
-    path.write_text(json.dumps({
-        "cniVersion": "1.0.0", "name": "lan", "type": "macvlan", "master": "eth0", "capabilities": {"ips": True},
-        "ipam": {"type": "host-local", "dataDir": str(tmp_path / "held"), "ranges": ranges}}))
+    path.write_text(
+        json.dumps(
+            {
+                "cniVersion": "1.0.0",
+                "name": "lan",
+                "type": "macvlan",
+                "master": "eth0",
+                "capabilities": {"ips": True},
+                "ipam": {"type": "host-local", "dataDir": str(tmp_path / "held"), "ranges": ranges},
+            }
+        )
+    )
     return path
 
 
@@ -59,8 +68,9 @@ def test_macvlan_gets_the_requested_mac(shared: World, boxes: tuple[Box, Box], l
 
 def test_a_failed_attach_leaves_no_interface(shared: World, boxes: tuple[Box, Box], lan: Path) -> None:
     """The plugin creates the interface before it reads the invalid IPAM section."""
-    lan.write_text(json.dumps({"cniVersion": "1.0.0", "type": "bridge", "bridge": "extra0",
-                               "ipam": {"type": "host-local"}}))
+    lan.write_text(
+        json.dumps({"cniVersion": "1.0.0", "type": "bridge", "bridge": "extra0", "ipam": {"type": "host-local"}})
+    )
     assert "net1 in network lan" in shared.refused("h1", "attach", "--plugin", str(lan), boxes[0].netns)
     assert "net1" not in kernel.device_names(boxes[0].netns)
     shared.inside("h1", "ip", "link", "delete", "extra0")

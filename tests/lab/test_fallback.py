@@ -1,6 +1,6 @@
 """Plain VXLAN that does not get through is left for the sleeve, through a third host where need be, and taken up again.
 
-    h1 ──── h2 ──── h3        no password; h1 and h3 are cut off from each other, or VXLAN between them is
+h1 ──── h2 ──── h3        no password; h1 and h3 are cut off from each other, or VXLAN between them is
 """
 
 import re
@@ -51,8 +51,12 @@ def link(net: World, here: str, there: str) -> dict[str, object]:
 def direct(net: World, deadline_s: float = RETURNS_S) -> None:
     """Wait until all links are plain VXLAN, and all containers reach each other."""
     for host in ("h1", "h2", "h3"):
-        net.wait(host, lambda seen: [row["Mode"] for row in seen["Links"]] == ["vxlan", "vxlan"],
-                 "has another link than VXLAN", deadline_s)
+        net.wait(
+            host,
+            lambda seen: [row["Mode"] for row in seen["Links"]] == ["vxlan", "vxlan"],
+            "has another link than VXLAN",
+            deadline_s,
+        )
     wait_for_connectivity(net)
 
 
@@ -60,14 +64,23 @@ def wait_for_connectivity(net: World) -> None:
     addresses = names_of(net.report("h2"))
     for here in ("c1", "c2", "c3"):
         for there in {"c1", "c2", "c3"} - {here}:
-            net.until(lambda here=here, there=there: net.reaches(here, addresses[there]), bool,  # type: ignore[misc]
-                      f"{here} does not reach {there}", FALLS_S)
+            net.until(
+                lambda here=here, there=there: net.reaches(here, addresses[there]),
+                bool,  # type: ignore[misc]
+                f"{here} does not reach {there}",
+                FALLS_S,
+            )
 
 
 def falls_to_sleeve(net: World, here: str, there: str, address: str, deadline_s: float) -> None:
-    net.wait(here, lambda seen: any(
-        row["NickName"] == there and row["Mode"] == "sleeve" and row["Address"] == address for row in seen["Links"]),
-        f"has no sleeve to {there} at {address}", deadline_s)
+    net.wait(
+        here,
+        lambda seen: any(
+            row["NickName"] == there and row["Mode"] == "sleeve" and row["Address"] == address for row in seen["Links"]
+        ),
+        f"has no sleeve to {there} at {address}",
+        deadline_s,
+    )
 
 
 def test_partitioned_hosts_relay_through_a_third_host_until_the_link_recovers(net: World) -> None:
@@ -80,8 +93,11 @@ def test_partitioned_hosts_relay_through_a_third_host_until_the_link_recovers(ne
         assert re.search("VXLAN does not get through: (probes are no longer answered|no probe was answered)", why), why
         assert {str(link(net, here, "h2")["Mode"]) for here in ("h1", "h3")} == {"vxlan"}
         with probes.background(net.lab, "c3", sys.executable, "-ISc", probes.ECHO, "7000"):
-            net.until(lambda: net.lab.execute("c1", sys.executable, "-ISc", TRANSFER, names_of(net.report("h2"))["c3"],
-                                              MARK), lambda done: done.returncode == 0, "no TCP through h2")
+            net.until(
+                lambda: net.lab.execute("c1", sys.executable, "-ISc", TRANSFER, names_of(net.report("h2"))["c3"], MARK),
+                lambda done: done.returncode == 0,
+                "no TCP through h2",
+            )
         broadcast_arrives_once(net)
     finally:
         net.lab.heal()
@@ -90,8 +106,10 @@ def test_partitioned_hosts_relay_through_a_third_host_until_the_link_recovers(ne
 
 def broadcast_arrives_once(net: World) -> None:
     """A third host that stands by gets no broadcast twice."""
-    with probes.capture(net.lab, "c2", "ethwe", "udp port 5555") as two, \
-            probes.capture(net.lab, "c3", "ethwe", "udp port 5555") as three:
+    with (
+        probes.capture(net.lab, "c2", "ethwe", "udp port 5555") as two,
+        probes.capture(net.lab, "c3", "ethwe", "udp port 5555") as three,
+    ):
         net.python("c1", SHOUT)
         net.until(lambda: net.reaches("c1", names_of(net.report("h2"))["c3"]), bool, "c3 is not reached")
     assert (len(two.lines), len(three.lines)) == (1, 1)
@@ -105,11 +123,11 @@ s.sendto(b"once", ("10.47.255.255", 5555))
 """
 
 
-@pytest.mark.parametrize(("which", "says"), [
-    ("", "probes are no longer answered|no probe was answered"), ("meta length > 1000", "large packets vanish"),
-])
-def test_blocked_vxlan_falls_back_to_a_direct_sleeve_and_recovers(net: World, which: str,
-                                                                              says: str) -> None:
+@pytest.mark.parametrize(
+    ("which", "says"),
+    [("", "probes are no longer answered|no probe was answered"), ("meta length > 1000", "large packets vanish")],
+)
+def test_blocked_vxlan_falls_back_to_a_direct_sleeve_and_recovers(net: World, which: str, says: str) -> None:
     switch = namespace(net.lab.name, SWITCH)
     kernel.run("ip", "netns", "exec", switch, "nft", "-f", "-", stdin=BLOCK % which)
     try:
@@ -139,8 +157,12 @@ def test_lossy_vxlan_falls_back_to_a_relayed_sleeve_and_recovers(net: World) -> 
 def test_a_restarted_router_avoids_a_path_that_failed_before(net: World) -> None:
     net.lab.cut("h1", "h3")
     try:
-        net.wait("h1", lambda seen: any(row["NickName"] == "h3" and row["Mode"] == "sleeve" for row in seen["Links"]),
-                 "does not fall back", FALLS_S)
+        net.wait(
+            "h1",
+            lambda seen: any(row["NickName"] == "h3" and row["Mode"] == "sleeve" for row in seen["Links"]),
+            "does not fall back",
+            FALLS_S,
+        )
         wait_for_connectivity(net)
         net.lab.kill("h1")
         net.lab.start("h1")

@@ -70,10 +70,19 @@ class Firewalld:
 
     def start(self) -> None:
         netns = namespace(self._net.lab.name, "h1")
-        self._processes.append(subprocess.Popen(kernel.inside(
-            netns, "firewalld", "--nofork", "--nopid", f"--default-config={package_file('/usr/lib/firewalld')}")))
-        self._net.until(lambda: self._net.lab.execute("h1", "firewall-cmd", "--state").stdout, bool,
-                        "firewalld does not answer", STARTED_S)
+        self._processes.append(
+            subprocess.Popen(
+                kernel.inside(
+                    netns, "firewalld", "--nofork", "--nopid", f"--default-config={package_file('/usr/lib/firewalld')}"
+                )
+            )
+        )
+        self._net.until(
+            lambda: self._net.lab.execute("h1", "firewall-cmd", "--state").stdout,
+            bool,
+            "firewalld does not answer",
+            STARTED_S,
+        )
 
     def reload(self) -> None:
         self._net.inside("h1", "firewall-cmd", "--reload")

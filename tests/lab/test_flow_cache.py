@@ -1,7 +1,7 @@
 """The flow cache forwards busy flows, and never forwards a frame that the normal path would drop.
 
-      h1: router, controller       h2: router, controller
-        client   near                far                    app labels are the names
+h1: router, controller       h2: router, controller
+  client   near                far                    app labels are the names
 """
 
 import fcntl
@@ -56,8 +56,9 @@ class Network:
     def ends(self, server: str, version: int, kind: int) -> tuple[socket.socket, socket.socket]:
         """Return a connected socket of the client, and the bound socket of the server."""
         address = self.addresses[server][version], next(_ports)
-        client, bound = (self.sockets.open((HOSTS[name], name), family_of(address[0]), kind)
-                         for name in ("client", server))
+        client, bound = (
+            self.sockets.open((HOSTS[name], name), family_of(address[0]), kind) for name in ("client", server)
+        )
         bound.bind(address)
         if kind == socket.SOCK_STREAM:
             bound.listen()
@@ -66,8 +67,11 @@ class Network:
 
     def cached_udp(self, server: str, version: int = 4) -> UdpFlow:
         """Return a UDP flow from the client that the cache forwards on every host."""
-        taps = ([self.sockets.tap([host], VXLAN) for host in ("h1", "h2")] if server == "far"
-                else [self.sockets.tap(["h1"], self.port_of(server))])
+        taps = (
+            [self.sockets.tap([host], VXLAN) for host in ("h1", "h2")]
+            if server == "far"
+            else [self.sockets.tap(["h1"], self.port_of(server))]
+        )
         flow = UdpFlow(self.world, *self.ends(server, version, socket.SOCK_DGRAM), taps)
         flow.wait_until_cached()
         return flow
@@ -84,6 +88,7 @@ class Network:
         accepted, sent = self.sockets.stack.enter_context(listener.accept()[0]), []
         accepted.settimeout(listener.gettimeout())
         with self.sockets.tap([HOSTS[server]], self.port_of(server)) as tap:
+
             def normal_frames() -> list[bytes]:
                 sent.append(transfer(client, accepted))
                 return captured(tap, CHUNK[:64])
@@ -94,6 +99,7 @@ class Network:
     @contextmanager
     def without_offloads(self, host: str) -> Iterator[None]:
         """Make the kernel segment the packets of a host's NIC, and compute their checksums."""
+
         def set_checksum_offload(value: int) -> None:
             request = array("I", [ETHTOOL_STXCSUM, value])
             fcntl.ioctl(control, SIOCETHTOOL, struct.pack("16sP16x", b"eth0", request.buffer_info()[0]))
@@ -131,8 +137,19 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Controllers]:
 
 @pytest.fixture(scope="module")
 def addresses(running: Controllers) -> dict[str, dict[int, str]]:
-    found = {name: dict(zip((4, 6), (text.partition("/")[0] for text in running.world.lab.run(
-        host, name, arguments=("--label", f"app={name}"))), strict=True)) for name, host in HOSTS.items()}
+    found = {
+        name: dict(
+            zip(
+                (4, 6),
+                (
+                    text.partition("/")[0]
+                    for text in running.world.lab.run(host, name, arguments=("--label", f"app={name}"))
+                ),
+                strict=True,
+            )
+        )
+        for name, host in HOSTS.items()
+    }
     for host in ("h1", "h2"):
         running.until(host, lambda status: status["pods"] >= len(found), "does not know the containers")
     allow_client(running)
@@ -169,15 +186,16 @@ def test_no_frame_passes_once_a_policy_denies_the_flow(network: Network) -> None
     allow_client(network.running)
     for flow in flows:
         arrived = sorted(flow.arrivals())
-        assert arrived == sent[:len(arrived)]
+        assert arrived == sent[: len(arrived)]
         assert uncached not in arrived
 
 
 def test_all_flows_expire_together(network: Network) -> None:
     """Otherwise conntrack could see a reply first after a flush, and policy would evaluate a connection in reverse."""
     first, second = network.all_cached_udp([("near", 4), ("near", 6)])
-    before, _ = network.world.until(lambda: (second.deliver(), first.deliver()), lambda seen: any(seen[1]),
-                                    "the verdict does not expire")
+    before, _ = network.world.until(
+        lambda: (second.deliver(), first.deliver()), lambda seen: any(seen[1]), "the verdict does not expire"
+    )
     assert any(before + second.deliver())
 
 
@@ -197,25 +215,36 @@ def test_segments_are_valid_if_the_nic_has_no_offloads(network: Network, version
         network.world.until(normal_frames, lambda seen: not seen, "UDP with GSO still takes the normal path")
 
 
-@pytest.mark.parametrize(("host", "family", "hook", "match"), [
-    ("h1", "bridge", "forward", "udp dport {port}"),
-    ("h1", "inet", "output", "udp dport 6784 udp length 74"),
-    ("h2", "inet", "input", "udp dport 6784 udp length 74")])
+@pytest.mark.parametrize(
+    ("host", "family", "hook", "match"),
+    [
+        ("h1", "bridge", "forward", "udp dport {port}"),
+        ("h1", "inet", "output", "udp dport 6784 udp length 74"),
+        ("h2", "inet", "input", "udp dport 6784 udp length 74"),
+    ],
+)
 def test_a_firewall_rule_applies_immediately_even_while_the_router_is_suspended(
-        network: Network, host: str, family: str, hook: str, match: str) -> None:
+    network: Network, host: str, family: str, hook: str, match: str
+) -> None:
     flow = network.cached_udp("far")
     rule = match.format(port=flow.receiver.getsockname()[1])
     with network.suspended(host):
-        network.world.inside(host, "nft", f"table {family} test {{ chain c {{ type filter hook {hook} priority 0; "
-                                          f"{rule} drop; }}; }}")
+        network.world.inside(
+            host, "nft", f"table {family} test {{ chain c {{ type filter hook {hook} priority 0; {rule} drop; }}; }}"
+        )
         flow.send(new_payload())
         network.world.inside(host, "nft", f"delete table {family} test")
     assert flow.arrivals() == []
 
 
-@pytest.mark.parametrize("change", [
-    "ip route {} 192.0.2.0/24 dev eth0", "ip neighbour {} 192.0.2.1 lladdr 02:00:00:00:00:01 dev eth0",
-    "ip xfrm policy {} src 192.0.2.1 dst 192.0.2.2 dir out"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        "ip route {} 192.0.2.0/24 dev eth0",
+        "ip neighbour {} 192.0.2.1 lladdr 02:00:00:00:00:01 dev eth0",
+        "ip xfrm policy {} src 192.0.2.1 dst 192.0.2.2 dir out",
+    ],
+)
 def test_a_change_of_the_underlay_invalidates_the_cache(network: Network, change: str) -> None:
     flow = network.cached_udp("far")
     for verb in ("add", "delete"):
@@ -230,7 +259,7 @@ def test_a_frame_larger_than_the_verified_frames_takes_the_normal_path(network: 
 
 def rewritten(frame: bytes, offset: int, field: bytes) -> bytes:
     """Return an IPv4 frame with one field replaced, and with a correct IP checksum."""
-    frame = frame[:offset] + field + frame[offset + len(field):]
+    frame = frame[:offset] + field + frame[offset + len(field) :]
     return frame[:24] + checksum(frame[14:24] + bytes(2) + frame[26:34]).to_bytes(2) + frame[26:]
 
 
@@ -239,7 +268,7 @@ def sample_frame(flow: UdpFlow, tap: socket.socket, udp_checksum_at: int) -> tup
     flow.send(payload := new_payload(), 1)
     flow.receive_until(payload)
     [frame] = captured(tap, payload)
-    return payload, frame[:udp_checksum_at] + bytes(2) + frame[udp_checksum_at + 2:]
+    return payload, frame[:udp_checksum_at] + bytes(2) + frame[udp_checksum_at + 2 :]
 
 
 def test_a_container_cannot_use_a_cached_flow_with_a_spoofed_source(network: Network) -> None:
@@ -247,8 +276,11 @@ def test_a_container_cannot_use_a_cached_flow_with_a_spoofed_source(network: Net
     client, near = (network.sockets.tap(("h1", name), "ethwe") for name in ("client", "near"))
     payload, frame = sample_frame(flow, client, 40)
     flow.wait_until_cached()
-    for tap, forged in ((near, frame), (client, rewritten(frame, 6, near.getsockname()[4])),
-                        (client, rewritten(frame, 26, socket.inet_aton(network.addresses["near"][4])))):
+    for tap, forged in (
+        (near, frame),
+        (client, rewritten(frame, 6, near.getsockname()[4])),
+        (client, rewritten(frame, 26, socket.inet_aton(network.addresses["near"][4]))),
+    ):
         for _ in range(BURST):
             tap.send(forged)
     assert flow.arrivals() == []
@@ -257,8 +289,9 @@ def test_a_container_cannot_use_a_cached_flow_with_a_spoofed_source(network: Net
     flow.receive_until(payload)  # the test can inject frames
 
 
-@pytest.mark.parametrize(("offset", "field"), [(26, bytes([198, 51, 100, 99])), (46, bytes([0, 0, 1]))],
-                         ids=["outer source", "VNI"])
+@pytest.mark.parametrize(
+    ("offset", "field"), [(26, bytes([198, 51, 100, 99])), (46, bytes([0, 0, 1]))], ids=["outer source", "VNI"]
+)
 def test_vxlan_with_a_forged_outer_header_is_not_decapsulated(network: Network, offset: int, field: bytes) -> None:
     flow, switch = network.cached_udp("far"), network.sockets.tap([SWITCH], "h2")
     payload, packet = sample_frame(flow, switch, 90)
@@ -271,8 +304,9 @@ def test_vxlan_with_a_forged_outer_header_is_not_decapsulated(network: Network, 
 
 
 @EVERY_PATH
-def test_conntrack_accepts_a_cached_connection_and_weave_flows_counts_it(network: Network, server: str,
-                                                                         version: int) -> None:
+def test_conntrack_accepts_a_cached_connection_and_weave_flows_counts_it(
+    network: Network, server: str, version: int
+) -> None:
     client, accepted, sent = network.cached_tcp(server, version)
     sent += transfer(client, accepted)
     client.shutdown(socket.SHUT_WR)
@@ -304,15 +338,19 @@ def test_an_idle_connection_keeps_its_conntrack_entry_and_can_be_reset_after_2_g
         accepted.recv(1)
 
 
-@pytest.mark.parametrize(("name", "qdisc"), [
-    ("near", "root tbf rate 1gbit burst 1mb limit 1mb"), ("client", "ingress")])
+@pytest.mark.parametrize(
+    ("name", "qdisc"), [("near", "root tbf rate 1gbit burst 1mb limit 1mb"), ("client", "ingress")]
+)
 def test_no_frame_bypasses_the_qdisc_of_a_port(network: Network, name: str, qdisc: str) -> None:
     flow = network.cached_udp("near")
     with network.suspended("h1"):
         network.world.inside("h1", "tc", "qdisc", "add", "dev", network.port_of(name), *qdisc.split())
         assert flow.deliver() == [BURST]
-    network.world.until(lambda: (flow.deliver(), network.world.report("h1")["FlowCache"]["Flows"]),
-                        lambda seen: seen == ([BURST], 0), "the flow is not retired")
+    network.world.until(
+        lambda: (flow.deliver(), network.world.report("h1")["FlowCache"]["Flows"]),
+        lambda seen: seen == ([BURST], 0),
+        "the flow is not retired",
+    )
     assert flow.deliver() == [BURST]
     network.world.inside("h1", "tc", "qdisc", "delete", "dev", network.port_of(name), qdisc.split()[0])
 
@@ -320,14 +358,18 @@ def test_no_frame_bypasses_the_qdisc_of_a_port(network: Network, name: str, qdis
 def test_an_address_that_was_detached_cannot_send(network: Network) -> None:
     container, extra = namespace(network.world.lab.name, "h1", "client"), "10.47.0.9"
     network.world.weave("h1", "attach", f"{extra}/12", container)
-    sender, receiver = (network.sockets.open(("h1", name), socket.AF_INET, socket.SOCK_DGRAM)
-                        for name in ("client", "near"))
+    sender, receiver = (
+        network.sockets.open(("h1", name), socket.AF_INET, socket.SOCK_DGRAM) for name in ("client", "near")
+    )
     sender.bind((extra, 0))
     receiver.bind(address := (network.addresses["near"][4], next(_ports)))
     sender.connect(address)
     flow = UdpFlow(network.world, sender, receiver, [network.sockets.tap(["h1"], network.port_of("near"))])
-    network.world.until(lambda: network.world.lab.execute("client", "ping", "-c1", "-W1", "-I", extra, address[0]),
-                        lambda done: done.returncode == 0, "the policy does not allow the new address")
+    network.world.until(
+        lambda: network.world.lab.execute("client", "ping", "-c1", "-W1", "-I", extra, address[0]),
+        lambda done: done.returncode == 0,
+        "the policy does not allow the new address",
+    )
     flow.wait_until_cached()
     client = network.sockets.tap(("h1", "client"), "ethwe")
     payload, frame = sample_frame(flow, client, 40)

@@ -1,7 +1,7 @@
 """`weave flows` counts every connection once, on any path and across router restarts.
 
-    h1                       h2              the link is encrypted, so it is a tunnel of the kernel or the sleeve
-    web  scanner             db
+h1                       h2              the link is encrypted, so it is a tunnel of the kernel or the sleeve
+web  scanner             db
 """
 
 import json
@@ -89,8 +89,10 @@ def flows(net: World, host: str, *words: str) -> list[Mapping[str, Any]]:
 def counts(net: World, host: str, *words: str) -> dict[tuple[str, str, str, int], int]:
     """Return the number of connections per client and server; every pair has one line."""
     found = flows(net, host, *words)
-    counted = {(flow["From"]["Name"], flow["To"]["Address"], flow["Protocol"], flow["Port"]): flow["Connections"]
-               for flow in found}
+    counted = {
+        (flow["From"]["Name"], flow["To"]["Address"], flow["Protocol"], flow["Port"]): flow["Connections"]
+        for flow in found
+    }
     assert len(counted) == len(found)
     return counted
 
@@ -165,11 +167,14 @@ def test_connections_through_another_host_are_counted_once() -> None:
         made.container("h1", "web")
         made.container("h2", "db")
         made.agreed("h1", "h2", "h3")
-        rules = f"table ip userfw {{\nchain c {{\ntype filter hook input priority 0\nip saddr {underlay_address(1)} " \
-                "meta l4proto udp drop\n}\n}"
+        rules = (
+            f"table ip userfw {{\nchain c {{\ntype filter hook input priority 0\nip saddr {underlay_address(1)} "
+            "meta l4proto udp drop\n}\n}"
+        )
         made.inside("h2", "nft", rules)
-        made.wait("h1", lambda seen: any(link["Address"] == "via h3" for link in seen["Links"]), "does not go by h3",
-                  60.0)  # an idle sleeve is probed every 20 s
+        made.wait(
+            "h1", lambda seen: any(link["Address"] == "via h3" for link in seen["Links"]), "does not go by h3", 60.0
+        )  # an idle sleeve is probed every 20 s
         with probes.background(made.lab, "db", sys.executable, "-ISuc", SERVE, str(PORT)) as server:
             assert server.stdout is not None
             assert server.stdout.readline() == "up\n"

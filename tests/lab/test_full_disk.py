@@ -1,6 +1,6 @@
 """The disk with the state is full, or read-only: the router starts, and containers keep their network.
 
-    h1   router with its state on a file system of 2 MiB, a           h2   router, b
+h1   router with its state on a file system of 2 MiB, a           h2   router, b
 """
 
 import subprocess

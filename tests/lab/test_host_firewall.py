@@ -60,8 +60,11 @@ def test_containers_have_connectivity_although_the_host_drops_forwarded_packets(
     for commands in (DROPS[kind], RELOAD[kind]):  # a reload begins with an empty table
         run_all(net, commands)
         net.until(lambda: has_rules(net, kind), bool, "our rules are missing")
-        net.until(lambda: [net.reaches("a", address) for address in addresses], lambda seen: seen == [True, True],
-                  "the container on the other host is unreachable")
+        net.until(
+            lambda: [net.reaches("a", address) for address in addresses],
+            lambda seen: seen == [True, True],
+            "the container on the other host is unreachable",
+        )
     net.weave("h1", "reset", "--force")
     assert "WEAVE" not in run_all(net, READ[kind])
     assert re.search("drop|reject", run_all(net, READ[kind]), re.IGNORECASE)

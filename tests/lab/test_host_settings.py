@@ -29,8 +29,12 @@ def test_an_exposed_host_restores_forwarding_after_a_sysctl_reload(shared: World
     shared.weave("h1", "expose")
     try:
         shared.inside("h1", "sysctl", "-qw", "net.ipv4.ip_forward=0")
-        shared.until(lambda: shared.inside("h1", "sysctl", "-n", "net.ipv4.ip_forward"), lambda seen: seen == "1\n",
-                     "the host does not forward", REPAIR_S)
+        shared.until(
+            lambda: shared.inside("h1", "sysctl", "-n", "net.ipv4.ip_forward"),
+            lambda seen: seen == "1\n",
+            "the host does not forward",
+            REPAIR_S,
+        )
 
         def check() -> int:
             done = shared.lab.execute("h1", "weave", "check", timeout=60.0)
@@ -47,8 +51,12 @@ def test_the_weave_default_route_takes_precedence_and_the_previous_one_is_restor
         return box.run("ip", "route", "get", OUTSIDE).split(" src ")[0]
 
     with shared.box("h1", "guest") as box:
-        for words in ("link add eth0 type veth peer name eth0p", "link set eth0 up",
-                      "address add 172.17.0.2/16 dev eth0", "route add default via 172.17.0.1"):
+        for words in (
+            "link add eth0 type veth peer name eth0p",
+            "link set eth0 up",
+            "address add 172.17.0.2/16 dev eth0",
+            "route add default via 172.17.0.1",
+        ):
             box.run("ip", *words.split())
         before = route()
         shared.weave("h1", "attach", "--default-route", box.netns)

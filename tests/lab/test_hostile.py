@@ -1,5 +1,4 @@
-"""Malformed input from unknown hosts, containers, clients and peers: the router counts it, logs it and keeps serving.
-"""
+"""Malformed input from unknown hosts, containers, clients and peers: the router counts and logs it, and serves on."""
 
 import os
 import re
@@ -80,9 +79,14 @@ def net() -> Iterator[World]:
         made.agreed("h1", "h2", "h3")
         made.lab.kill("h3")
         for host in ("h1", "h2"):  # h3 is gone, and no further dial between the two others is due
-            made.wait(host, lambda seen: [row["State"] for row in seen["Router"]["Connections"]
-                                          if not row["Address"].startswith(GONE)] == ["established"],
-                      "has or tries more than one connection")
+            made.wait(
+                host,
+                lambda seen: (
+                    [row["State"] for row in seen["Router"]["Connections"] if not row["Address"].startswith(GONE)]
+                    == ["established"]
+                ),
+                "has or tries more than one connection",
+            )
         yield made
 
 
@@ -130,10 +134,13 @@ def intrude(net: World, deed: str) -> str:
 def test_unknown_peers_on_the_mesh_port_are_counted_and_logged(net: World) -> None:
     before = refused(net)
     assert net.python("h3", UNKNOWN_PEER, VICTIM, timeout=60.0).strip() == "done"
-    after = net.until(lambda: refused(net), lambda seen: sum(seen.values()) >= sum(before.values()) + 40,
-                      "not every unknown peer was counted")
+    after = net.until(
+        lambda: refused(net),
+        lambda seen: sum(seen.values()) >= sum(before.values()) + 40,
+        "not every unknown peer was counted",
+    )
     assert after["not_weave"] > before.get("not_weave", 0)
-    assert "reason=\"what is at the other end is not a weave router" in net.log("h1")
+    assert 'reason="what is at the other end is not a weave router' in net.log("h1")
 
 
 def test_idle_unauthenticated_connections_time_out(net: World) -> None:
@@ -141,16 +148,17 @@ def test_idle_unauthenticated_connections_time_out(net: World) -> None:
     with probes.background(net.lab, "h3", sys.executable, "-ISc", SILENT, VICTIM) as process:
         assert process.stdout is not None
         assert int(process.stdout.readline()) > 64
-        after = net.until(lambda: refused(net), lambda seen: seen.get("timeout", 0) >= before.get("timeout", 0) + 64,
-                          "idle unauthenticated connections are not closed")
+        after = net.until(
+            lambda: refused(net),
+            lambda seen: seen.get("timeout", 0) >= before.get("timeout", 0) + 64,
+            "idle unauthenticated connections are not closed",
+        )
         assert after["too many at once"] > before.get("too many at once", 0)
 
 
-@pytest.mark.parametrize(("deed", "fate"), [
-    ("random_records", "closed"),
-    ("endless_message", "closed"),
-    ("unknown_messages", "alive"),
-])
+@pytest.mark.parametrize(
+    ("deed", "fate"), [("random_records", "closed"), ("endless_message", "closed"), ("unknown_messages", "alive")]
+)
 def test_a_peer_that_sends_garbage_affects_only_itself(net: World, deed: str, fate: str) -> None:
     assert intrude(net, deed) == fate
 
@@ -165,8 +173,11 @@ def test_malformed_messages_are_counted(net: World) -> None:
 def test_malformed_unicast_messages_are_counted(net: World) -> None:
     before = refused(net).get("malformed ipam message", 0)
     assert intrude(net, "flood_of_unicasts") == "alive"
-    net.until(lambda: refused(net).get("malformed ipam message", 0), lambda seen: seen >= before + 2000,
-              "not every message is counted")
+    net.until(
+        lambda: refused(net).get("malformed ipam message", 0),
+        lambda seen: seen >= before + 2000,
+        "not every message is counted",
+    )
 
 
 def test_invalid_entries_are_counted_and_logged_without_dropping_the_link(net: World) -> None:
@@ -208,10 +219,16 @@ def test_malformed_dns_queries_are_counted(net: World) -> None:
 
 def test_the_control_socket_survives_malformed_input(net: World) -> None:
     path = str(net.lab.socket("h1"))
-    noises = [b"", b"\0" * 70000, os.urandom(4096), b"GET /report HTTP/1.1\r\n" + b"X: y\r\n" * 20000,
-              b"PUT /attachment/x HTTP/1.1\r\nContent-Length: 999999999\r\n\r\n" + bytes(1 << 20),
-              b"PUT /attachment/x HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * 5000,
-              b"POST /stop HTTP/1.1\r\nContent-Length: 4\r\n\r\n{\"\"}", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"]
+    noises = [
+        b"",
+        b"\0" * 70000,
+        os.urandom(4096),
+        b"GET /report HTTP/1.1\r\n" + b"X: y\r\n" * 20000,
+        b"PUT /attachment/x HTTP/1.1\r\nContent-Length: 999999999\r\n\r\n" + bytes(1 << 20),
+        b"PUT /attachment/x HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * 5000,
+        b'POST /stop HTTP/1.1\r\nContent-Length: 4\r\n\r\n{""}',
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+    ]
     for noise in noises * 3:
         with socket.socket(socket.AF_UNIX) as client:
             client.settimeout(10)

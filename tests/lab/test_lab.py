@@ -33,8 +33,13 @@ def name() -> Iterator[str]:
 
 def weave_lab(name: str, *words: str, status: int = 0) -> str:
     """Run `weave lab` and return what it printed, on standard error where it must fail."""
-    done = subprocess.run([sys.executable, "-m", "weave", "lab", "--lab", name, *words], capture_output=True, text=True,
-                          timeout=60, check=False)
+    done = subprocess.run(
+        [sys.executable, "-m", "weave", "lab", "--lab", name, *words],
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
     assert done.returncode == status, f"{words}: {done.stderr or done.stdout}"
     return done.stderr if status else done.stdout
 
@@ -69,9 +74,12 @@ def test_the_underlay_is_partitioned_and_heals(name: str) -> None:
 
 
 def test_unknown_and_invalid_names_are_reported_in_one_line(name: str) -> None:
-    for words, complaint in ((("run", "h9", "web"), "no host h9"), (("run", "h1", "Web"), "not a valid container name"),
-                             (("exec", "absent", "--", "true"), "no host or container absent"),
-                             (("run", "h1", "web"), "in this lab already")):
+    for words, complaint in (
+        (("run", "h9", "web"), "no host h9"),
+        (("run", "h1", "Web"), "not a valid container name"),
+        (("exec", "absent", "--", "true"), "no host or container absent"),
+        (("run", "h1", "web"), "in this lab already"),
+    ):
         stderr = weave_lab(name, *words, status=1)
         assert complaint in stderr
         assert stderr.count("\n") == 1

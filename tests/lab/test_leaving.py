@@ -43,10 +43,17 @@ def shares(report: Report) -> Mapping[str, int]:
 def left_of_us(net: World, host: str) -> str:
     """Return what is left of us in the kernel, in the state directory and beside the socket of a host."""
     rules = net.inside(host, "nft", "list", "tables")
-    links = "\n".join(f"{row['ifname']}" for row in json.loads(net.inside(host, "ip", "-j", "link"))
-                      if row["ifname"] not in ("lo", "eth0"))
-    files = "\n".join(path.name for place in (net.state(host), net.lab.socket(host).parent) for path in place.iterdir()
-                      if path not in (net.state(host), place / "router.log"))
+    links = "\n".join(
+        f"{row['ifname']}"
+        for row in json.loads(net.inside(host, "ip", "-j", "link"))
+        if row["ifname"] not in ("lo", "eth0")
+    )
+    files = "\n".join(
+        path.name
+        for place in (net.state(host), net.lab.socket(host).parent)
+        for path in place.iterdir()
+        if path not in (net.state(host), place / "router.log")
+    )
     return "\n".join(part for part in (rules.strip(), links, files) if part)
 
 
@@ -156,8 +163,11 @@ def test_targets_are_added_dropped_and_remembered(empty: World) -> None:
     for command, known in ((("connect", closed_port, f"{nowhere}:6783"), 2), (("forget", nowhere), 1)):
         empty.weave("h1", *command)
         assert len(empty.weave("h1", "status", "targets").split()) == known
-    seen = empty.wait("h1", lambda seen: any(row["Info"] for row in seen["Router"]["Connections"]),
-                      "does not say why it is not connected")
+    seen = empty.wait(
+        "h1",
+        lambda seen: any(row["Info"] for row in seen["Router"]["Connections"]),
+        "does not say why it is not connected",
+    )
     [row] = seen["Router"]["Connections"]
     assert (row["Address"], "connection refused" in row["Info"]) == (closed_port, True)
     empty.lab.kill("h1")

@@ -58,11 +58,21 @@ def test_hosts_with_new_addresses_find_each_other() -> None:
             device = made.inside(host, "ip", "-o", "route", "get", "198.51.100.1").split()[2]
             made.inside(host, "ip", "address", "del", f"198.51.100.{host[1]}/24", "dev", device)
             made.inside(host, "ip", "address", "add", f"198.51.100.{host[1]}0/24", "dev", device)
-        made.wait("h3", lambda seen: any(
-            row["NickName"] == "h2" and row["State"] == "established" and "198.51.100.20:" in row["Address"]
-            for row in seen["Router"]["Connections"]), "does not find h2 again", deadline_s=90.0)
-        made.wait("h3", lambda seen: any(row["NickName"] == "h2" and row["Address"] == "198.51.100.20"
-                                         for row in seen["Links"]), "sends to the old address", deadline_s=45.0)
+        made.wait(
+            "h3",
+            lambda seen: any(
+                row["NickName"] == "h2" and row["State"] == "established" and "198.51.100.20:" in row["Address"]
+                for row in seen["Router"]["Connections"]
+            ),
+            "does not find h2 again",
+            deadline_s=90.0,
+        )
+        made.wait(
+            "h3",
+            lambda seen: any(row["NickName"] == "h2" and row["Address"] == "198.51.100.20" for row in seen["Links"]),
+            "sends to the old address",
+            deadline_s=45.0,
+        )
 
 
 def test_peers_ipam_and_endpoints_are_consistent(net: World) -> None:
@@ -70,7 +80,8 @@ def test_peers_ipam_and_endpoints_are_consistent(net: World) -> None:
     for host in HOSTS:
         peers = net.weave(host, "status", "peers")
         assert [nickname_in(line) for line in sorted(peers.splitlines()) if not line.startswith(" ")] == [
-            peer["NickName"] for peer in sorted(net.report(host)["Router"]["Peers"], key=lambda peer: peer["Name"])]
+            peer["NickName"] for peer in sorted(net.report(host)["Router"]["Peers"], key=lambda peer: peer["Name"])
+        ]
         assert peers.count("established") == 6
         ipam = net.weave(host, "status", "ipam").splitlines()
         assert sorted(nickname_in(line) for line in ipam) == list(HOSTS)
@@ -79,7 +90,8 @@ def test_peers_ipam_and_endpoints_are_consistent(net: World) -> None:
         endpoints = net.weave(host, "status", "endpoints").splitlines()
         assert len(endpoints) == 6
         assert [line for line in endpoints if line.endswith(f"({host}) local")] == [
-            line for line in endpoints if f"({host})" in line]
+            line for line in endpoints if f"({host})" in line
+        ]
 
 
 def test_a_path_into_the_report_prints_one_value(net: World) -> None:
@@ -122,7 +134,7 @@ def address_in(view: object, name: str) -> str:
 def test_partitions_are_routed_around_or_reported_until_they_heal(net: World) -> None:
     """h1 and h2 are partitioned from each other, and h4 from all hosts.
 
-                 h1 ──── h3 ──── h2        h4
+    h1 ──── h3 ──── h2        h4
     """
     if len(net.lab.hosts()) == len(HOSTS):  # the previous test failed, or did not run
         net.lab.up(4, options=TRUSTED)

@@ -52,16 +52,22 @@ def test_metrics_are_present_and_correct(shared: World) -> None:
         assert seen['weave_endpoints{origin="local"}'] == 3
         assert seen["weave_bridge_mtu_bytes"] == 1450
         assert seen["process_resident_memory_bytes"] < 128 << 20
-    shared.until(lambda: scrape(shared, "h2")["weave_dns_entries_cluster"], lambda count: count == 0,
-                 "names of containers that are gone are counted")
+    shared.until(
+        lambda: scrape(shared, "h2")["weave_dns_entries_cluster"],
+        lambda count: count == 0,
+        "names of containers that are gone are counted",
+    )
 
 
 def test_counters_are_monotonic(shared: World) -> None:
     first = scrape(shared, "h3")
     shared.inside("h3", "weave", "status")
     later = scrape(shared, "h3")
-    fell = [name for name, value in first.items()
-            if name.partition("{")[0].endswith(("_total", "_count", "_bucket")) and later.get(name, value) < value]
+    fell = [
+        name
+        for name, value in first.items()
+        if name.partition("{")[0].endswith(("_total", "_count", "_bucket")) and later.get(name, value) < value
+    ]
     assert fell == []
 
 

@@ -37,8 +37,11 @@ def test_container_mtu_follows_the_smallest_host_mtu(net: World) -> None:
         net.weave("h1", "attach", "--mtu", "1200", box.netns)
         assert mtu_of(net, "c1") == LARGE
         restart(net, "h2", f"--mtu={SMALL}")
-        net.until(lambda: {mtu_of(net, "c1"), mtu_of(net, "h1", "weave"), mtu_of(net, "h1", "vxlan-6784")},
-                  lambda seen: seen == {SMALL}, "c1 and its host do not follow")
+        net.until(
+            lambda: {mtu_of(net, "c1"), mtu_of(net, "h1", "weave"), mtu_of(net, "h1", "vxlan-6784")},
+            lambda seen: seen == {SMALL},
+            "c1 and its host do not follow",
+        )
         assert json.loads(box.run("ip", "-j", "link", "show", "ethwe"))[0]["mtu"] == 1200
         with net.containers("h2", "c2") as [there], net.containers("h1", "late"):
             for place in ("c1", "late"):
@@ -49,8 +52,11 @@ def test_container_mtu_follows_the_smallest_host_mtu(net: World) -> None:
         status = net.weave("h1", "status")
         assert f"MTU: {SMALL} (h2 supports no larger MTU; this host supports {LARGE})" in status
         assert "that host limits the MTU of the network; this host supports 1450" in net.weave("h1", "status", "links")
-        net.wait("h1", lambda _: {row["mtu"] for row in net.lab.client("h1").value("GET", "attachments")}
-                 == {SMALL, 1200}, "shows another MTU")
+        net.wait(
+            "h1",
+            lambda _: {row["mtu"] for row in net.lab.client("h1").value("GET", "attachments")} == {SMALL, 1200},
+            "shows another MTU",
+        )
 
 
 def test_mtu_does_not_rise_while_the_limiting_host_is_briefly_down(net: World) -> None:
@@ -59,8 +65,11 @@ def test_mtu_does_not_rise_while_the_limiting_host_is_briefly_down(net: World) -
     with net.containers("h1", "c1"):
         net.lab.kill("h2", signal.SIGTERM)
         try:
-            net.wait("h1", lambda seen: "the host that needed it has left" in seen["Bridge"]["MTUReason"],
-                     "does not wait for h2")
+            net.wait(
+                "h1",
+                lambda seen: "the host that needed it has left" in seen["Bridge"]["MTUReason"],
+                "does not wait for h2",
+            )
             assert mtu_of(net, "c1") == SMALL
             restart(net, "h1")
             assert mtu_of(net, "h1", "weave") == SMALL, "a router that returns keeps what is there"

@@ -1,6 +1,6 @@
 """What is sent to a multicast group goes to the hosts with members, once that is known; everything else to all.
 
-    c1 (h1) sends to groups    c2 (h2), c3 (h3) are members of some
+c1 (h1) sends to groups    c2 (h2), c3 (h3) are members of some
 """
 
 import signal
@@ -72,8 +72,9 @@ def hosts_served(net: World, mac: str) -> list[str]:
 def served(net: World, mac: str, *hosts: int) -> None:
     """Wait until h1 sends copies to these hosts alone."""
     wanted = [f"198.51.100.{number}" for number in hosts]
-    net.until(lambda: hosts_served(net, mac), lambda seen: seen == wanted, f"copies go elsewhere than to {wanted}",
-              SILENCE_S)
+    net.until(
+        lambda: hosts_served(net, mac), lambda seen: seen == wanted, f"copies go elsewhere than to {wanted}", SILENCE_S
+    )
 
 
 def next_message(process: "Popen[str]") -> str:
@@ -88,8 +89,10 @@ def test_hosts_without_members_receive_nothing_and_a_late_joiner_receives_traffi
     with member(net, "c2", group) as two:
         served(net, mac, 2)
         with ExitStack() as stack:
-            wires = {host: stack.enter_context(probes.capture(net.lab, host, "eth0", "udp port 6784"))
-                     for host in ("h2", "h3")}
+            wires = {
+                host: stack.enter_context(probes.capture(net.lab, host, "eth0", "udp port 6784"))
+                for host in ("h2", "h3")
+            }
             for number in range(20):
                 net.python("c1", SEND, f"message {number}", group)
                 assert next_message(two) == f"message {number}"
@@ -103,8 +106,11 @@ def test_hosts_without_members_receive_nothing_and_a_late_joiner_receives_traffi
 
 
 def test_link_local_groups_and_groups_without_members_are_flooded(net: World) -> None:
-    with member(net, "c2", LINK_GROUP), member(net, "c2", GROUP), \
-            probes.capture(net.lab, "h3", "eth0", "udp port 6784") as wire:
+    with (
+        member(net, "c2", LINK_GROUP),
+        member(net, "c2", GROUP),
+        probes.capture(net.lab, "h3", "eth0", "udp port 6784") as wire,
+    ):
         served(net, MAC, 2)
         net.python("c1", SEND, "hello", LINK_GROUP, "239.9.9.9", GROUP)
         net.until(lambda: net.reaches("c1", names_of(net.report("h1"))["c3"]), bool, "c3 is not reached")

@@ -28,8 +28,13 @@ def registered(net: World, host: str, address: str, name: str) -> Iterator[None]
     net.weave(host, "dns-add", address, "-h", name)
     try:
         for other in HOSTS:
-            net.wait(other, lambda seen: (f"{name}.", address) in {
-                (row["Hostname"], row["Address"]) for row in seen["DNS"]["Entries"]}, f"has not received {name}")
+            net.wait(
+                other,
+                lambda seen: (
+                    (f"{name}.", address) in {(row["Hostname"], row["Address"]) for row in seen["DNS"]["Entries"]}
+                ),
+                f"has not received {name}",
+            )
         yield
     finally:
         net.weave(host, "dns-remove", address, "-h", name)
@@ -67,9 +72,11 @@ def test_a_name_of_a_container_can_be_added_and_removed(net: World) -> None:
 
 
 def test_addresses_of_one_name_are_rotated_round_robin(net: World) -> None:
-    with registered(net, "h1", "192.0.2.31", "pool.weave.local"), \
-            registered(net, "h2", "192.0.2.32", "pool.weave.local"), \
-            registered(net, "h3", "192.0.2.33", "pool.weave.local"):
+    with (
+        registered(net, "h1", "192.0.2.31", "pool.weave.local"),
+        registered(net, "h2", "192.0.2.32", "pool.weave.local"),
+        registered(net, "h3", "192.0.2.33", "pool.weave.local"),
+    ):
         answers = [dig(net, "n2", "pool.weave.local.") for _ in range(12)]
         assert all(sorted(answer) == ["192.0.2.31", "192.0.2.32", "192.0.2.33"] for answer in answers)
         assert {answer[0] for answer in answers} == {"192.0.2.31", "192.0.2.32", "192.0.2.33"}
@@ -103,14 +110,20 @@ def test_names_of_a_killed_router_are_withdrawn_and_restored(net: World) -> None
     [address] = dig(net, "n1", "n3.weave.local.")
     net.lab.kill("h3")
     try:
-        net.until(lambda: status(net, "n1", "n3.weave.local."), lambda seen: seen == "NOERROR 0",
-                  "the name of a dead router's container is still answered")
+        net.until(
+            lambda: status(net, "n1", "n3.weave.local."),
+            lambda seen: seen == "NOERROR 0",
+            "the name of a dead router's container is still answered",
+        )
         assert net.reaches("n1", address), "its container lives all the same"
     finally:
         net.lab.start("h3")
     for place in ("n1", "n2", "n3"):
-        net.until(lambda place=place: dig(net, place, "n3.weave.local."),  # type: ignore[misc]
-                  lambda seen: seen == [address], "the name did not come back")
+        net.until(
+            lambda place=place: dig(net, place, "n3.weave.local."),  # type: ignore[misc]
+            lambda seen: seen == [address],
+            "the name did not come back",
+        )
     net.connected(*HOSTS)
 
 
@@ -121,9 +134,20 @@ def upstream(net: World) -> Iterator[None]:
     kernel.run("ip", "-n", switch, "address", "add", f"{UPSTREAM}/{UNDERLAY.prefixlen}", "dev", "br0")
     try:
         with probes.background(
-                net.lab, SWITCH, "dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts",
-                f"--listen-address={UPSTREAM}", "--bind-interfaces", "--user=root", "--group=root",
-                "--address=/example.net/203.0.113.7", "--txt-record=long.example.net," + ",".join(["x" * 250] * 8)):
+            net.lab,
+            SWITCH,
+            "dnsmasq",
+            "--no-daemon",
+            "--conf-file=/dev/null",
+            "--no-resolv",
+            "--no-hosts",
+            f"--listen-address={UPSTREAM}",
+            "--bind-interfaces",
+            "--user=root",
+            "--group=root",
+            "--address=/example.net/203.0.113.7",
+            "--txt-record=long.example.net," + ",".join(["x" * 250] * 8),
+        ):
             yield
     finally:
         kernel.run("ip", "-n", switch, "address", "del", f"{UPSTREAM}/{UNDERLAY.prefixlen}", "dev", "br0")

@@ -38,8 +38,19 @@ ARP = rb"\x08\x06\x00\x01\x08\x00\x06\x04\x00.{7}\x0a"
 @contextmanager
 def wire(world: World, path: Path) -> Iterator[None]:
     """Write all that passes the switch to a file while the block runs."""
-    words = kernel.inside(namespace(world.lab.name, SWITCH), "tcpdump", "-i", "any", "--immediate-mode", "-U", "-s0",
-                          "-Z", "root", "-w", str(path))
+    words = kernel.inside(
+        namespace(world.lab.name, SWITCH),
+        "tcpdump",
+        "-i",
+        "any",
+        "--immediate-mode",
+        "-U",
+        "-s0",
+        "-Z",
+        "root",
+        "-w",
+        str(path),
+    )
     with subprocess.Popen(words, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr is not None
         try:
@@ -53,8 +64,9 @@ def wire(world: World, path: Path) -> Iterator[None]:
 
 def packets(path: Path, expression: str) -> int:
     """Return how many packets of a capture match."""
-    done = subprocess.run(["tcpdump", "-nr", str(path), "--count", expression], capture_output=True, text=True,
-                          check=True, timeout=60)
+    done = subprocess.run(
+        ["tcpdump", "-nr", str(path), "--count", expression], capture_output=True, text=True, check=True, timeout=60
+    )
     return int(done.stdout.split()[0])
 
 
@@ -80,8 +92,10 @@ def test_no_plaintext_is_sent_at_startup_or_during_changes(net: World, tmp_path:
             # the sleeve dies, the router dies, trust comes on one side only, the forwarding entries are flushed
             os.kill(sleeve_pid(net, "h1"), signal.SIGKILL)
             sleeved(net, "h1", "h2", "h3")
-            for number, options in ((signal.SIGKILL, SECRET), (signal.SIGTERM, (*SECRET,
-                                                                               "--trusted-subnets=198.51.100.0/24"))):
+            for number, options in (
+                (signal.SIGKILL, SECRET),
+                (signal.SIGTERM, (*SECRET, "--trusted-subnets=198.51.100.0/24")),
+            ):
                 net.lab.kill("h1", number)
                 net.lab.start("h1", options=options)
                 net.connected("h1", "h2", "h3")

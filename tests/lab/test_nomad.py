@@ -1,7 +1,7 @@
 """The configuration of docs/nomad.md, called as Nomad calls it (client/allocrunner/networking_cni.go there).
 
-    h1   router <- weave-net, portmap      one after the other, each with the result of the one before
-    h2   a container that resolves the allocation
+h1   router <- weave-net, portmap      one after the other, each with the result of the one before
+h2   a container that resolves the allocation
 """
 
 import json
@@ -22,8 +22,10 @@ from weave.lab.names import namespace
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("/usr/lib/cni/portmap", "iptables")]
 PAGE = Path(__file__).parents[2] / "docs" / "nomad.md"
 ALLOCATION = str(uuid.UUID(int=0xA110C))
-ARGUMENTS = ("IgnoreUnknown=true;NOMAD_REGION=global;NOMAD_NAMESPACE=default;NOMAD_JOB_ID=shop;NOMAD_GROUP_NAME=web;"
-             f"NOMAD_ALLOC_ID={ALLOCATION}")
+ARGUMENTS = (
+    "IgnoreUnknown=true;NOMAD_REGION=global;NOMAD_NAMESPACE=default;NOMAD_JOB_ID=shop;NOMAD_GROUP_NAME=web;"
+    f"NOMAD_ALLOC_ID={ALLOCATION}"
+)
 PORT = {"runtimeConfig": {"portMappings": [{"hostPort": 23456, "containerPort": 8080, "protocol": "tcp"}]}}
 
 
@@ -34,10 +36,17 @@ def allocation(shared: World) -> Iterator[tuple[Container, Container]]:
     assert found is not None
     conflist = json.loads(found[1])
     weave_net, portmap = (
-        Plugin(name=conf["type"], program=program, configuration={"name": conflist["name"], **conf},
-               host=namespace(shared.lab.name, "h1"), path=str(REFERENCE), held=lambda: 0,
-               environment={"WEAVE_SOCKET": str(shared.lab.socket("h1"))})
-        for conf, program in zip(conflist["plugins"], (SHIM, REFERENCE / "portmap"), strict=True))
+        Plugin(
+            name=conf["type"],
+            program=program,
+            configuration={"name": conflist["name"], **conf},
+            host=namespace(shared.lab.name, "h1"),
+            path=str(REFERENCE),
+            held=lambda: 0,
+            environment={"WEAVE_SOCKET": str(shared.lab.socket("h1"))},
+        )
+        for conf, program in zip(conflist["plugins"], (SHIM, REFERENCE / "portmap"), strict=True)
+    )
     with container(weave_net, conflist["cniVersion"], args=ARGUMENTS) as first:
         first.ident = ALLOCATION
         first.add()
@@ -62,7 +71,12 @@ def test_an_allocation_has_address_resolver_port_and_name(
     plain = address["address"].partition("/")[0]
     shared.weave("h1", "dns-add", "-h", "web.weave.local", ALLOCATION)
     assert ALLOCATION in shared.weave("h1", "ps")
-    shared.wait("h2", lambda seen: ("web.weave.local.", plain) in {(row["Hostname"], row["Address"])
-                                                                   for row in seen["DNS"]["Entries"]}, "its name")
+    shared.wait(
+        "h2",
+        lambda seen: (
+            ("web.weave.local.", plain) in {(row["Hostname"], row["Address"]) for row in seen["DNS"]["Entries"]}
+        ),
+        "its name",
+    )
     with shared.containers("h2", "client"):
         shared.until(lambda: shared.reaches("client", plain), bool, "it is not reached")

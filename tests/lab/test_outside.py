@@ -59,9 +59,19 @@ with socket.create_connection((sys.argv[1], 90), 2) as stream:
 @pytest.fixture(scope="module")
 def lan() -> Iterator[Outside]:
     """Have a server on each host, behind one service with an address of each family outside."""
-    with (world("outside", len(HOSTS), (*TRUSTED, f"--ipalloc-range={INSIDE[4]},{INSIDE[6]}",
-                                       f"--external-range={ADDRESSES[4]}-198.51.100.210,{ADDRESSES[6]}")) as net,
-          machine_outside(net) as outside, ExitStack() as stack):
+    with (
+        world(
+            "outside",
+            len(HOSTS),
+            (
+                *TRUSTED,
+                f"--ipalloc-range={INSIDE[4]},{INSIDE[6]}",
+                f"--external-range={ADDRESSES[4]}-198.51.100.210,{ADDRESSES[6]}",
+            ),
+        ) as net,
+        machine_outside(net) as outside,
+        ExitStack() as stack,
+    ):
         for host in HOSTS:
             name = f"web-{host}"
             net.weave(host, "expose", "net:default", f"net:{INSIDE[6]}")
@@ -102,8 +112,9 @@ def test_the_return_path_is_found_again_after_it_was_lost(lan: Outside) -> None:
     lan.net.until(lambda: lan.ask(ADDRESSES[4], 40), lambda seen: len(seen) == len(HOSTS), "a server is not used")
     with lan.hearing(ADDRESSES[4], ""):
         for host in HOSTS:
-            lan.net.inside(host, "nft", "flush set bridge weave_outside learned4; flush map bridge weave_outside "
-                           "next_hops4")
+            lan.net.inside(
+                host, "nft", "flush set bridge weave_outside learned4; flush map bridge weave_outside next_hops4"
+            )
 
 
 @contextmanager
@@ -118,39 +129,64 @@ def service(lan: Outside, *words: str) -> Iterator[None]:
 
 def attempt(lan: Outside, script: str, *words: str) -> str:
     """Run a script on the external client, and return its output and errors."""
-    return subprocess.run(kernel.inside(lan.netns, sys.executable, "-ISc", script, *words), text=True, check=False,
-                          stdout=subprocess.PIPE, stderr=subprocess.STDOUT).stdout
+    return subprocess.run(
+        kernel.inside(lan.netns, sys.executable, "-ISc", script, *words),
+        text=True,
+        check=False,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    ).stdout
 
 
 def test_icmp_errors_of_all_backends_of_a_port_range_reach_the_client(lan: Outside) -> None:
     for host in HOSTS:
         lan.net.inside(f"web-{host}", "sysctl", "-qw", "net.ipv4.icmp_ratemask=0")
     with service(lan, "10000-20000/udp", f"--external-ip={ADDRESSES[4]}"):
-        lan.net.until(lambda: lan.net.inside("h2", "nft", "list", "set", "bridge", "weave_outside", "range_backends4"),
-                      lambda seen: seen.count(". udp") == len(HOSTS), "the backends are not in the return path")
-        lan.net.until(lambda: attempt(lan, CLOSED_PORTS, ADDRESSES[4]), lambda seen: seen == "refused\n",
-                      "an ICMP error is lost")
+        lan.net.until(
+            lambda: lan.net.inside("h2", "nft", "list", "set", "bridge", "weave_outside", "range_backends4"),
+            lambda seen: seen.count(". udp") == len(HOSTS),
+            "the backends are not in the return path",
+        )
+        lan.net.until(
+            lambda: attempt(lan, CLOSED_PORTS, ADDRESSES[4]), lambda seen: seen == "refused\n", "an ICMP error is lost"
+        )
 
 
-@pytest.mark.parametrize(("family", "subnet", "icmp", "counter"), [
-    (4, "198.51.100.", "1", "IcmpInDestUnreachs"), (6, "fd00:51::", "58", "Icmp6InPktTooBigs")])
-def test_an_icmp_error_reaches_the_backend_through_another_ecmp_host(lan: Outside, family: int, subnet: str, icmp: str,
-                                                                     counter: str) -> None:
+@pytest.mark.parametrize(
+    ("family", "subnet", "icmp", "counter"),
+    [(4, "198.51.100.", "1", "IcmpInDestUnreachs"), (6, "fd00:51::", "58", "Icmp6InPktTooBigs")],
+)
+def test_an_icmp_error_reaches_the_backend_through_another_ecmp_host(
+    lan: Outside, family: int, subnet: str, icmp: str, counter: str
+) -> None:
     """All TCP packets enter at h1, and the ICMP error at h2, which has no conntrack entry for the connection."""
+
     def errors() -> int:
         return sum(int(lan.net.inside(f"web-{host}", "nstat", "-asz", counter).split()[2]) for host in HOSTS)
 
     def route(verb: str) -> None:
-        kernel.run("ip", f"-{family}", "-n", lan.netns, "-batch", "-", stdin=(
-            f"route {verb} {vip} via {subnet}1\nroute {verb} {vip} via {subnet}2 table 100\n"
-            f"rule {verb} to {vip} ipproto {icmp} table 100\n"))
+        kernel.run(
+            "ip",
+            f"-{family}",
+            "-n",
+            lan.netns,
+            "-batch",
+            "-",
+            stdin=(
+                f"route {verb} {vip} via {subnet}1\nroute {verb} {vip} via {subnet}2 table 100\n"
+                f"rule {verb} to {vip} ipproto {icmp} table 100\n"
+            ),
+        )
 
     vip, before = ROUTED_VIPS[family], errors()
     with service(lan, "90:81", f"--external-ip={vip}"):
         route("add")
         try:
-            lan.net.until(lambda: (attempt(lan, TOO_BIG, vip), errors()), lambda seen: seen[1] > before,
-                          "no backend gets the ICMP error")
+            lan.net.until(
+                lambda: (attempt(lan, TOO_BIG, vip), errors()),
+                lambda seen: seen[1] > before,
+                "no backend gets the ICMP error",
+            )
         finally:
             route("delete")
 
@@ -158,18 +194,38 @@ def test_an_icmp_error_reaches_the_backend_through_another_ecmp_host(lan: Outsid
 def test_replies_leave_by_the_nic_of_arrival_with_strict_rp_filter(lan: Outside) -> None:
     """The client is behind a router on the second NIC of h1, whose default route leads nowhere."""
     h1 = namespace(lan.net.lab.name, "h1")
-    kernel.run("ip", "-n", h1, "-batch", "-", stdin=(
-        f"link add eth1 up type veth peer name eth1 netns {lan.netns}\naddress add 203.0.113.1/24 dev eth1\n"
-        "route add default via 198.51.100.254\n"))
-    kernel.run("ip", "-n", lan.netns, "-batch", "-", stdin=(
-        "link set eth1 up\naddress add 203.0.113.254/24 dev eth1\naddress add 192.0.2.91/32 dev lo\n"
-        "route add 203.0.113.50 dev eth1 src 192.0.2.91\n"))
+    kernel.run(
+        "ip",
+        "-n",
+        h1,
+        "-batch",
+        "-",
+        stdin=(
+            f"link add eth1 up type veth peer name eth1 netns {lan.netns}\naddress add 203.0.113.1/24 dev eth1\n"
+            "route add default via 198.51.100.254\n"
+        ),
+    )
+    kernel.run(
+        "ip",
+        "-n",
+        lan.netns,
+        "-batch",
+        "-",
+        stdin=(
+            "link set eth1 up\naddress add 203.0.113.254/24 dev eth1\naddress add 192.0.2.91/32 dev lo\n"
+            "route add 203.0.113.50 dev eth1 src 192.0.2.91\n"
+        ),
+    )
     kernel.run(*kernel.inside(lan.netns, "sysctl", "-qw", "net.ipv4.conf.eth1.arp_announce=2"))
     lan.net.inside("h1", "sysctl", "-qw", "net.ipv4.conf.eth1.rp_filter=1")
     try:
         with service(lan, "80", "--external-ip=203.0.113.50"):
-            lan.net.until(lambda: set(attempt(lan, ASK, "203.0.113.50", "40").splitlines()),
-                          lambda seen: seen == {f"web-{host} 192.0.2.91" for host in HOSTS}, "no reply", 60)
+            lan.net.until(
+                lambda: set(attempt(lan, ASK, "203.0.113.50", "40").splitlines()),
+                lambda seen: seen == {f"web-{host} 192.0.2.91" for host in HOSTS},
+                "no reply",
+                60,
+            )
         lan.net.until(lambda: lan.net.inside("h1", "ip", "rule"), lambda seen: "fwmark" not in seen, "a rule stays")
     finally:
         kernel.run("ip", "-n", h1, "-batch", "-", stdin="link delete eth1\nroute delete default\n")
@@ -184,17 +240,29 @@ def update(lan: Outside, **message: object) -> None:
 def test_a_load_balancer_admits_only_its_source_ranges_and_keeps_the_address_of_pods(lan: Outside) -> None:
     def document(name: str, vip: str, sources: list[str]) -> dict[str, object]:
         backends = [{"node": "h2", "port": 80, "addresses": [pods["h2"]]}]
-        return {"service": name, "addresses": [vip], "nodes": ["h2"], "sources": sources,
-                "extended_ports": [{"port": 80, "protocol": "tcp", "backends": backends}]}
+        return {
+            "service": name,
+            "addresses": [vip],
+            "nodes": ["h2"],
+            "sources": sources,
+            "extended_ports": [{"port": 80, "protocol": "tcp", "backends": backends}],
+        }
 
     def ask_as_pod(host: str) -> str:
         return lan.net.python(f"web-{host}", ASK, allowed, "1").strip()
 
-    pods = {host: lan.net.inside(f"web-{host}", "ip", "-4", "-o", "address", "show", "ethwe").split()[3].split("/")[0]
-            for host in HOSTS}
+    pods = {
+        host: lan.net.inside(f"web-{host}", "ip", "-4", "-o", "address", "show", "ethwe").split()[3].split("/")[0]
+        for host in HOSTS
+    }
     allowed, denied = "198.51.100.220", "198.51.100.221"
-    update(lan, changed=[document("a/allowed", allowed, [f"{CLIENT[4]}/32", INSIDE[4]]),
-                         document("a/denied", denied, ["192.0.2.0/24"])])
+    update(
+        lan,
+        changed=[
+            document("a/allowed", allowed, [f"{CLIENT[4]}/32", INSIDE[4]]),
+            document("a/denied", denied, ["192.0.2.0/24"]),
+        ],
+    )
     filtered = {host: lan.net.inside(host, "sysctl", "-n", BRIDGE_FILTER).strip() for host in HOSTS}
     try:
         lan.net.until(lambda: attempt(lan, ASK, allowed, "1"), lambda seen: seen == f"web-h2 {CLIENT[4]}\n", "no reply")
@@ -212,14 +280,19 @@ def test_a_load_balancer_admits_only_its_source_ranges_and_keeps_the_address_of_
 
 def test_a_restart_keeps_the_vips_of_load_balancers_and_their_masqueraded_connections(lan: Outside) -> None:
     """The backend is a server in the network namespace of h2, like a pod with `hostNetwork`. h1 owns the VIPs."""
+
     def answers() -> list[str]:
         kernel.run("ip", "-n", lan.netns, "neighbour", "flush", "dev", "eth0")
         return [attempt(lan, ASK, vip, "1").strip() for vip in vips]
 
     vips, masqueraded = ["198.51.100.222", "fd00:51::222"], ["node 198.51.100.1", "node fd00:51::1"]
     backends = [{"node": "h2", "port": 80, "addresses": ["198.51.100.2", "fd00:51::2"], "host": True}]
-    document = {"service": "a/on-host", "addresses": vips, "nodes": ["h2"],
-                "extended_ports": [{"port": 80, "protocol": "tcp", "backends": backends}]}
+    document = {
+        "service": "a/on-host",
+        "addresses": vips,
+        "nodes": ["h2"],
+        "extended_ports": [{"port": 80, "protocol": "tcp", "backends": backends}],
+    }
     with probes.background(lan.net.lab, "h2", sys.executable, "-ISuc", SERVE, "node"):
         try:
             update(lan, changed=[{**document, "excluded": ["h2", "h3"]}])
@@ -235,8 +308,16 @@ def test_a_restart_keeps_the_vips_of_load_balancers_and_their_masqueraded_connec
             finally:
                 lan.net.lab.start("h1")
             lan.net.connected(*HOSTS)
-            lan.net.until(lambda: {item["Holder"] for host in HOSTS for item in lan.net.report(host)["Outside"]
-                                   if item["Address"] in vips}, lambda seen: seen == {"h1"}, "h1 has lost the VIPs")
+            lan.net.until(
+                lambda: {
+                    item["Holder"]
+                    for host in HOSTS
+                    for item in lan.net.report(host)["Outside"]
+                    if item["Address"] in vips
+                },
+                lambda seen: seen == {"h1"},
+                "h1 has lost the VIPs",
+            )
             assert answers() == masqueraded
             assert vips[1] not in lan.net.inside("h1", "ip", "address")
         finally:
@@ -259,8 +340,10 @@ def test_network_and_broadcast_addresses_are_rejected(lan: Outside) -> None:
 
 
 def test_commands_warn_if_no_host_can_own_the_address(lan: Outside) -> None:
-    for add, name in ((("service", "add", "far", "80", "--outside", "203.0.113.1"), "far"),
-                      (("egress", "add", "203.0.113.2", "--from", "label:a=b"), "203.0.113.2")):
+    for add, name in (
+        (("service", "add", "far", "80", "--outside", "203.0.113.1"), "far"),
+        (("egress", "add", "203.0.113.2", "--from", "label:a=b"), "203.0.113.2"),
+    ):
         warning = lan.net.lab.execute("h1", "weave", *add).stderr
         lan.net.weave("h1", add[0], "rm", name)
         assert "no host is eligible" in warning
@@ -315,9 +398,12 @@ def test_vip_fails_over_and_never_has_two_owners(lan: Outside) -> None:
                 returns = [end(lan, former, how)]
                 for witness in HOSTS:
                     if witness != former:
-                        owner = lan.net.until(lambda by=witness: lan.holder(address, by),
-                                               lambda seen, old=former: seen not in {"", old},
-                                               f"no host takes over from {former} after its {how}", 30)
+                        owner = lan.net.until(
+                            lambda by=witness: lan.holder(address, by),
+                            lambda seen, old=former: seen not in {"", old},
+                            f"no host takes over from {former} after its {how}",
+                            30,
+                        )
             assert lan.ask(address)
 
 

@@ -39,8 +39,14 @@ def page(net: World) -> Iterator[Page]:
 
 def test_the_map_shows_the_example(page: Page) -> None:
     page.go(view="map")
-    for edge in ("External clients → 198.51.100.250", "shop → web", "web → api", "api → db", "worker → cache",
-                 "report → db, tcp/5432 denied"):
+    for edge in (
+        "External clients → 198.51.100.250",
+        "shop → web",
+        "web → api",
+        "api → db",
+        "worker → cache",
+        "report → db, tcp/5432 denied",
+    ):
         page.until(f"[...document.querySelectorAll('.edge:not(.idle)')].some(e => e.textContent.startsWith('{edge}'))")
 
 
@@ -67,13 +73,17 @@ def test_the_tables_match_the_report(net: World, page: Page) -> None:
         assert page.run("[document.images.length, document.title]") == [0, "weave on h1"]
     net.lab.client("h1").call("DELETE", "attachment", MARKUP)
     page.go(view="names")
-    net.until(lambda: ({tuple(row[:2]) for row in page.cells()}, net.report("h1")["DNS"]["Entries"]),
-              lambda seen: seen[0] == {(row["Hostname"].rstrip("."), row["Address"]) for row in seen[1]},
-              "the page does not list the report's names")
+    net.until(
+        lambda: ({tuple(row[:2]) for row in page.cells()}, net.report("h1")["DNS"]["Entries"]),
+        lambda seen: seen[0] == {(row["Hostname"].rstrip("."), row["Address"]) for row in seen[1]},
+        "the page does not list the report's names",
+    )
     page.go()
-    net.until(lambda: ([row[1:3] for row in page.cells()], net.report("h1")["IPAM"]["Owners"]),
-              lambda seen: seen[0] == [[owner["Nickname"], f"{owner['IPs']:,}"] for owner in seen[1]],
-              "the page does not list the report's IP allocation")
+    net.until(
+        lambda: ([row[1:3] for row in page.cells()], net.report("h1")["IPAM"]["Owners"]),
+        lambda seen: seen[0] == [[owner["Nickname"], f"{owner['IPs']:,}"] for owner in seen[1]],
+        "the page does not list the report's IP allocation",
+    )
 
 
 def test_the_page_of_a_lab_host_is_served_on_this_machine(net: World) -> None:

@@ -34,23 +34,36 @@ def net() -> Iterator[World]:
 def failures(net: World, host: str, other: int) -> list[str]:
     """Return what a host says of failed connections with the host of that number."""
     rows = net.lab.report(host)["Router"]["Connections"]
-    return [row["Info"] for row in rows if row["Address"].startswith(f"{underlay_address(other)}")
-            and row["State"] in ("failed", "retrying")]
+    return [
+        row["Info"]
+        for row in rows
+        if row["Address"].startswith(f"{underlay_address(other)}") and row["State"] in ("failed", "retrying")
+    ]
 
 
-@pytest.mark.parametrize(("number", "options", "here", "there"), [
-    (4, WRONG, Reason.WRONG_PASSWORD, Reason.WRONG_PASSWORD),
-    (5, (), Reason.PASSWORD_MISSING_HERE, Reason.PASSWORD_MISSING_THERE),
-], ids=["wrong", "missing"])
+@pytest.mark.parametrize(
+    ("number", "options", "here", "there"),
+    [
+        (4, WRONG, Reason.WRONG_PASSWORD, Reason.WRONG_PASSWORD),
+        (5, (), Reason.PASSWORD_MISSING_HERE, Reason.PASSWORD_MISSING_THERE),
+    ],
+    ids=["wrong", "missing"],
+)
 def test_a_peer_with_a_wrong_password_is_refused_and_both_ends_report_why(
-    net: World, number: int, options: tuple[str, ...], here: Reason,
-                                                      there: Reason) -> None:
+    net: World, number: int, options: tuple[str, ...], here: Reason, there: Reason
+) -> None:
     host = f"h{number}"
     net.lab.up(number, options=(*options, *NO_NAMES))
-    net.until(lambda: failures(net, host, 1), lambda lines: any(here.sentence in line for line in lines),
-              f"{host} does not say why it is refused")
-    net.until(lambda: failures(net, "h1", number), lambda lines: any(there.sentence in line for line in lines),
-              f"h1 does not say why it refuses {host}")
+    net.until(
+        lambda: failures(net, host, 1),
+        lambda lines: any(here.sentence in line for line in lines),
+        f"{host} does not say why it is refused",
+    )
+    net.until(
+        lambda: failures(net, "h1", number),
+        lambda lines: any(there.sentence in line for line in lines),
+        f"h1 does not say why it refuses {host}",
+    )
     assert there.sentence in net.weave("h1", "status", "connections")
     assert host not in net.weave("h1", "status", "peers")
     assert here.name.lower() in net.weave(host, "report", "-f", "Router.Refused")
@@ -60,8 +73,11 @@ def test_a_peer_with_a_wrong_password_is_refused_and_both_ends_report_why(
 
 def test_a_router_without_a_password_refuses_a_peer_with_one(net: World) -> None:
     net.lab.up(6, options=NO_NAMES)
-    net.until(lambda: failures(net, "h6", 1), lambda lines: any(Reason.PASSWORD_MISSING_HERE.sentence in line
-                                                               for line in lines), "h6 does not say why")
+    net.until(
+        lambda: failures(net, "h6", 1),
+        lambda lines: any(Reason.PASSWORD_MISSING_HERE.sentence in line for line in lines),
+        "h6 does not say why",
+    )
     assert "no password" in net.weave("h6", "status")
     net.lab.kill("h6")
 
@@ -118,9 +134,11 @@ def test_passwords_change_without_an_outage(net: World, tmp_path: Path) -> None:
     old.write_text(f"{SECRET[1]}\n")
     new.write_text("another battery staple\n")
     addresses = names_of(net.report("h1"))
-    steps = ([f"--password-file={old}", f"--accept-password-file={new}"],
-             [f"--password-file={new}", f"--accept-password-file={old}"],
-             [f"--password-file={new}"])
+    steps = (
+        [f"--password-file={old}", f"--accept-password-file={new}"],
+        [f"--password-file={new}", f"--accept-password-file={old}"],
+        [f"--password-file={new}"],
+    )
     with probes.background(net.lab, "c1", "ping", "-q", "-i", "0.02", "-w", "60", addresses["c2"]) as ping:
         for step in steps:
             for host in ("h1", "h2"):
@@ -137,8 +155,17 @@ def test_passwords_change_without_an_outage(net: World, tmp_path: Path) -> None:
 
 def test_a_password_is_not_in_the_list_of_processes(net: World) -> None:
     net.weave("h2", "stop")
-    words = ["launch", "--nickname", "h2", "--state-dir", str(net.state("h2")), "--password", "another battery staple",
-             f"--trusted-subnets={UNDERLAY}", str(underlay_address(1))]
+    words = [
+        "launch",
+        "--nickname",
+        "h2",
+        "--state-dir",
+        str(net.state("h2")),
+        "--password",
+        "another battery staple",
+        f"--trusted-subnets={UNDERLAY}",
+        str(underlay_address(1)),
+    ]
     net.weave("h2", *words)
     net.connected("h1", "h2")
     seen = b"".join(command_of(pid) for pid in kernel.pids_in(namespace(net.lab.name, "h2")))

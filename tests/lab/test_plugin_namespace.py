@@ -24,8 +24,9 @@ echo ready && exec cat
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Path]:
     """Return the /proc directory of a process in another mount namespace."""
-    with subprocess.Popen(["unshare", "--mount", "sh", "-c", SETUP, str(tmp_path)], stdin=subprocess.PIPE,
-                          stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(
+        ["unshare", "--mount", "sh", "-c", SETUP, str(tmp_path)], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == b"ready\n"
         yield Path(f"/proc/{process.pid}")

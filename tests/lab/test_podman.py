@@ -1,7 +1,7 @@
 """Debian's Podman with the configuration of docs/cni.md, alone on a host of the lab: nothing of the machine's Podman.
 
-    h1   router <- weave-net <- podman run --network weave      images are made here: no registry is asked
-    h2   router, and a container to talk to
+h1   router <- weave-net <- podman run --network weave      images are made here: no registry is asked
+h2   router, and a container to talk to
 """
 
 import json
@@ -49,14 +49,21 @@ class Podman:
 
     def attempt(self, *words: str) -> "subprocess.CompletedProcess[str]":
         """Run a command of podman."""
-        return subprocess.run([*self.command, *words], stdin=subprocess.DEVNULL, capture_output=True, text=True,
-                              check=False, timeout=60)
+        return subprocess.run(
+            [*self.command, *words], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=60
+        )
 
     @property
     def command(self) -> list[str]:
         """Return what runs podman on the host of the lab."""
-        store = [f"--root={self.place}/root", f"--runroot={self.place}/run", f"--tmpdir={self.place}/tmp",
-                 "--storage-driver=vfs", "--cgroup-manager=cgroupfs", "--events-backend=file"]
+        store = [
+            f"--root={self.place}/root",
+            f"--runroot={self.place}/run",
+            f"--tmpdir={self.place}/tmp",
+            "--storage-driver=vfs",
+            "--cgroup-manager=cgroupfs",
+            "--events-backend=file",
+        ]
         variables = [f"CONTAINERS_CONF={self.place}/containers.conf", f"WEAVE_SOCKET={self.hosts.lab.socket('h1')}"]
         enter = ["nsenter", f"--net={kernel.NETNS_DIR / namespace(self.hosts.lab.name, 'h1')}"]  # mounts stay shared
         return [*enter, "env", *variables, *self.program, *store]
@@ -64,8 +71,7 @@ class Podman:
     @contextmanager
     def running(self, name: str, *options: str, command: Sequence[str] = ("sleep", "600")) -> Iterator[str]:
         """Have a container on the network of weave; give its address."""
-        self.run("run", "--detach", "--network=weave", f"--name={name}", *options, IMAGE,
-                 *command)
+        self.run("run", "--detach", "--network=weave", f"--name={name}", *options, IMAGE, *command)
         try:
             [seen] = json.loads(self.run("inspect", name))
             yield seen["NetworkSettings"]["Networks"]["weave"]["IPAddress"]
@@ -119,28 +125,42 @@ def podman(place: Path) -> Iterator[Podman]:
 def test_a_container_gets_address_and_name_and_leaves_nothing(podman: Podman) -> None:
     hosts = podman.hosts
     with hosts.containers("h2", "there") as [there]:
-        hosts.wait("h1", lambda seen: "there.weave.local." in {row["Hostname"] for row in seen["DNS"]["Entries"]},
-                   "name of the other")
+        hosts.wait(
+            "h1",
+            lambda seen: "there.weave.local." in {row["Hostname"] for row in seen["DNS"]["Entries"]},
+            "name of the other",
+        )
         with podman.running("web") as address:
-            hosts.wait("h2", lambda seen: any(f"{address}/12" in row["Addresses"] for row in seen["Endpoints"]),
-                       "endpoint")
+            hosts.wait(
+                "h2", lambda seen: any(f"{address}/12" in row["Addresses"] for row in seen["Endpoints"]), "endpoint"
+            )
             assert hosts.reaches("there", address)
             podman.run("exec", "web", "ping", "-c1", "-W3", there)
             assert there in podman.run("exec", "web", "nslookup", "there.weave.local")
             assert address in podman.run("exec", "web", "nslookup", "web.weave.local")
-        hosts.wait("h1", lambda seen: not any(f"{address}/12" in row["Addresses"] for row in seen["Endpoints"]),
-                   "endpoint of a container that is gone")
+        hosts.wait(
+            "h1",
+            lambda seen: not any(f"{address}/12" in row["Addresses"] for row in seen["Endpoints"]),
+            "endpoint of a container that is gone",
+        )
         # the address is released after the veth is deleted
-        hosts.until(lambda: json.dumps(hosts.lab.client("h1").value("GET", "ip")),
-                    lambda owned: f'"{address}/' not in owned, "address of a container that is gone")
+        hosts.until(
+            lambda: json.dumps(hosts.lab.client("h1").value("GET", "ip")),
+            lambda owned: f'"{address}/' not in owned,
+            "address of a container that is gone",
+        )
 
 
 def test_check_reports_a_container_that_has_lost_its_interface(podman: Podman) -> None:
     hosts = podman.hosts
     with hosts.containers("h2", "client"), podman.running("cut", "--cap-add=NET_ADMIN"):
         podman.run("exec", "cut", "ip", "link", "delete", "eth0")
-        hosts.until(lambda: hosts.lab.execute("h2", "weave", "check", "client", "cut", timeout=60).stdout,
-                    lambda seen: "BROKEN container on h1: cut has lost its interface eth0" in seen, "is silent", 90.0)
+        hosts.until(
+            lambda: hosts.lab.execute("h2", "weave", "check", "client", "cut", timeout=60).stdout,
+            lambda seen: "BROKEN container on h1: cut has lost its interface eth0" in seen,
+            "is silent",
+            90.0,
+        )
     assert "lost its interface" not in hosts.lab.execute("h1", "weave", "check").stdout
 
 
@@ -151,8 +171,9 @@ def test_address_aliases_and_ports_are_as_requested(podman: Podman) -> None:
     with podman.running("asked", *options, command=serve) as address:
         assert address == "10.40.9.9"
         assert "02:42:ac:11:00:09" in podman.run("exec", "asked", "ip", "link", "show", "eth0")
-        hosts.wait("h2", lambda seen: "shop.weave.local." in {row["Hostname"] for row in seen["DNS"]["Entries"]},
-                   "alias")
+        hosts.wait(
+            "h2", lambda seen: "shop.weave.local." in {row["Hostname"] for row in seen["DNS"]["Entries"]}, "alias"
+        )
         assert "here" in hosts.inside("h2", str(BUSYBOX), "nc", "-w", "3", "198.51.100.1", "8080")
 
 
@@ -175,16 +196,25 @@ def test_the_example_works_with_compose(podman: Podman) -> None:
     program.chmod(0o755)
 
     def compose(*words: str) -> None:
-        done = subprocess.run(["podman-compose", f"--podman-path={program}", f"--file={EXAMPLE}", *words],
-                              env={**os.environ, "IMAGE": IMAGE}, stdin=subprocess.DEVNULL, capture_output=True,
-                              text=True, check=False, timeout=90)
+        done = subprocess.run(
+            ["podman-compose", f"--podman-path={program}", f"--file={EXAMPLE}", *words],
+            env={**os.environ, "IMAGE": IMAGE},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=90,
+        )
         assert done.returncode == 0, done.stderr
 
     compose("up", "--detach")
     try:
         with podman.hosts.containers("h2", "asking"):
-            podman.hosts.until(lambda: podman.hosts.inside("asking", "dig", "+short", "web.weave.local.").strip(), bool,
-                               "the service has no name")
+            podman.hosts.until(
+                lambda: podman.hosts.inside("asking", "dig", "+short", "web.weave.local.").strip(),
+                bool,
+                "the service has no name",
+            )
             assert podman.hosts.reaches("asking", "web.weave.local")
         podman.run("exec", "podman_client_1", "wget", "-qO-", "http://web/")
     finally:
@@ -216,14 +246,25 @@ except OSError:
 def netavark_container(hosts: World, name: str) -> Iterator[None]:
     """Call the plugin as netavark does, for a UDP server on h1. `make test-install` runs the real Podman 5."""
     netns = namespace(hosts.lab.name, "h1", name)
-    request = json.dumps({
-        "container_id": name, "container_name": name, "network": {"name": "mesh"},
-        "network_options": {"interface_name": "eth0"},
-        "port_mappings": [{"host_ip": "", "host_port": 52, "container_port": 52, "protocol": "udp", "range": 2}]})
+    request = json.dumps(
+        {
+            "container_id": name,
+            "container_name": name,
+            "network": {"name": "mesh"},
+            "network_options": {"interface_name": "eth0"},
+            "port_mappings": [{"host_ip": "", "host_port": 52, "container_port": 52, "protocol": "udp", "range": 2}],
+        }
+    )
 
     def call(verb: str) -> None:
-        done = subprocess.run([SHIM, verb, kernel.NETNS_DIR / netns], input=request, text=True, capture_output=True,
-                              env={"WEAVE_SOCKET": str(hosts.lab.socket("h1"))}, check=False)
+        done = subprocess.run(
+            [SHIM, verb, kernel.NETNS_DIR / netns],
+            input=request,
+            text=True,
+            capture_output=True,
+            env={"WEAVE_SOCKET": str(hosts.lab.socket("h1"))},
+            check=False,
+        )
         assert done.returncode == 0, done.stdout
 
     kernel.add_namespace(netns)

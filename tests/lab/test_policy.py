@@ -1,7 +1,7 @@
 """Policy enforced by real controllers on two hosts, verified with packets.
 
-      h1: router, controller       h2: router, controller
-        web   shop                   far              app labels are the names
+h1: router, controller       h2: router, controller
+  web   shop                   far              app labels are the names
 """
 
 import contextlib
@@ -49,8 +49,9 @@ def open_network(running: Controllers, addresses: dict[str, str]) -> Iterator[Co
 
 
 @contextlib.contextmanager
-def program(running: Controllers, place: str, script: str, *words: str,
-            first_line: bool = True) -> Iterator["subprocess.Popen[str]"]:
+def program(
+    running: Controllers, place: str, script: str, *words: str, first_line: bool = True
+) -> Iterator["subprocess.Popen[str]"]:
     with background(running.world.lab, place, *PYTHON, script, *words) as process:
         if first_line:
             assert process.stdout is not None
@@ -84,13 +85,18 @@ def test_a_host_always_reaches_its_own_containers(open_network: Controllers, add
 
 @pytest.mark.parametrize("client", ["shop", "far"])
 def test_an_established_connection_is_dropped_once_policy_denies_it(
-    open_network: Controllers, addresses: dict[str, str],
-                                                          client: str) -> None:
+    open_network: Controllers, addresses: dict[str, str], client: str
+) -> None:
     with program(open_network, "web", PUSH, PORT, first_line=False):
         open_network.world.until(
-            lambda: open_network.world.lab.execute(
-                client, *PYTHON, f"import socket; socket.create_connection(('{addresses['web']}', {PORT}), 2)"
-            ).returncode, lambda code: code == 0, "the service does not answer")
+            lambda: (
+                open_network.world.lab.execute(
+                    client, *PYTHON, f"import socket; socket.create_connection(('{addresses['web']}', {PORT}), 2)"
+                ).returncode
+            ),
+            lambda code: code == 0,
+            "the service does not answer",
+        )
         with program(open_network, client, PULL, addresses["web"], PORT) as process:
             open_network.set(policy("web", "web", ingress=[]))
             assert process.stdout is not None
@@ -98,15 +104,24 @@ def test_an_established_connection_is_dropped_once_policy_denies_it(
 
 
 def test_nothing_changes_while_a_controller_is_killed_and_starts_again(
-        open_network: Controllers, addresses: dict[str, str]) -> None:
+    open_network: Controllers, addresses: dict[str, str]
+) -> None:
     world = open_network.world
     open_network.set(policy("web", "web", ingress=[from_app("far")]))
-    with (program(open_network, "web", HEAR, "81") as received,
-          program(open_network, "shop", SHOUT, addresses["web"], "81"),
-          program(open_network, "web", ECHO, PORT, first_line=False)):
-        world.until(lambda: world.lab.execute(
-            "far", *PYTHON, f"import socket; socket.create_connection(('{addresses['web']}', {PORT}), 2)").returncode,
-            lambda code: code == 0, "the service does not answer")
+    with (
+        program(open_network, "web", HEAR, "81") as received,
+        program(open_network, "shop", SHOUT, addresses["web"], "81"),
+        program(open_network, "web", ECHO, PORT, first_line=False),
+    ):
+        world.until(
+            lambda: (
+                world.lab.execute(
+                    "far", *PYTHON, f"import socket; socket.create_connection(('{addresses['web']}', {PORT}), 2)"
+                ).returncode
+            ),
+            lambda code: code == 0,
+            "the service does not answer",
+        )
         with program(open_network, "far", STREAM, addresses["web"], PORT, "4", first_line=False) as allowed:
             open_network.kill("h1")
             assert not world.reaches("shop", addresses["web"])
@@ -125,19 +140,26 @@ def test_flushed_rules_are_restored(open_network: Controllers, addresses: dict[s
     open_network.set(policy("web", "web", ingress=[from_app("far")]))
     before = open_network.status("h1")["kernel"]["repairs"]
     open_network.world.inside("h1", "nft", "flush", "ruleset")
-    open_network.until("h1", lambda status: status["kernel"]["repairs"] > before and status["kernel"]["intact"],
-                       "did not repair its rules")
+    open_network.until(
+        "h1",
+        lambda status: status["kernel"]["repairs"] > before and status["kernel"]["intact"],
+        "did not repair its rules",
+    )
     assert reached(open_network, addresses, "web") == {"shop": False, "far": True}
     before = open_network.status("h1")["kernel"]["repairs"]
     open_network.world.inside("h1", "nft", "flush", "chain", "inet", "weave-npc", "stage-ingress")
-    open_network.until("h1", lambda status: status["kernel"]["repairs"] > before and status["kernel"]["intact"],
-                       "did not repair its chain")
+    open_network.until(
+        "h1",
+        lambda status: status["kernel"]["repairs"] > before and status["kernel"]["intact"],
+        "did not repair its chain",
+    )
     assert not open_network.world.reaches("shop", addresses["web"])
 
 
 @pytest.mark.parametrize("is_alive", [True, False], ids=["controller runs", "controller is dead"])
 def test_a_new_container_is_isolated_before_its_first_packet(
-        open_network: Controllers, addresses: dict[str, str], is_alive: bool) -> None:
+    open_network: Controllers, addresses: dict[str, str], is_alive: bool
+) -> None:
     world = open_network.world
     open_network.set(policy("secret", "secret", ingress=[]))
     if not is_alive:
@@ -147,8 +169,12 @@ def test_a_new_container_is_isolated_before_its_first_packet(
         assert received.stdout is not None
         assert received.stdout.readline().strip() == "listening"
         with program(open_network, "shop", SHOUT, address, PORT):
-            world.lab.client("h1").value("PUT", "attachment", box.netns, body={
-                "netns": str(box.path), "addresses": [f"{address}/12"], "labels": ["app=secret"]})
+            world.lab.client("h1").value(
+                "PUT",
+                "attachment",
+                box.netns,
+                body={"netns": str(box.path), "addresses": [f"{address}/12"], "labels": ["app=secret"]},
+            )
             if is_alive:
                 open_network.until("h1", lambda status: status["pods"] >= len(HOSTS) + 1, "does not know it")
             assert not world.reaches("shop", address)
@@ -167,8 +193,10 @@ def test_a_denied_connection_is_logged_with_its_policy_and_counted(
     open_network.set(policy("quiet", "web", ingress=[]))
     assert not open_network.world.reaches("shop", addresses["web"])
     open_network.world.until(
-        lambda: open_network.log("h1"), lambda log: "policy=default/quiet protocol=ICMP" in log
-        and f"source={addresses['shop']}" in log, "the refusal is not logged")
+        lambda: open_network.log("h1"),
+        lambda log: "policy=default/quiet protocol=ICMP" in log and f"source={addresses['shop']}" in log,
+        "the refusal is not logged",
+    )
     fetch = "import sys, urllib.request as web; print(web.urlopen(sys.argv[1], timeout=5).read().decode())"
     results = open_network.world.python("h1", fetch, "http://127.0.0.1:6781/metrics")
     assert 'weavenpc_blocked_connections_total{dport="0",protocol="icmp"}' in results
@@ -197,8 +225,13 @@ def test_rules_stay_in_force_during_a_router_restart(open_network: Controllers, 
 def test_ipv6_is_filtered_like_ipv4(open_network: Controllers, addresses: dict[str, str]) -> None:
     world = open_network.world
     inside = {row["ContainerID"]: row["Addresses"] for row in world.report("h1")["Endpoints"]}
-    [six] = [address.partition("/")[0] for owner, found in inside.items() if addresses["web"] in str(found)
-             for address in found if ":" in address]
+    [six] = [
+        address.partition("/")[0]
+        for owner, found in inside.items()
+        if addresses["web"] in str(found)
+        for address in found
+        if ":" in address
+    ]
     assert world.reaches("shop", six)
     world.inside("h1", "ip", "address", "add", "fd00:77::ffff/64", "dev", "weave", "nodad")
     assert world.reaches("h1", six)
@@ -210,8 +243,12 @@ def test_ipv6_is_filtered_like_ipv4(open_network: Controllers, addresses: dict[s
 
 
 def cilium(**spec: object) -> dict[str, object]:
-    return {"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": "web"},
-            "spec": {"endpointSelector": {"matchLabels": {"app": "web"}}, **spec}}
+    return {
+        "apiVersion": "cilium.io/v2",
+        "kind": "CiliumNetworkPolicy",
+        "metadata": {"name": "web"},
+        "spec": {"endpointSelector": {"matchLabels": {"app": "web"}}, **spec},
+    }
 
 
 def test_entities_match_every_address_of_a_host(open_network: Controllers, addresses: dict[str, str]) -> None:
@@ -219,9 +256,11 @@ def test_entities_match_every_address_of_a_host(open_network: Controllers, addre
     world.inside("h1", "ip", "address", "add", f"{spare['h1']}/12", "dev", "weave")
     world.weave("h2", "expose", f"{spare['h2']}/12")
     world.inside("h2", "ip", "address", "add", "203.0.113.9/32", "dev", "lo")
-    world.until(lambda: str(Client(open_network.socket("h1")).value("GET", "policy", "state")),
-                lambda state: all(address in state for address in ("203.0.113.9", *spare.values())),
-                "h1 does not learn the new addresses")
+    world.until(
+        lambda: str(Client(open_network.socket("h1")).value("GET", "policy", "state")),
+        lambda state: all(address in state for address in ("203.0.113.9", *spare.values())),
+        "h1 does not learn the new addresses",
+    )
     for entity, reachable in (("world", []), ("host", ["h1"]), ("remote-node", ["h2"])):
         open_network.set(cilium(egress=[{"toEntities": [entity]}]))
         assert [host for host, address in spare.items() if world.reaches("web", address)] == reachable
@@ -249,8 +288,11 @@ CONNECT = "import socket, sys; socket.create_connection((sys.argv[1], 80), 2)"
 def service(open_network: Controllers, addresses: dict[str, str]) -> Iterator[str]:
     """A service address that h1 translates, as a service proxy would; web and shop send it to their gateway."""
     world = open_network.world
-    [gateway] = [row["Addresses"][0].partition("/")[0] for row in world.report("h1")["Endpoints"]
-                 if row["ContainerID"] == "weave:expose" and row["Local"]]
+    [gateway] = [
+        row["Addresses"][0].partition("/")[0]
+        for row in world.report("h1")["Endpoints"]
+        if row["ContainerID"] == "weave:expose" and row["Local"]
+    ]
     world.inside("h1", "sysctl", "-qw", "net.ipv4.ip_forward=1")
     world.inside("h1", "sh", "-c", f"nft -f - <<E\n{NAT.format(service=SERVICE, web=addresses['web'])}\nE")
     for name in ("web", "shop"):
@@ -284,8 +326,11 @@ def test_disabled_bridge_netfilter_is_enabled_again(open_network: Controllers, a
     world = open_network.world
     open_network.set(policy("web", "web", ingress=[]))
     world.inside("h1", "sysctl", "-qw", "net.bridge.bridge-nf-call-iptables=0")
-    world.until(lambda: world.inside("h1", "sysctl", "-n", "net.bridge.bridge-nf-call-iptables").strip(),
-                lambda value: value == "1", "nobody set the sysctl")
+    world.until(
+        lambda: world.inside("h1", "sysctl", "-n", "net.bridge.bridge-nf-call-iptables").strip(),
+        lambda value: value == "1",
+        "nobody set the sysctl",
+    )
     assert not world.reaches("shop", addresses["web"])
 
 

@@ -1,7 +1,7 @@
 """`weave policy` asks a running controller: what it explains is what the kernel does.
 
-      h1: router, controller
-        web   shop             app labels are the names
+h1: router, controller
+  web   shop             app labels are the names
 """
 
 import json
@@ -70,11 +70,13 @@ def test_trace_matches_the_kernel_verdict(running: Controllers, policies: tuple[
 
 
 @pytest.mark.parametrize(("policies", "state"), [((), "ok"), ((SHUT,), "broken"), ((OPEN,), "ok")])
-def test_a_packet_trace_includes_the_policy_verdict(running: Controllers, policies: tuple[object, ...],
-                                                    state: str) -> None:
+def test_a_packet_trace_includes_the_policy_verdict(
+    running: Controllers, policies: tuple[object, ...], state: str
+) -> None:
     running.set(*policies)
-    done = running.world.lab.execute("h1", "weave", "trace", "shop", "web", "--json", "--npc-socket",
-                                     str(running.socket("h1")))
+    done = running.world.lab.execute(
+        "h1", "weave", "trace", "shop", "web", "--json", "--npc-socket", str(running.socket("h1"))
+    )
     assert done.returncode == (state == "broken"), done.stderr
     steps = [(step["Step"], step["State"]) for leg in json.loads(done.stdout)["Legs"] for step in leg["Steps"]]
     assert {name for name, _ in steps} == {"container", "route", "forwarding", "firewall", "policy"}
@@ -85,8 +87,11 @@ def test_a_denied_connection_is_among_the_flows_with_its_policy(running: Control
     running.set(SHUT)
     world = running.world
     world.lab.execute("shop", "bash", "-c", "timeout 2 bash -c '</dev/tcp/web/81'")
-    found = world.until(lambda: json.loads(world.weave("h1", "flows", "--denied", "--port", "81", "--json"))["Flows"],
-                        bool, "the denied connection is not there")
+    found = world.until(
+        lambda: json.loads(world.weave("h1", "flows", "--denied", "--port", "81", "--json"))["Flows"],
+        bool,
+        "the denied connection is not there",
+    )
     [flow] = found
     assert (flow["From"]["Name"], flow["To"]["Name"], flow["Connections"]) == ("shop", "web", 1)
     assert (flow["Verdict"], flow["Policy"]) == ("denied", "default/shut (ingress)")
@@ -165,16 +170,20 @@ def test_a_policy_that_denies_an_existing_connection_is_rolled_back(serving: Con
     before = files(serving)
     assert connects(serving, "shop")
     with applying(serving, tmp_path, SHUT) as command:
-        serving.world.until(lambda: (connects(serving, "shop"), command.poll()), lambda seen: seen == (True, 1),
-                            "the policy is not taken back")
+        serving.world.until(
+            lambda: (connects(serving, "shop"), command.poll()),
+            lambda seen: seen == (True, 1),
+            "the policy is not taken back",
+        )
         assert command.stderr is not None
         assert "shop → web 82/tcp was denied by default/shut (ingress)" in command.stderr.read()
     assert files(serving) == before
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
-def test_a_policy_is_rolled_back_when_its_command_exits(serving: Controllers, tmp_path: Path,
-                                                      number: signal.Signals) -> None:
+def test_a_policy_is_rolled_back_when_its_command_exits(
+    serving: Controllers, tmp_path: Path, number: signal.Signals
+) -> None:
     before = files(serving)
     with applying(serving, tmp_path, SHUT) as command:
         serving.until("h1", lambda status: status["policies"], "does not enforce the policy")
@@ -197,8 +206,18 @@ def applying(running: Controllers, place: Path, change: object, watch: str = "5m
     """Have `weave policy apply` run, from the moment when the policy is applied."""
     file = place / "change.yaml"
     file.write_text(json.dumps(change))
-    with probes.background(running.world.lab, "h1", "weave", "policy", "--npc-socket", str(running.socket("h1")),
-                           "apply", str(file), "--watch", watch) as command:
+    with probes.background(
+        running.world.lab,
+        "h1",
+        "weave",
+        "policy",
+        "--npc-socket",
+        str(running.socket("h1")),
+        "apply",
+        str(file),
+        "--watch",
+        watch,
+    ) as command:
         assert command.stdout is not None
         assert command.stdout.readline().startswith("applied")
         yield command
@@ -209,8 +228,9 @@ def files(running: Controllers) -> dict[str, bytes]:
 
 
 def on_host(running: Controllers, *words: object) -> "subprocess.CompletedProcess[str]":
-    return running.world.lab.execute("h1", "weave", "policy", "--npc-socket", str(running.socket("h1")),
-                                     *map(str, words))
+    return running.world.lab.execute(
+        "h1", "weave", "policy", "--npc-socket", str(running.socket("h1")), *map(str, words)
+    )
 
 
 def connects(running: Controllers, client: str) -> bool:

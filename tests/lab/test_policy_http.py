@@ -1,8 +1,8 @@
 """HTTP rules: the proxy passes only what policy allows, also while its processes are killed.
 
-      h1: router, controller, proxy        h2: router, controller
-        api (governed at port 80)            far
-        near, whole (may use all of port 80)
+h1: router, controller, proxy        h2: router, controller
+  api (governed at port 80)            far
+  near, whole (may use all of port 80)
 """
 
 import json
@@ -50,15 +50,27 @@ def rules(*patterns: dict[str, str]) -> dict[str, object]:
     """Return a policy that opens some requests to two clients, and the whole port to a third."""
     ports = [{"port": "80", "protocol": "TCP"}]
     some = [{"matchLabels": {"app": name}} for name in ("near", "far")]
-    return {"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": "api"}, "spec": {
-        "endpointSelector": {"matchLabels": {"app": "api"}}, "ingress": [
-            {"fromEndpoints": some, "toPorts": [{"ports": ports, "rules": {"http": list(patterns)}}]},
-            {"fromEndpoints": [{"matchLabels": {"app": "whole"}}], "toPorts": [{"ports": ports}]}]}}
+    return {
+        "apiVersion": "cilium.io/v2",
+        "kind": "CiliumNetworkPolicy",
+        "metadata": {"name": "api"},
+        "spec": {
+            "endpointSelector": {"matchLabels": {"app": "api"}},
+            "ingress": [
+                {"fromEndpoints": some, "toPorts": [{"ports": ports, "rules": {"http": list(patterns)}}]},
+                {"fromEndpoints": [{"matchLabels": {"app": "whole"}}], "toPorts": [{"ports": ports}]},
+            ],
+        },
+    }
 
 
 def cilium(app: str, **spec: object) -> dict[str, object]:
-    return {"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": app},
-            "spec": {"endpointSelector": {"matchLabels": {"app": app}}, **spec}}
+    return {
+        "apiVersion": "cilium.io/v2",
+        "kind": "CiliumNetworkPolicy",
+        "metadata": {"name": app},
+        "spec": {"endpointSelector": {"matchLabels": {"app": app}}, **spec},
+    }
 
 
 def on_port(port: int, *patterns: dict[str, str]) -> dict[str, object]:
@@ -105,11 +117,21 @@ def ask(running: Controllers, client: str, *requests: str, family: int = 4) -> l
 def test_only_allowed_requests_reach_the_server_which_sees_the_client(running: Controllers, family: int) -> None:
     denied = "403 denied by network policy default/cilium:api"
     for client in ("near", "far"):
-        output = ask(running, client, "GET /open/1", "POST /open/1", "GET /secret", "GET /open/%2e%2e/secret",
-                     "GET /open%2fb", "GET /secret/../open/1", family=family)
+        output = ask(
+            running,
+            client,
+            "GET /open/1",
+            "POST /open/1",
+            "GET /secret",
+            "GET /open/%2e%2e/secret",
+            "GET /open%2fb",
+            "GET /secret/../open/1",
+            family=family,
+        )
         assert output == [f"200 {address(running, client, family)} /open/1", *[denied] * 5]
     assert ask(running, "whole", "POST /secret", family=family) == [
-        f"200 {address(running, 'whole', family)} /secret h2c"]
+        f"200 {address(running, 'whole', family)} /secret h2c"
+    ]
     assert "denied by default/cilium:api (ingress): GET /secret" in running.world.weave("h1", "flows", "--denied")
     counted = 'weavenpc_requests_total{policy="default/cilium:api",verdict="%s"} '
     for verdict in ("allowed", "refused"):
@@ -130,8 +152,10 @@ def test_a_proxied_connection_is_counted_once(running: Controllers, client: str)
 
 def test_only_the_syn_of_the_proxy_crosses_the_bridge_to_a_local_server(running: Controllers) -> None:
     nft = partial(running.world.inside, "h1", "nft")
-    nft('table bridge counting { chain from_proxy { type filter hook prerouting priority -400; '
-        'iifname != "weave-http" accept; tcp dport 80 tcp flags & syn != 0 counter accept; tcp dport 80 counter; }; }')
+    nft(
+        "table bridge counting { chain from_proxy { type filter hook prerouting priority -400; "
+        'iifname != "weave-http" accept; tcp dport 80 tcp flags & syn != 0 counter accept; tcp dport 80 counter; }; }'
+    )
     answers = [ask(running, "near", "GET /open/1", family=family)[0][:3] for family in (4, 6)]
     syns, others = map(int, re.findall(r"packets (\d+)", nft("list table bridge counting")))
     nft("delete table bridge counting")
@@ -161,8 +185,10 @@ def assert_transparent(running: Controllers) -> None:
     script = Path(http_traffic.__file__).read_text()
     with program(running, "h1", "api", script, "serve", "8080", "8081") as (_, reported):
         assert reported.readline() == "ready\n"
-        proxied, direct = (json.loads(running.world.python("near", script, "send", address(running, "api"), port))
-                           for port in ("8080", "8081"))
+        proxied, direct = (
+            json.loads(running.world.python("near", script, "send", address(running, "api"), port))
+            for port in ("8080", "8081")
+        )
     assert len(direct) >= 30
     assert "the client left" in str(direct["client leaves before the response"])
     assert {kind: (seen, direct[kind]) for kind, seen in proxied.items() if seen != direct[kind]} == {}
@@ -174,13 +200,30 @@ def assert_transparent(running: Controllers) -> None:
 def test_the_proxy_matches_paths_and_queries_like_the_evaluator(running: Controllers) -> None:
     paths = ("^$", r"/index\.php(\?action=view)?", "/open/.*", "/users/[^/]+")
     running.set(rules(*({"path": path} for path in paths)))
-    targets = ["/", "/index.php", "/index.php?action=view", "/index.php?action=delete", "/index.php%3Faction=view",
-               "/./%69ndex.php?action=view", "/index.php/.", "/open//a/.", "/open/a%2Fb?c=/../d", "/open/..%2Fsecret",
-               "/open/..;/secret", "//open/a", "/open/a%5Cb", "/users/a", "/users/a%2Fb", "/users/a%20b", "/users/.."]
+    targets = [
+        "/",
+        "/index.php",
+        "/index.php?action=view",
+        "/index.php?action=delete",
+        "/index.php%3Faction=view",
+        "/./%69ndex.php?action=view",
+        "/index.php/.",
+        "/open//a/.",
+        "/open/a%2Fb?c=/../d",
+        "/open/..%2Fsecret",
+        "/open/..;/secret",
+        "//open/a",
+        "/open/a%5Cb",
+        "/users/a",
+        "/users/a%2Fb",
+        "/users/a%20b",
+        "/users/..",
+    ]
     patterns = [RequestPattern(path=parse_pattern(path, "path")) for path in paths]
     assert dict(zip(targets, statuses(running, "near", *(f"GET {target}" for target in targets)), strict=True)) == {
         target: "200" if any(matches_request(one, HttpRequest("GET", target)) for one in patterns) else "403"
-        for target in targets}
+        for target in targets
+    }
 
 
 @pytest.mark.parametrize(("client", "family"), [("near", 4), ("far", 6)])
@@ -207,8 +250,13 @@ def test_egress_rules_filter_requests_to_pods_together_with_ingress_rules(runnin
 
 def test_the_proxy_compiles_the_largest_patterns(running: Controllers) -> None:
     before = proxy_of(running)
-    running.set(rules(OPEN, *({"path": f"/{number}(/[a-z]){{1,120}}"} for number in range(40)),
-                      {"method": "[AB]" * 250, "host": "[ab]" * 250, "path": "." * 1000}))
+    running.set(
+        rules(
+            OPEN,
+            *({"path": f"/{number}(/[a-z]){{1,120}}"} for number in range(40)),
+            {"method": "[AB]" * 250, "host": "[ab]" * 250, "path": "." * 1000},
+        )
+    )
     assert [line[:3] for line in ask(running, "near", "GET /open/1", "GET /7/a/b", "GET /7")] == ["200", "200", "403"]
     assert proxy_of(running) == before
 
@@ -223,17 +271,24 @@ def test_large_headers_pass_and_too_large_ones_are_refused_with_a_status(running
 
 def test_tls_is_passed_through_by_sni(running: Controllers) -> None:
     policy = rules()
-    policy["spec"] = {"endpointSelector": {"matchLabels": {"app": "api"}}, "ingress": [
-        {"fromEndpoints": [{}], "toPorts": [
-            {"ports": [{"port": "443"}], "serverNames": ["api.example", "*.api.example"]}]}]}
+    policy["spec"] = {
+        "endpointSelector": {"matchLabels": {"app": "api"}},
+        "ingress": [
+            {
+                "fromEndpoints": [{}],
+                "toPorts": [{"ports": [{"port": "443"}], "serverNames": ["api.example", "*.api.example"]}],
+            }
+        ],
+    }
     running.set(policy)
     await_filtering(running)
     with program(running, "h1", "api", HEAR) as (_, reported):
         assert reported.readline() == "ready\n"
         for client, family in (("near", 4), ("far", 6)):
             seen = address(running, client, family)
-            assert running.world.python(client, GREET, address(running, "api", family), "api.example", "v1.api.example",
-                                        "evil.example").split() == [seen, seen, "closed"]
+            assert running.world.python(
+                client, GREET, address(running, "api", family), "api.example", "v1.api.example", "evil.example"
+            ).split() == [seen, seen, "closed"]
     assert "denied by default/cilium:api (ingress): TLS evil.example" in running.world.weave("h1", "flows", "--denied")
 
 
@@ -241,8 +296,12 @@ def test_a_rule_change_keeps_connections_and_applies_to_the_next_request(running
     running.set(rules(OPEN))
     with program(running, "h2", "far", KEEP, address(running, "api")) as (wanted, reported):
         assert reported.readline() == "connected\n"
-        for policies, status in (((rules(OPEN),), "200"), ((rules({"path": "/new"}),), "403"), ((), "200"),
-                                 ((rules({"path": "/new"}, OPEN),), "200")):
+        for policies, status in (
+            ((rules(OPEN),), "200"),
+            ((rules({"path": "/new"}),), "403"),
+            ((), "200"),
+            ((rules({"path": "/new"}, OPEN),), "200"),
+        ):
             running.set(*policies)
             print("/open/1", file=wanted, flush=True)
             assert reported.readline().strip() == status, policies
@@ -254,9 +313,11 @@ def test_connections_expire_soon_and_idle_ones_send_keepalives_before_that(runni
     with program(running, "h2", "far", KEEP, address(running, "api")) as (wanted, reported):
         print("/open/1", file=wanted, flush=True)
         assert [reported.readline(), reported.readline()] == ["connected\n", "200\n"]
-        running.world.until(partial(kernel.run, "nsenter", "-n", "-t", str(proxy), "ss", "-nto"),
-                            lambda said: len(re.findall(rf"{re.escape(address(running, 'far'))}:.*keepalive,\d+sec",
-                                                        said)) == 2, "no keepalive in a minute")
+        running.world.until(
+            partial(kernel.run, "nsenter", "-n", "-t", str(proxy), "ss", "-nto"),
+            lambda said: len(re.findall(rf"{re.escape(address(running, 'far'))}:.*keepalive,\d+sec", said)) == 2,
+            "no keepalive in a minute",
+        )
     for name in ("towards4", "back4"):
         assert max(running.world.expiries("h1", f"set netdev weave-npc {name}")) <= 180
 
@@ -287,8 +348,10 @@ def test_a_capture_shows_nothing_forbidden_while_everything_is_killed_and_replac
         running.kill("h1")
         (directory_of(running) / FILES_DIRECTORY / CONFIGURATION).write_text("that of another version")
 
-    with (program(running, "h1", "api", CAPTURE, "80") as (ending, captured),
-          program(running, "h1", "near", INSIST, address(running, "api")) as (_, reported)):
+    with (
+        program(running, "h1", "api", CAPTURE, "80") as (ending, captured),
+        program(running, "h1", "near", INSIST, address(running, "api")) as (_, reported),
+    ):
         assert captured.readline() == "capturing\n"
         assert reported.readline() == "asking\n"
         steps: dict[str, Callable[[], object]] = {
@@ -302,8 +365,11 @@ def test_a_capture_shows_nothing_forbidden_while_everything_is_killed_and_replac
                 running.start("h1")
             if name == "router":
                 running.world.lab.start("h1")
-            running.world.until(partial(ask, running, "near", f"GET /open/{name}"),
-                                lambda said: said[0].startswith("200 "), "the port stays closed")
+            running.world.until(
+                partial(ask, running, "near", f"GET /open/{name}"),
+                lambda said: said[0].startswith("200 "),
+                "the port stays closed",
+            )
         ending.close()
         requests = captured.read().splitlines()
     assert {f"GET /open/{name}" for name in steps} == set(requests)
@@ -341,11 +407,15 @@ def test_the_proxy_runs_in_its_own_container_and_its_successor_takes_over(runnin
             if is_replaced:
                 first.kill()
                 os.kill(proxy_of(running), signal.SIGKILL)
-            running.world.until(partial(ask, running, "near", "GET /open/1", "GET /secret"), lambda said: [
-                line[:4] for line in said] == ["200 ", "403 "], "the port stays closed")
+            running.world.until(
+                partial(ask, running, "near", "GET /open/1", "GET /secret"),
+                lambda said: [line[:4] for line in said] == ["200 ", "403 "],
+                "the port stays closed",
+            )
             assert_confined(proxy_of(running))
         assert set(running.world.python("near", FROM_MANY_PORTS, address(running, "api"), timeout=120).split()) == {
-            "200"}, "the proxy's source ports clash with those of its clients"
+            "200"
+        }, "the proxy's source ports clash with those of its clients"
         assert_transparent(running)
         running.set(rules(OPEN))
     os.kill(proxy_of(running), signal.SIGKILL)
@@ -358,16 +428,34 @@ def as_in_kubernetes() -> list[str]:
     """Return the command prefix for the capabilities and the read-only /proc/sys of the container http-proxy."""
     manifest = Path(__file__).parents[2] / "deploy/kubernetes/http-proxy.yaml"
     [added] = re.findall(r"add: \[(.*?)]", manifest.read_text())
-    return ["unshare", "--mount", "sh", "-c", 'mount --bind -o ro /proc/sys /proc/sys && exec "$@"', "sh",
-            "setpriv", "--no-new-privs", f"--bounding-set=-all,+{added.lower().replace(', ', ',+')}"]
+    return [
+        "unshare",
+        "--mount",
+        "sh",
+        "-c",
+        'mount --bind -o ro /proc/sys /proc/sys && exec "$@"',
+        "sh",
+        "setpriv",
+        "--no-new-privs",
+        f"--bounding-set=-all,+{added.lower().replace(', ', ',+')}",
+    ]
 
 
 @contextmanager
 def waiting(running: Controllers, host: str) -> "Iterator[subprocess.Popen[bytes]]":
     """Run the main process of the container http-proxy during the block."""
-    with subprocess.Popen(kernel.inside(namespace(running.world.lab.name, host), *as_in_kubernetes(), sys.executable,
-                                        "-m", "weave.npc", "--http-proxy=only", "--status-socket",
-                                        str(running.socket(host)))) as process:
+    with subprocess.Popen(
+        kernel.inside(
+            namespace(running.world.lab.name, host),
+            *as_in_kubernetes(),
+            sys.executable,
+            "-m",
+            "weave.npc",
+            "--http-proxy=only",
+            "--status-socket",
+            str(running.socket(host)),
+        )
+    ) as process:
         try:
             yield process
         finally:
@@ -392,8 +480,9 @@ def test_the_proxy_is_connected_again_to_a_new_bridge(running: Controllers) -> N
     running.set(rules(OPEN))
     await_filtering(running)
     running.world.inside("h1", "ip", "link", "set", "weave-http", "nomaster")
-    running.world.until(lambda: ask(running, "near", "GET /open/1")[0], lambda said: said.startswith("200 "),
-                        "the port stays closed")
+    running.world.until(
+        lambda: ask(running, "near", "GET /open/1")[0], lambda said: said.startswith("200 "), "the port stays closed"
+    )
 
 
 def route_external_clients(running: Controllers) -> str:
@@ -411,21 +500,32 @@ def test_external_clients_are_filtered_despite_snat_to_the_host_address(running:
     running.set(cilium("api", ingress=[{"fromEntities": ["all"], **on_port(80, OPEN)}]))
     gateway = route_external_clients(running)
     assert ask(running, "h2", "GET /open/1", "GET /secret") == [
-        f"200 {gateway} /open/1", "403 denied by network policy default/cilium:api"]
+        f"200 {gateway} /open/1",
+        "403 denied by network policy default/cilium:api",
+    ]
 
 
 def test_a_masqueraded_client_is_filtered_by_its_own_address(running: Controllers) -> None:
     gateway = route_external_clients(running)
-    running.set(cilium("api", ingress=[{"fromCIDR": ["198.51.100.0/24"], **on_port(80, OPEN)},
-                                       {"fromCIDR": ["198.51.100.0/24"], **on_port(81, {})},
-                                       {"fromCIDR": ["192.0.2.0/24"], **on_port(80, {})}]))
+    running.set(
+        cilium(
+            "api",
+            ingress=[
+                {"fromCIDR": ["198.51.100.0/24"], **on_port(80, OPEN)},
+                {"fromCIDR": ["198.51.100.0/24"], **on_port(81, {})},
+                {"fromCIDR": ["192.0.2.0/24"], **on_port(80, {})},
+            ],
+        )
+    )
     world = running.world
     world.inside("h2", "ip", "address", "replace", "192.0.2.9/32", "dev", "lo")
     world.inside("h1", "ip", "route", "replace", "192.0.2.9/32", "via", "198.51.100.2")
     route = ("ip", "route", "replace", f"{address(running, 'api')}/32", "via", "198.51.100.1", "src")
     world.inside("h2", *route, "198.51.100.2")
     assert ask(running, "h2", "GET /open/1", "GET /secret") == [
-        f"200 {gateway} /open/1", "403 denied by network policy default/cilium:api"]
+        f"200 {gateway} /open/1",
+        "403 denied by network policy default/cilium:api",
+    ]
     assert world.python("h2", CONNECT, address(running, "api"), "81") == "ECONNREFUSED\n"
     world.inside("h2", *route, "192.0.2.9")
     assert ask(running, "h2", "GET /secret") == [f"200 {gateway} /secret"]
@@ -435,12 +535,20 @@ def add_cluster_ip(running: Controllers, client: str) -> str:
     """Do what kube-proxy does for a service at `CLUSTER_IP` with the backend api; return the host's address."""
     gateway, api = route_external_clients(running), address(running, "api")
     running.world.inside(client, "ip", "route", "replace", CLUSTER_IP, "via", gateway)
-    running.world.inside("h1", "nft", f"""table ip kube {{
+    running.world.inside(
+        "h1",
+        "nft",
+        f"""table ip kube {{
         chain service {{ type nat hook prerouting priority -100; ip daddr {CLUSTER_IP} dnat to {api}; }}
         chain hairpin {{ type nat hook postrouting priority 50; ip saddr {api} ip daddr {api} masquerade; }}
-    }}""")
-    running.world.inside("h1", "sh", "-c", "for port in $(ls /sys/class/net/weave/brif | grep vethwe); do "
-                         "bridge link set dev $port hairpin on; done")
+    }}""",
+    )
+    running.world.inside(
+        "h1",
+        "sh",
+        "-c",
+        "for port in $(ls /sys/class/net/weave/brif | grep vethwe); do bridge link set dev $port hairpin on; done",
+    )
     return gateway
 
 
@@ -455,9 +563,12 @@ def test_egress_rules_apply_through_a_cluster_ip(running: Controllers, peers: di
     add_cluster_ip(running, "near")
     running.set(cilium("near", egress=[{**peers, **on_port(80, OPEN)}]))
     assert running.world.python("near", ASK, CLUSTER_IP, "GET /open/1", "GET /secret").splitlines() == [
-        f"200 {address(running, 'near')} /open/1", "403 denied by network policy default/cilium:near"]
-    assert running.world.python("near", FROM_ONE_PORT, address(running, "api"), CLUSTER_IP).split() == [
-        "200", "200"], "NAT changes the source port of the second connection"
+        f"200 {address(running, 'near')} /open/1",
+        "403 denied by network policy default/cilium:near",
+    ]
+    assert running.world.python("near", FROM_ONE_PORT, address(running, "api"), CLUSTER_IP).split() == ["200", "200"], (
+        "NAT changes the source port of the second connection"
+    )
 
 
 def test_a_grpc_stream_and_a_websocket_outlive_changes_of_rules(running: Controllers) -> None:

@@ -15,8 +15,13 @@ def test_incremental_updates_give_the_same_ruleset_as_a_full_load() -> None:
         kernel.delete_namespace(NETNS)
     kernel.add_namespace(NETNS)
     try:
-        done = subprocess.run(kernel.inside(NETNS, sys.executable, "-m", "tests.lab.policy_replay"), timeout=100,
-                              capture_output=True, text=True, check=False)
+        done = subprocess.run(
+            kernel.inside(NETNS, sys.executable, "-m", "tests.lab.policy_replay"),
+            timeout=100,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
         assert done.returncode == 0, done.stderr[-2000:]
     finally:
         kernel.delete_namespace(NETNS)

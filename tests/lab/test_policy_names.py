@@ -1,7 +1,7 @@
 """Rules by domain name: the kernel knows an address before its receiver does, from whichever name server it comes.
 
-      h1: router with DNS, controller, a name server of the outside, and the servers themselves (198.18.0.0/15)
-        web (governed)   job (not governed)
+h1: router with DNS, controller, a name server of the outside, and the servers themselves (198.18.0.0/15)
+  web (governed)   job (not governed)
 """
 
 import json
@@ -99,12 +99,21 @@ for line in sys.stdin:
 def names(*domains: str) -> dict[str, object]:
     """Return a policy that lets the app `web` reach name servers of the network, some names, and nothing else."""
     ports = [{kind: {"destinationPort": {"number": 53}}} for kind in ("udp", "tcp")]
-    return {"apiVersion": "policy.networking.k8s.io/v1alpha2", "kind": "ClusterNetworkPolicy",
-            "metadata": {"name": "names"}, "spec": {
-                "tier": "Admin", "priority": 1, "subject": {"pods": {"podSelector": {"matchLabels": {"app": "web"}}}},
-                "egress": [{"action": "Accept", "to": [{"networks": ["10.32.0.0/12"]}], "protocols": ports},
-                           {"action": "Accept", "to": [{"domainNames": list(domains)}]},
-                           {"action": "Deny", "to": [{"networks": ["0.0.0.0/0"]}]}]}}
+    return {
+        "apiVersion": "policy.networking.k8s.io/v1alpha2",
+        "kind": "ClusterNetworkPolicy",
+        "metadata": {"name": "names"},
+        "spec": {
+            "tier": "Admin",
+            "priority": 1,
+            "subject": {"pods": {"podSelector": {"matchLabels": {"app": "web"}}}},
+            "egress": [
+                {"action": "Accept", "to": [{"networks": ["10.32.0.0/12"]}], "protocols": ports},
+                {"action": "Accept", "to": [{"domainNames": list(domains)}]},
+                {"action": "Deny", "to": [{"networks": ["0.0.0.0/0"]}]},
+            ],
+        },
+    }
 
 
 @pytest.fixture(scope="module")
@@ -140,7 +149,11 @@ def connect(running: Controllers, container: str, *wanted: str) -> list[str]:
 def test_only_resolved_addresses_are_allowed_and_without_delay(running: Controllers) -> None:
     running.set(names("n7.example.org", "*.wild.example"))
     assert connect(running, "web", "n7.example.org", "n8.example.org", "n9.wild.example", "n10.b.wild.example") == [
-        "open", "shut", "open", "open"]
+        "open",
+        "shut",
+        "open",
+        "open",
+    ]
     assert connect(running, "job", "n8.example.org") == ["open"]
     for name, decision in (("n7.example.org", "allowed"), ("n8.example.org", "denied")):
         output = running.world.weave("h1", "policy", "trace", "web", name, "tcp/443")
@@ -161,14 +174,16 @@ def test_cnames_and_answers_larger_than_a_datagram_are_handled(running: Controll
 def test_one_tcp_connection_carries_many_dns_replies(running: Controllers) -> None:
     running.set(names("*.example.org"))
     server = running.world.report("h1")["DNS"]["Address"].rpartition(":")[0]
-    assert running.world.inside("web", sys.executable, "-c", QUERY_BY_TCP, server, "n1.example.org",
-                                "many3000.example.org", "n2.example.org").split() == ["1", "300", "1"]
+    assert running.world.inside(
+        "web", sys.executable, "-c", QUERY_BY_TCP, server, "n1.example.org", "many3000.example.org", "n2.example.org"
+    ).split() == ["1", "300", "1"]
 
 
 def test_connections_survive_replacement_of_the_controller(running: Controllers) -> None:
     running.set(names("n20.example.org"))
-    command = kernel.inside(namespace(running.world.lab.name, "h1", "web"), sys.executable, "-c", KEEP,
-                            "n20.example.org")
+    command = kernel.inside(
+        namespace(running.world.lab.name, "h1", "web"), sys.executable, "-c", KEEP, "n20.example.org"
+    )
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
         assert client.stdin is not None
         assert client.stdout is not None

@@ -1,8 +1,8 @@
 """HTTP rules for external servers: enforced on the client's host, by server address and request.
 
-      h1: router with DNS, controller, proxy, a name server      h2: the servers outside (198.18.0.0/15)
-        agent (may send some requests to some names)
-        job (not governed)
+h1: router with DNS, controller, proxy, a name server      h2: the servers outside (198.18.0.0/15)
+  agent (may send some requests to some names)
+  job (not governed)
 """
 
 import copy
@@ -51,12 +51,23 @@ except OSError:
 """Asks some server as if it had another name."""
 
 POLICY: dict[str, Any] = {
-    "apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": "read"}, "spec": {
-    "endpointSelector": {"matchLabels": {"app": "agent"}}, "egress": [
-        {"toCIDR": ["10.32.0.0/12"], "toPorts": [{"ports": [{"port": "53"}]}]},
-        {"toFQDNs": [{"matchName": "api.example"}], "toPorts": [
-            {"ports": [{"port": "80"}], "rules": {"http": [{"method": "GET", "path": "/open/.*"}]}},
-            {"ports": [{"port": "443"}], "serverNames": ["api.example"]}]}]}}
+    "apiVersion": "cilium.io/v2",
+    "kind": "CiliumNetworkPolicy",
+    "metadata": {"name": "read"},
+    "spec": {
+        "endpointSelector": {"matchLabels": {"app": "agent"}},
+        "egress": [
+            {"toCIDR": ["10.32.0.0/12"], "toPorts": [{"ports": [{"port": "53"}]}]},
+            {
+                "toFQDNs": [{"matchName": "api.example"}],
+                "toPorts": [
+                    {"ports": [{"port": "80"}], "rules": {"http": [{"method": "GET", "path": "/open/.*"}]}},
+                    {"ports": [{"port": "443"}], "serverNames": ["api.example"]},
+                ],
+            },
+        ],
+    },
+}
 
 
 @pytest.fixture(scope="module")
@@ -81,8 +92,11 @@ def running(tmp_path_factory: pytest.TempPathFactory, noted: Path) -> Iterator[C
         for name in ("agent", "job"):
             world.container("h1", name, "--label", f"app={name}")
             world.inside(name, "ip", "route", "add", OUTSIDE, "via", bridge[0]["addr_info"][0]["local"])
-        with (program(made, "h1", "", RESOLVE) as (_, names), program(made, "h2", "", SERVE, str(noted)) as (_, web),
-              program(made, "h2", "", HEAR) as (_, tls)):
+        with (
+            program(made, "h1", "", RESOLVE) as (_, names),
+            program(made, "h2", "", SERVE, str(noted)) as (_, web),
+            program(made, "h2", "", HEAR) as (_, tls),
+        ):
             for reported in (names, web, tls):
                 assert reported.readline() == "ready\n"
             made.set(POLICY)
@@ -96,7 +110,9 @@ def ask(running: Controllers, client: str, server: str, *requests: str) -> list[
 
 def test_an_agent_may_read_but_not_write(running: Controllers) -> None:
     assert ask(running, "agent", "api.example", "GET /open/a", "POST /open/a") == [
-        "200 198.51.100.1 /open/a", "403 denied by network policy default/cilium:read"]
+        "200 198.51.100.1 /open/a",
+        "403 denied by network policy default/cilium:read",
+    ]
     assert ask(running, "job", "api.example", "POST /open/a") == ["200 198.51.100.1 /open/a h2c"]
     assert "denied by default/cilium:read (egress): POST /open/a" in running.world.weave("h1", "flows", "--denied")
     flows = json.loads(running.world.weave("h1", "flows", "--from", "agent", "--json"))["Flows"]
@@ -122,8 +138,11 @@ def test_no_denied_traffic_egresses_while_all_processes_are_killed(running: Cont
         running.kill("h1")
         assert ask(running, "agent", NAMES["api.example"], "GET /open/a") == ["nothing"], "the port is closed"
         running.start("h1")
-        running.world.until(lambda: ask(running, "agent", "api.example", "GET /open/b")[0],
-                            lambda said: said.startswith("200 "), "requests stay closed")
+        running.world.until(
+            lambda: ask(running, "agent", "api.example", "GET /open/b")[0],
+            lambda said: said.startswith("200 "),
+            "requests stay closed",
+        )
     assert set(noted.read_text().splitlines()) == {"GET /open/b"}
 
 
@@ -131,8 +150,10 @@ def test_host_addresses_count_as_external(running: Controllers, noted: Path) -> 
     """Over IPv6, and by a block of addresses."""
     world, block, server = running.world, "2001:db8:1::/64", "2001:db8:1::1"
     by_block = copy.deepcopy(POLICY)
-    by_block["spec"]["egress"][1] = {"toCIDRSet": [{"cidr": block, "except": ["2001:db8:1::8/125"]}],
-                                     "toPorts": by_block["spec"]["egress"][1]["toPorts"]}
+    by_block["spec"]["egress"][1] = {
+        "toCIDRSet": [{"cidr": block, "except": ["2001:db8:1::8/125"]}],
+        "toPorts": by_block["spec"]["egress"][1]["toPorts"],
+    }
     world.inside("h1", "ip", "route", "add", "local", block, "dev", "lo")
     bridge = json.loads(world.inside("h1", "ip", "-j", "-6", "address", "show", "weave", "scope", "global"))
     world.inside("agent", "ip", "route", "add", block, "via", bridge[0]["addr_info"][0]["local"])
@@ -140,7 +161,9 @@ def test_host_addresses_count_as_external(running: Controllers, noted: Path) -> 
     with program(running, "h1", "", SERVE, str(noted)) as (_, web):
         assert web.readline() == "ready\n"
         assert ask(running, "agent", server, "GET /open/a", "GET /secret") == [
-            f"200 {address(running, 'agent', 6)} /open/a", "403 denied by network policy default/cilium:read"]
+            f"200 {address(running, 'agent', 6)} /open/a",
+            "403 denied by network policy default/cilium:read",
+        ]
         assert ask(running, "agent", "2001:db8:1::9", "GET /open/a") == ["nothing"]
     running.set(POLICY)
 

@@ -41,8 +41,15 @@ def test_the_policy_tutorial_works(tmp_path: Path) -> None:
         assert sum(bool(printed) for _, printed in found) >= 5
         for command, printed in found:
             own = command.replace("weave lab ", f"weave lab --lab {lab.name} ")
-            done = subprocess.run(["bash", "-c", own], cwd=tmp_path, env=environment, capture_output=True, text=True,
-                                  timeout=60, check=False)
+            done = subprocess.run(
+                ["bash", "-c", own],
+                cwd=tmp_path,
+                env=environment,
+                capture_output=True,
+                text=True,
+                timeout=60,
+                check=False,
+            )
             output = plain(for_terminal(done.stdout)).replace(f"weavelab-{lab.name}-", "weavelab-lab-")
             for line in printed:
                 assert plain(line) in output, f"{command}: {done.stdout}{done.stderr}"

@@ -36,20 +36,28 @@ def hosts() -> Iterator[World]:
 
 def connect(hosts: World, client: str, address: str) -> None:
     """Wait until the server `web` answers a client at this address."""
-    hosts.until(lambda: hosts.python(client, probes.CLIENT, "80", address).split()[1:], lambda seen: seen == ["web"],
-                f"{client} does not reach web at {address}", 40)
+    hosts.until(
+        lambda: hosts.python(client, probes.CLIENT, "80", address).split()[1:],
+        lambda seen: seen == ["web"],
+        f"{client} does not reach web at {address}",
+        40,
+    )
 
 
 def configuration(hosts: World) -> dict[str, Any]:
     """Return the part of h1's state that does not depend on its containers."""
     report = hosts.report("h1")
     rows = {command: json.loads(hosts.weave("h1", command, "ls", "--json")) for command in ("service", "egress")}
-    return {"peer": report["Router"]["Name"], "targets": sorted(report["Router"]["Targets"]),
-            "ring": view_of(report)["ring"],
-            "ring6": [(row["Token"], row["Peer"]) for row in report["IPAM6"]["Entries"]],
-            "exposed": sorted(report["Bridge"]["Addresses"]), "static name": names_of(report).get("printer"),
-            "services": [(row["Name"], row["Addresses"]) for row in rows["service"]],
-            "egress": [row["Address"] for row in rows["egress"]]}
+    return {
+        "peer": report["Router"]["Name"],
+        "targets": sorted(report["Router"]["Targets"]),
+        "ring": view_of(report)["ring"],
+        "ring6": [(row["Token"], row["Peer"]) for row in report["IPAM6"]["Entries"]],
+        "exposed": sorted(report["Bridge"]["Addresses"]),
+        "static name": names_of(report).get("printer"),
+        "services": [(row["Name"], row["Addresses"]) for row in rows["service"]],
+        "egress": [row["Address"] for row in rows["egress"]],
+    }
 
 
 def allocations(hosts: World) -> set[str]:
@@ -62,14 +70,34 @@ def add_interfaces_through_cni(hosts: World, directory: Path) -> None:
     """Give the container `db` an interface from another plugin, with a lease from weave-ipam."""
     netns = namespace(hosts.lab.name, "h1", "db")
     config = directory / "lan.conf"
-    config.write_text(json.dumps({"cniVersion": "1.0.0", "name": "lan", "type": "macvlan", "master": "eth0", "ipam": {
-        "type": "host-local", "dataDir": str(directory / "leases"), "ranges": [[{"subnet": "192.0.2.0/24"}]]}}))
+    config.write_text(
+        json.dumps(
+            {
+                "cniVersion": "1.0.0",
+                "name": "lan",
+                "type": "macvlan",
+                "master": "eth0",
+                "ipam": {
+                    "type": "host-local",
+                    "dataDir": str(directory / "leases"),
+                    "ranges": [[{"subnet": "192.0.2.0/24"}]],
+                },
+            }
+        )
+    )
     hosts.weave("h1", "attach", "--plugin", str(config), netns)
     (directory / "weave-ipam").symlink_to(SHIM)
-    kernel.run("env", f"WEAVE_SOCKET={hosts.lab.socket('h1')}", "CNI_COMMAND=ADD", "CNI_CONTAINERID=leased",
-               f"CNI_NETNS={kernel.NETNS_DIR / netns}", "CNI_IFNAME=eth1", f"CNI_PATH={REFERENCE}",
-               str(directory / "weave-ipam"), stdin=json.dumps({
-                   "cniVersion": "1.0.0", "name": "pods", "type": "bridge", "ipam": {"type": "weave-ipam"}}))
+    kernel.run(
+        "env",
+        f"WEAVE_SOCKET={hosts.lab.socket('h1')}",
+        "CNI_COMMAND=ADD",
+        "CNI_CONTAINERID=leased",
+        f"CNI_NETNS={kernel.NETNS_DIR / netns}",
+        "CNI_IFNAME=eth1",
+        f"CNI_PATH={REFERENCE}",
+        str(directory / "weave-ipam"),
+        stdin=json.dumps({"cniVersion": "1.0.0", "name": "pods", "type": "bridge", "ipam": {"type": "weave-ipam"}}),
+    )
 
 
 def configure(hosts: World, directory: Path) -> None:
@@ -84,8 +112,17 @@ def configure(hosts: World, directory: Path) -> None:
     add_interfaces_through_cni(hosts, directory)
     hosts.weave("h1", "service", "add", "shop", "80", "--of", "web", "--outside", EXTERNAL_IP)
     hosts.weave("h1", "egress", "add", EGRESS_IP, "--from", "label:app=db")
-    hosts.lab.client("h1").value("POST", "load-balancers", body={"begins": True, "ends": True, "changed": [
-        {"service": "default/lb", "addresses": [LOAD_BALANCER_IP, "2001:db8::70"], "ports": [], "nodes": ["h1"]}]})
+    hosts.lab.client("h1").value(
+        "POST",
+        "load-balancers",
+        body={
+            "begins": True,
+            "ends": True,
+            "changed": [
+                {"service": "default/lb", "addresses": [LOAD_BALANCER_IP, "2001:db8::70"], "ports": [], "nodes": ["h1"]}
+            ],
+        },
+    )
 
 
 @pytest.mark.timeout(400)
@@ -106,11 +143,16 @@ def test_a_host_with_every_kind_of_stored_state_survives_a_reboot(hosts: World, 
             hosts.until(lambda: configuration(hosts), lambda seen: seen == before, f"h1 does not restore {before}")
         assert "db" in hosts.weave("h1", "flows", "--since", "1d")
         assert LOAD_BALANCER_IP in json.dumps(hosts.report("h1"))
-        assert all(f" {address} " in hosts.inside("h1", "ip", "address", "show", "weave")
-                   for address in before["exposed"])
+        assert all(
+            f" {address} " in hosts.inside("h1", "ip", "address", "show", "weave") for address in before["exposed"]
+        )
         hosts.wait("h2", lambda seen: "db" not in names_of(seen), "still has the name of the lost container", 40)
-        hosts.until(lambda: allocations(hosts), lambda seen: not any(".db" in owner for owner in seen),
-                    "the addresses of the lost container are not released", 40)
+        hosts.until(
+            lambda: allocations(hosts),
+            lambda seen: not any(".db" in owner for owner in seen),
+            "the addresses of the lost container are not released",
+            40,
+        )
         hosts.container("h1", "client", "--default-route", "--label", "app=db")
         for client, address in (("client", "shop"), ("h1", web), (SWITCH, EXTERNAL_IP)):
             connect(hosts, client, address)
@@ -120,17 +162,20 @@ def test_a_host_with_every_kind_of_stored_state_survives_a_reboot(hosts: World, 
 
 async def add_zones(path: Path) -> None:
     """Rewrite the IPv6 addresses in a state file as older versions stored `fd00:99::1%eth0/64`."""
+
     def zoned(text: str) -> str:
         return re.sub(r"(:.*)/", r"\1%eth0/", text)
 
     async with open_store(path) as store:
         for key, value in (await store.read("router.exposed")).items():
-            await store.commit([Delete("router.exposed", key),
-                                Put("router.exposed", zoned(key.decode()).encode(), value)])
+            await store.commit(
+                [Delete("router.exposed", key), Put("router.exposed", zoned(key.decode()).encode(), value)]
+            )
         for key, value in (await store.read("router.containers")).items():
             row: Any = unpack(value)
-            await store.commit([Put("router.containers", key,
-                                    pack({**row, "addresses": [zoned(text) for text in row["addresses"]]}))])
+            await store.commit(
+                [Put("router.containers", key, pack({**row, "addresses": [zoned(text) for text in row["addresses"]]}))]
+            )
 
 
 def test_a_state_file_with_zone_identifiers_opens(hosts: World) -> None:

@@ -25,20 +25,24 @@ def talking(shared: World) -> Iterator[tuple[World, str]]:
 
 
 @pytest.mark.timing
-@pytest.mark.parametrize("harm", [
-    ("nft", "flush", "ruleset"),
-    ("nft", "delete", "table", "inet", "weave"),
-    ("nft", "delete", "table", "inet", "weave_links"),
-    ("nft", "flush", "chain", "inet", "weave_links", "output"),
-    ("nft", "flush", "set", "inet", "weave_links", "plain4"),
-    ("ip", "link", "delete", "vxlan-6784"),
-    ("ip", "link", "set", "vxlan-6784", "down"),
-    ("ip", "link", "set", "vxlan-6784", "nomaster"),
-    ("ip", "link", "set", "weave", "mtu", "1300"),
-    ("bridge", "fdb", "flush", "dev", "vxlan-6784"),
-    ("ip", "neigh", "flush", "dev", "weave", "nud", "permanent"),
-    ("ip", "address", "flush", "dev", "weave"),
-], ids=" ".join)
+@pytest.mark.parametrize(
+    "harm",
+    [
+        ("nft", "flush", "ruleset"),
+        ("nft", "delete", "table", "inet", "weave"),
+        ("nft", "delete", "table", "inet", "weave_links"),
+        ("nft", "flush", "chain", "inet", "weave_links", "output"),
+        ("nft", "flush", "set", "inet", "weave_links", "plain4"),
+        ("ip", "link", "delete", "vxlan-6784"),
+        ("ip", "link", "set", "vxlan-6784", "down"),
+        ("ip", "link", "set", "vxlan-6784", "nomaster"),
+        ("ip", "link", "set", "weave", "mtu", "1300"),
+        ("bridge", "fdb", "flush", "dev", "vxlan-6784"),
+        ("ip", "neigh", "flush", "dev", "weave", "nud", "permanent"),
+        ("ip", "address", "flush", "dev", "weave"),
+    ],
+    ids=" ".join,
+)
 def test_foreign_changes_are_repaired(talking: tuple[World, str], harm: tuple[str, ...]) -> None:
     world, there = talking
     before = state_of(world)
@@ -49,10 +53,17 @@ def test_foreign_changes_are_repaired(talking: tuple[World, str], harm: tuple[st
 
 def test_every_weave_chain_in_the_kernel_is_in_the_hook_list(shared: World) -> None:
     listed = json.loads(shared.inside("h1", "nft", "-j", "list", "chains"))["nftables"]
-    found = {(f"{chain['family']} {chain['hook']}", chain["table"], chain["name"], chain["prio"]) for item in listed
-             for chain in [item.get("chain", {})] if "hook" in chain and "weave" in chain["table"]}
-    places = {(hook, place.table.name, place.chain, place.priority)
-              for hook, places in BASE_CHAINS.items() for place in places}
+    found = {
+        (f"{chain['family']} {chain['hook']}", chain["table"], chain["name"], chain["prio"])
+        for item in listed
+        for chain in [item.get("chain", {})]
+        if "hook" in chain and "weave" in chain["table"]
+    }
+    places = {
+        (hook, place.table.name, place.chain, place.priority)
+        for hook, places in BASE_CHAINS.items()
+        for place in places
+    }
     assert {"weave", "weave_flows", "weave_links"} <= {table for _, table, _, _ in found}
     assert found <= places
 
@@ -69,5 +80,7 @@ def state_of(world: World) -> list[list[str]]:
         ("ip", "-o", "link", "show", "dev", "weave"),
     )
     seen = [world.lab.execute("h1", *command).stdout for command in commands]
-    return [sorted(text.partition(":")[2] if number >= ADDRESSES else line for line in text.splitlines())
-            for number, text in enumerate(seen)]
+    return [
+        sorted(text.partition(":")[2] if number >= ADDRESSES else line for line in text.splitlines())
+        for number, text in enumerate(seen)
+    ]

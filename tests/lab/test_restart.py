@@ -76,10 +76,14 @@ def streaming(net: World, client: str, server: str) -> Iterator[None]:
     """Have a TCP connection that is in use all the while the block runs; it must not break."""
     address = names_of(net.report("h1"))[server]
     with probes.background(net.lab, server, sys.executable, "-ISc", probes.ECHO, ECHO_PORT):
-        net.until(lambda: net.lab.execute(client, sys.executable, "-ISc", KNOCK, address, ECHO_PORT).returncode,
-                  lambda status: status == 0, "the echo server does not listen")
-        with probes.background(net.lab, client, sys.executable, "-ISc", probes.STREAM, address, ECHO_PORT,
-                               "4") as stream:
+        net.until(
+            lambda: net.lab.execute(client, sys.executable, "-ISc", KNOCK, address, ECHO_PORT).returncode,
+            lambda status: status == 0,
+            "the echo server does not listen",
+        )
+        with probes.background(
+            net.lab, client, sys.executable, "-ISc", probes.STREAM, address, ECHO_PORT, "4"
+        ) as stream:
             yield
             output, failed = stream.communicate(timeout=30)
             assert stream.returncode == 0, failed
@@ -118,8 +122,13 @@ def test_a_container_removed_while_the_router_was_down_is_cleaned_up(net: World)
         kernel.delete_namespace(box.netns)
         net.lab.start("h1")
         for host in HOSTS:
-            net.wait(host, lambda seen: "brief" not in names_of(seen) and all(
-                row["ContainerID"] != box.netns for row in seen["Endpoints"]), "still knows the container")
+            net.wait(
+                host,
+                lambda seen: (
+                    "brief" not in names_of(seen) and all(row["ContainerID"] != box.netns for row in seen["Endpoints"])
+                ),
+                "still knows the container",
+            )
     net.connected(*HOSTS)
 
 
@@ -149,8 +158,11 @@ def test_addresses_in_use_are_reclaimed_after_state_loss() -> None:
             left.unlink()
         made.lab.start("h1")
         made.wait("h1", lambda seen: seen["IPAM"]["Entries"], "does not divide the range")
-        made.until(lambda: made.weave("h1", "ps"), lambda seen: all(f"{each}/" in seen for each in (held, before)),
-                   "does not own what is in use")
+        made.until(
+            lambda: made.weave("h1", "ps"),
+            lambda seen: all(f"{each}/" in seen for each in (held, before)),
+            "does not own what is in use",
+        )
         made.until(lambda: made.weave("h1", "hide"), lambda seen: seen.strip() == "", "still hides")
         assert made.weave("h1", "expose").strip() == held
         assert made.inside("h1", "ip", "-br", "address", "show", "dev", "weave").count("10.") == 1
@@ -179,8 +191,9 @@ def test_launch_starts_in_the_background_and_only_once(stopped: World) -> None:
     assert name == own_name(net.report("h3"))
     assert "already running" in net.refused("h3", *launch_words(net, "h3"))
     second = net.state("h3") / "second"
-    assert "another router (pid" in net.refused("h3", "launch", "--port=7783", "--vxlan-port=7784",
-                                                f"--state-dir={second}", f"--socket={second}/weave.sock")
+    assert "another router (pid" in net.refused(
+        "h3", "launch", "--port=7783", "--vxlan-port=7784", f"--state-dir={second}", f"--socket={second}/weave.sock"
+    )
     assert "ready" in net.weave("h3", "logs")
     net.connected(*HOSTS)
     assert "ready" in (net.state("h3") / "router.log").read_text()
@@ -191,11 +204,13 @@ def damaged(path: Path, how: str) -> bytes:
     """Damage a file and return what it contained; what is flipped begins the second page, that of the first table."""
     whole = path.read_bytes()
     begin, end = PAGE_BYTES, PAGE_BYTES + 64
-    path.write_bytes({
-        "garbage": b"\xa5" * 8192,
-        "half": whole[:len(whole) // 2],
-        "flipped": whole[:begin] + bytes(octet ^ 0xFF for octet in whole[begin:end]) + whole[end:],
-    }[how])
+    path.write_bytes(
+        {
+            "garbage": b"\xa5" * 8192,
+            "half": whole[: len(whole) // 2],
+            "flipped": whole[:begin] + bytes(octet ^ 0xFF for octet in whole[begin:end]) + whole[end:],
+        }[how]
+    )
     return whole
 
 
@@ -228,6 +243,10 @@ def test_a_second_router_on_the_same_state_is_refused(net: World) -> None:
 
 
 def test_invalid_options_are_reported_before_anything_starts(stopped: World) -> None:
-    for words, complaint in ((["--ipalloc-range", "10.32.0.0"], "10.32.0.0"), (["--dns-ttl", "-1"], "--dns-ttl"),
-                             (["--trusted-subnets", "everybody"], "everybody"), (["--port", "70000"], "--port")):
+    for words, complaint in (
+        (["--ipalloc-range", "10.32.0.0"], "10.32.0.0"),
+        (["--dns-ttl", "-1"], "--dns-ttl"),
+        (["--trusted-subnets", "everybody"], "everybody"),
+        (["--port", "70000"], "--port"),
+    ):
         assert complaint in stopped.refused("h3", *launch_words(stopped, "h3", *words))

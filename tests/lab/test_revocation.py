@@ -1,8 +1,8 @@
 """A revoked host gets no connection and no packet through, with its own identity or with a new one.
 
-    h1 trusts the underlay ── encrypted ── h2
-               plain VXLAN ╲              ╱ encrypted
-                            h3, the stolen host
+h1 trusts the underlay ── encrypted ── h2
+           plain VXLAN ╲              ╱ encrypted
+                        h3, the stolen host
 """
 
 import shutil
@@ -58,8 +58,11 @@ def packets_from_c3(net: World, addresses: dict[str, str]) -> list[int]:
 
 def assert_refused(net: World, reason: Reason) -> None:
     """Wait until h3 shows the reason; then check that the remaining hosts know nothing of h3."""
-    net.wait("h3", lambda seen: any(reason.sentence in row["Info"] for row in seen["Router"]["Connections"]),
-             f"does not show the reason {reason.name}")
+    net.wait(
+        "h3",
+        lambda seen: any(reason.sentence in row["Info"] for row in seen["Router"]["Connections"]),
+        f"does not show the reason {reason.name}",
+    )
     for host in REMAINING:
         seen = net.report(host)
         assert {row["NickName"] for row in seen["Router"]["Peers"]} == set(REMAINING)
@@ -102,9 +105,11 @@ def test_a_revoked_host_gets_no_connection_and_no_packet_through(net: World) -> 
     net.lab.start("h3", options=["--password", password])
     net.connected("h1", "h2", "h3")
     for host in REMAINING:  # new sessions need the new password in the tunnels of h1, which was not restarted
-        net.wait(host, lambda seen: any(row["NickName"] == "h3" and (row["Quality"] or {}).get("RTTms")
-                                        for row in seen["Links"]),
-                 "has no encrypted link to h3")
+        net.wait(
+            host,
+            lambda seen: any(row["NickName"] == "h3" and (row["Quality"] or {}).get("RTTms") for row in seen["Links"]),
+            "has no encrypted link to h3",
+        )
 
 
 def test_a_revoked_cluster_is_removed_and_the_other_clusters_get_the_new_password(tmp_path: Path) -> None:
@@ -115,8 +120,13 @@ def test_a_revoked_cluster_is_removed_and_the_other_clusters_get_the_new_passwor
             own = [f"--ipalloc-range=10.{24 + 8 * number}.0.0/13"]
             lab.up(number, options=own)
             token, file = net.weave("h1", "cluster", "invite").split()[-1], tmp_path / f"password{number}"
-            options = net.inside(f"h{number}", "sh", "-c", f"echo {token} | weave cluster join {underlay_address(1)} "
-                                 f"--name=c{number} --save-password={file}", timeout=60).split()
+            options = net.inside(
+                f"h{number}",
+                "sh",
+                "-c",
+                f"echo {token} | weave cluster join {underlay_address(1)} --name=c{number} --save-password={file}",
+                timeout=60,
+            ).split()
             lab.kill(f"h{number}", signal.SIGTERM)
             lab.start(f"h{number}", options=[*options, *own])
         addresses = {f"c{number}": net.container(f"h{number}", f"c{number}") for number in (1, 2, 3)}
@@ -129,5 +139,11 @@ def test_a_revoked_cluster_is_removed_and_the_other_clusters_get_the_new_passwor
             assert packets_from_c3(net, addresses) == [0, 0]
         assert net.weave("h1", "password") == net.weave("h2", "password") != net.weave("h3", "password")
         assert net.reaches("c1", addresses["c2"])
-        net.wait("h2", lambda seen: {row["Name"]: row["State"] for row in seen["Clusters"]} == {
-            "c1": "connected", "c2": "local", "c3": "left"}, "does not show that c3 has left")
+        net.wait(
+            "h2",
+            lambda seen: (
+                {row["Name"]: row["State"] for row in seen["Clusters"]}
+                == {"c1": "connected", "c2": "local", "c3": "left"}
+            ),
+            "does not show that c3 has left",
+        )

@@ -32,8 +32,13 @@ print(os.listdir(f"/proc/{pid}/root"), pathlib.Path(f"/proc/{pid}/status").read_
 
 
 def weave(*words: str, prefix: tuple[str, ...] = ()) -> "subprocess.CompletedProcess[str]":
-    return subprocess.run([*prefix, *UNPRIVILEGED, sys.executable, "-m", "weave", *words], capture_output=True,
-                          text=True, timeout=90, check=False)
+    return subprocess.run(
+        [*prefix, *UNPRIVILEGED, sys.executable, "-m", "weave", *words],
+        capture_output=True,
+        text=True,
+        timeout=90,
+        check=False,
+    )
 
 
 @pytest.fixture
@@ -53,8 +58,12 @@ def test_separate_commands_share_a_rootless_lab(name: str) -> None:
         return done.stdout
 
     def until_ok(*ends: str) -> None:
-        wait_for(lambda: weave("lab", "--lab", name, "exec", "h1", "--", "weave", "check", *ends).returncode,
-                 lambda status: status == 0, "weave check reports a fault", 60)
+        wait_for(
+            lambda: weave("lab", "--lab", name, "exec", "h1", "--", "weave", "check", *ends).returncode,
+            lambda status: status == 0,
+            "weave check reports a fault",
+            60,
+        )
 
     lab("up", "2", "--password=secret", *([] if has_tap() else [f"--trusted-subnets={UNDERLAY}"]))
     lab("run", "h1", "web")
@@ -65,8 +74,20 @@ def test_separate_commands_share_a_rootless_lab(name: str) -> None:
     lab("exec", "web", "--", "sh", "-c", '"$0" -IS -m http.server 80 </dev/null >/dev/null 2>&1 &', sys.executable)
     lab("exec", "h1", "--", "weave", "service", "add", "shop", "80", "--of=web", "--check=none")
     until_ok()
-    added = weave("lab", "--lab", name, "exec", "h1", "--", "weave", "service", "add", "web", "80",
-                  f"--external-ip={UNDERLAY[201]}")
+    added = weave(
+        "lab",
+        "--lab",
+        name,
+        "exec",
+        "h1",
+        "--",
+        "weave",
+        "service",
+        "add",
+        "web",
+        "80",
+        f"--external-ip={UNDERLAY[201]}",
+    )
     assert added.returncode == 0 or "run weave or the lab as root" in added.stderr  # depends on the kernel version
     assert name not in all_labs(), "the lab is visible outside of its namespaces"
     lab("down")
@@ -76,8 +97,23 @@ def test_separate_commands_share_a_rootless_lab(name: str) -> None:
 @pytest.mark.needs("haproxy")
 @pytest.mark.usefixtures("name")
 def test_haproxy_is_confined_with_a_single_uid(tmp_path: Path) -> None:
-    done = subprocess.run([*UNPRIVILEGED, "unshare", "-Urnpf", "--mount-proc", "--kill-child", sys.executable, "-c",
-                           START_PROXY, str(tmp_path)], capture_output=True, text=True, timeout=90, check=False)
+    done = subprocess.run(
+        [
+            *UNPRIVILEGED,
+            "unshare",
+            "-Urnpf",
+            "--mount-proc",
+            "--kill-child",
+            sys.executable,
+            "-c",
+            START_PROXY,
+            str(tmp_path),
+        ],
+        capture_output=True,
+        text=True,
+        timeout=90,
+        check=False,
+    )
     assert done.stdout.startswith("[] "), done.stderr
     assert "CapPrm:\t0000000000042000" in done.stdout, "CAP_NET_RAW and CAP_SYS_CHROOT"
 

@@ -54,8 +54,9 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
         made.connected("h1", "h2")
         for name, host in BACKENDS.items():
             made.container(host, name, "--label=app=web")
-            server = stack.enter_context(probes.background(made.lab, name, sys.executable, "-ISuc", SERVE, name,
-                                                           str(folder / "server.pem")))
+            server = stack.enter_context(
+                probes.background(made.lab, name, sys.executable, "-ISuc", SERVE, name, str(folder / "server.pem"))
+            )
             assert server.stdout is not None
             assert server.stdout.readline() == "up\n"
         yield made
@@ -67,16 +68,26 @@ def add(net: World, name: str, *arguments: str) -> str:
 
 def wait_for_states(net: World, name: str, expected: dict[str, str]) -> None:
     """Wait until h1 reports this state and reason for the backend on each host."""
-    net.until(lambda: {item["NickName"]: f"{item['State']} {item['Reason']}".strip()
-                       for service in net.report("h1")["Services"] if service["Name"] == name
-                       for item in service["Backends"]}, lambda seen: seen == expected, f"wrong states of {name}")
+    net.until(
+        lambda: {
+            item["NickName"]: f"{item['State']} {item['Reason']}".strip()
+            for service in net.report("h1")["Services"]
+            if service["Name"] == name
+            for item in service["Backends"]
+        },
+        lambda seen: seen == expected,
+        f"wrong states of {name}",
+    )
 
 
 def wait_for_answers(net: World, address: str, expected: set[str]) -> None:
     """Wait until exactly these backends answer the clients on both hosts."""
     for client in BACKENDS:
-        net.until(lambda client=client: set(net.python(client, ASK, address).split()), lambda seen: seen == expected,
-                  f"{client} does not reach exactly {expected}")
+        net.until(
+            lambda client=client: set(net.python(client, ASK, address).split()),
+            lambda seen: seen == expected,
+            f"{client} does not reach exactly {expected}",
+        )
 
 
 def test_an_https_check_sends_the_host_header_and_falls_back_to_tcp_on_the_older_host(net: World) -> None:

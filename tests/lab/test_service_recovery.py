@@ -24,8 +24,15 @@ pytestmark = LAB
 EXTERNAL_IP, EGRESS_IP = "198.51.100.201", "198.51.100.202"
 ADD_SERVICE = ("service", "add", "shop", "80", "81", "--of", "label:app=web", "--outside", EXTERNAL_IP)
 ADD_EGRESS = ("egress", "add", EGRESS_IP, "--from", "label:egress=yes")
-TABLES = {"inet weave_services", "inet weave_inbound", "inet weave_outside", "bridge weave_outside",
-          "inet weave_outside_nat", "inet weave_egress", "bridge weave_egress"}
+TABLES = {
+    "inet weave_services",
+    "inet weave_inbound",
+    "inet weave_outside",
+    "bridge weave_outside",
+    "inet weave_outside_nat",
+    "inet weave_egress",
+    "bridge weave_egress",
+}
 REPAIR_S = 1.0
 OLD_CHAINS = {"choose", "refuse", "retry", "arriving", "passing", "answers", "entering", "steer", "judge", "astray"}
 STREAM = """
@@ -56,8 +63,11 @@ def net() -> Iterator[World]:
 
 
 def objects(net: World, place: str, kind: str) -> list[dict[str, str]]:
-    return [item[kind] for item in json.loads(net.inside(place, "nft", "-j", "list", f"{kind}s"))["nftables"]
-            if kind in item]
+    return [
+        item[kind]
+        for item in json.loads(net.inside(place, "nft", "-j", "list", f"{kind}s"))["nftables"]
+        if kind in item
+    ]
 
 
 def tables(net: World) -> set[str]:
@@ -103,9 +113,11 @@ def test_a_change_that_cannot_be_stored_fails_without_effect(net: World) -> None
 
 def test_a_failed_load_is_reported_and_retried(net: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     wrapper, is_broken = tmp_path / "nft", tmp_path / "broken"
-    wrapper.write_text(f'#!/bin/sh\n[ -e {is_broken} ] && [ "$1" = -f ] && '
-                       f'{{ cat >/dev/null; echo "Error: syntax error" >&2; exit 1; }}\n'
-                       f'exec {shutil.which("nft")} "$@"\n')
+    wrapper.write_text(
+        f'#!/bin/sh\n[ -e {is_broken} ] && [ "$1" = -f ] && '
+        f'{{ cat >/dev/null; echo "Error: syntax error" >&2; exit 1; }}\n'
+        f'exec {shutil.which("nft")} "$@"\n'
+    )
     wrapper.chmod(0o755)
     net.lab.kill("h1")
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
@@ -116,8 +128,11 @@ def test_a_failed_load_is_reported_and_retried(net: World, tmp_path: Path, monke
         assert "is stored, but" in error
         assert "syntax error" in error
     for command in ("status", "check"):
-        net.until(lambda command=command: net.lab.execute("h1", "weave", command).stdout,
-                  lambda seen: "syntax error" in seen, f"weave {command} does not report the error")
+        net.until(
+            lambda command=command: net.lab.execute("h1", "weave", command).stdout,
+            lambda seen: "syntax error" in seen,
+            f"weave {command} does not report the error",
+        )
     is_broken.unlink()
     net.until(lambda: tables(net), lambda seen: seen >= TABLES, "the load is not retried")
     net.until(lambda: net.weave("h1", "status"), lambda seen: "syntax error" not in seen, "the warning stays")
@@ -131,29 +146,43 @@ def released_network(source: Path) -> Iterator[Outside]:
             net.lab.up(len(HOSTS), options=TRUSTED)
         net.connected(*HOSTS)
         lan = stack.enter_context(machine_outside(net))
-        servers = [stack.enter_context(Box(lan.netns).running(sys.executable, "-ISuc", program, "outside"))
-                   for program in (SERVE, SEND)]
+        servers = [
+            stack.enter_context(Box(lan.netns).running(sys.executable, "-ISuc", program, "outside"))
+            for program in (SERVE, SEND)
+        ]
         for host in HOSTS:
             net.weave(host, "expose")
             net.container(host, f"web-{host}", "--label=app=web", "--default-route")
-            servers += [stack.enter_context(probes.background(net.lab, f"web-{host}", sys.executable, "-ISuc", program,
-                                                              f"web-{host}")) for program in (SERVE, SEND)]
+            servers += [
+                stack.enter_context(
+                    probes.background(net.lab, f"web-{host}", sys.executable, "-ISuc", program, f"web-{host}")
+                )
+                for program in (SERVE, SEND)
+            ]
         assert all(server.stdout is not None and server.stdout.readline() == "up\n" for server in servers)
         yield lan
 
 
 def ask(lan: Outside, address: str) -> set[str]:
     """Return the answers of 40 connections; none if a connection fails."""
-    done = subprocess.run(["ip", "netns", "exec", lan.netns, sys.executable, "-ISc", ASK, address, "40"],
-                          capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        ["ip", "netns", "exec", lan.netns, sys.executable, "-ISc", ASK, address, "40"],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     return set() if done.returncode else set(done.stdout.splitlines())
 
 
 @contextmanager
 def outbound_stream(client: Outside) -> Iterator[None]:
     """Keep a connection from a container to the external server open while the block runs."""
-    with subprocess.Popen(["ip", "netns", "exec", client.netns, sys.executable, "-ISuc", STREAM, CLIENT[4]],
-                          stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(
+        ["ip", "netns", "exec", client.netns, sys.executable, "-ISuc", STREAM, CLIENT[4]],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as process:
         try:
             assert process.stdout.readline() == "outside\n"
             yield
@@ -172,8 +201,12 @@ def upgrade(net: World, after_each: Callable[[], None]) -> None:
                 net.inside(host, *f"ip address change {vip}/32 dev eth0 valid_lft 120 preferred_lft 0".split())
         net.lab.start(host)
         net.connected(*HOSTS, deadline_s=60)
-        net.until(lambda host=host: chains(net, host), lambda seen: seen and not seen & OLD_CHAINS,
-                  f"{host} keeps old chains", 30)
+        net.until(
+            lambda host=host: chains(net, host),
+            lambda seen: seen and not seen & OLD_CHAINS,
+            f"{host} keeps old chains",
+            30,
+        )
         assert "open connections may be reset" not in net.log(host)
         after_each()
 
@@ -182,8 +215,12 @@ def upgrade(net: World, after_each: Callable[[], None]) -> None:
 def test_a_rolling_upgrade_keeps_connections_to_services_and_the_owner_of_a_vip(tmp_path: Path) -> None:
     def wait_for_all_backends() -> None:
         for source, address in (client, service_ip), (lan, EXTERNAL_IP):
-            net.until(partial(ask, source, address), lambda seen: len(seen) == len(HOSTS),
-                      f"{address} does not use all backends", 30)
+            net.until(
+                partial(ask, source, address),
+                lambda seen: len(seen) == len(HOSTS),
+                f"{address} does not use all backends",
+                30,
+            )
 
     with released_network(weave_release("447b88c", tmp_path)) as lan:
         net = lan.net
@@ -195,8 +232,12 @@ def test_a_rolling_upgrade_keeps_connections_to_services_and_the_owner_of_a_vip(
         owner = lan.holder(EXTERNAL_IP, "h1")
         with client.hearing(service_ip, ""), lan.hearing(EXTERNAL_IP, ""), lan.judging(EXTERNAL_IP):
             upgrade(net, after_each=wait_for_all_backends)
-            net.until(lambda: chains(net, "client"), lambda seen: seen and not seen & OLD_CHAINS,
-                      "the container keeps old chains", 45)
+            net.until(
+                lambda: chains(net, "client"),
+                lambda seen: seen and not seen & OLD_CHAINS,
+                "the container keeps old chains",
+                45,
+            )
         wait_for_all_backends()
         assert {lan.holder(EXTERNAL_IP, host) for host in HOSTS} == {owner}
         assert EXTERNAL_IP not in net.inside(owner, "ip", "address")

@@ -100,14 +100,27 @@ ENDPOINT = """
 def rules(family: int, endpoints: Sequence[str]) -> str:
     """Return the table of one service with these pods behind it."""
     ip = "ip" if family == 4 else "ip6"
-    chains = [ENDPOINT.format(ip=ip, number=number, address=one, label=one.replace(":", "."),
-                              target=one if family == 4 else f"[{one}]")
-              for number, one in enumerate(endpoints)]
-    numbers = ", ".join(f"{number} : goto endpoint-{number}-default/web/tcp/http__{one.replace(':', '.')}/80"
-                        for number, one in enumerate(endpoints))
-    return PROXY.format(ip=ip, type=f"ipv{family}_addr", service=SERVICE[family], cluster=CLUSTER[family],
-                        nodes=H1 if family == 4 else "2001:db8::1", node_port=NODE_PORT, count=len(endpoints),
-                        numbers=numbers, endpoints="".join(chains))
+    chains = [
+        ENDPOINT.format(
+            ip=ip, number=number, address=one, label=one.replace(":", "."), target=one if family == 4 else f"[{one}]"
+        )
+        for number, one in enumerate(endpoints)
+    ]
+    numbers = ", ".join(
+        f"{number} : goto endpoint-{number}-default/web/tcp/http__{one.replace(':', '.')}/80"
+        for number, one in enumerate(endpoints)
+    )
+    return PROXY.format(
+        ip=ip,
+        type=f"ipv{family}_addr",
+        service=SERVICE[family],
+        cluster=CLUSTER[family],
+        nodes=H1 if family == 4 else "2001:db8::1",
+        node_port=NODE_PORT,
+        count=len(endpoints),
+        numbers=numbers,
+        endpoints="".join(chains),
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,13 +131,15 @@ class Pods:
     made: dict[str, Container]
 
     def address(self, name: str, family: int) -> str:
-        [found] = [item["address"] for item in self.made[name].result["ips"]
-                   if (":" in item["address"]) == (family == 6)]
+        [found] = [
+            item["address"] for item in self.made[name].result["ips"] if (":" in item["address"]) == (family == 6)
+        ]
         return str(found.partition("/")[0])
 
     def gateway(self, family: int) -> str:
-        [found] = [item["gateway"] for item in self.made["shop"].result["ips"]
-                   if (":" in item["gateway"]) == (family == 6)]
+        [found] = [
+            item["gateway"] for item in self.made["shop"].result["ips"] if (":" in item["gateway"]) == (family == 6)
+        ]
         return str(found)
 
     def offer(self, family: int, *names: str) -> None:
@@ -147,8 +162,14 @@ class Pods:
 
 def plugin(running: Controllers, host: str, program: Path) -> Plugin:
     lab = running.world.lab
-    return Plugin(name="weave-net", program=program, configuration={"name": "pods", "type": "weave-net"},
-                  host=namespace(lab.name, host), environment={"WEAVE_SOCKET": str(lab.socket(host))}, held=lambda: 0)
+    return Plugin(
+        name="weave-net",
+        program=program,
+        configuration={"name": "pods", "type": "weave-net"},
+        host=namespace(lab.name, host),
+        environment={"WEAVE_SOCKET": str(lab.socket(host))},
+        held=lambda: 0,
+    )
 
 
 @contextmanager
@@ -169,8 +190,9 @@ def pods(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pods]:
         made = {}
         for name, host in PODS.items():
             labels = {"args": {"cni": {"labels": [{"key": "app", "value": name}]}}}
-            made[name] = stack.enter_context(container(plugin(running, host, place / "weave-net"), "1.0.0",
-                                                       extra=labels))
+            made[name] = stack.enter_context(
+                container(plugin(running, host, place / "weave-net"), "1.0.0", extra=labels)
+            )
             made[name].add()
             stack.enter_context(serving(made[name], name))
         for host in ("h1", "h2"):

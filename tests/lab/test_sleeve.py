@@ -1,9 +1,9 @@
 """A mesh with a password and no trusted subnet: containers communicate, and the underlay sees only ciphertext.
 
-                     underlay 198.51.100.0/24
-            ┌───────────────┬───────────────┐
-           h1              h2              h3         each: router, sleeve (UDP 6783), containers
-           c1              c2              c3
+          underlay 198.51.100.0/24
+ ┌───────────────┬───────────────┐
+h1              h2              h3         each: router, sleeve (UDP 6783), containers
+c1              c2              c3
 """
 
 import os
@@ -95,9 +95,14 @@ def sleeved(world: World, *hosts: str) -> None:
 
 
 def up(report) -> set[str]:
-    return {row["NickName"] for row in report["Links"]
-            if row["Mode"] == "sleeve" and row["Quality"] is not None and row["Quality"]["RTTms"] is not None
-            and "no answer" not in row["Reason"]}
+    return {
+        row["NickName"]
+        for row in report["Links"]
+        if row["Mode"] == "sleeve"
+        and row["Quality"] is not None
+        and row["Quality"]["RTTms"] is not None
+        and "no answer" not in row["Reason"]
+    }
 
 
 def sleeve_pid(world: World, host: str) -> int:
@@ -108,8 +113,9 @@ def sleeve_pid(world: World, host: str) -> int:
 
 def sleeve_pids(world: World, host: str) -> list[int]:
     """Return the process ids of a host's sleeves."""
-    return [pid for pid in kernel.pids_in(namespace(world.lab.name, host))
-            if b"weave.net.sleeve.main" in command_of(pid)]
+    return [
+        pid for pid in kernel.pids_in(namespace(world.lab.name, host)) if b"weave.net.sleeve.main" in command_of(pid)
+    ]
 
 
 def command_of(pid: int) -> bytes:
@@ -124,8 +130,21 @@ def command_of(pid: int) -> bytes:
 def dump(world: World, host: str, tmp_path: Path) -> Iterator[Path]:
     """Write whole packets of the underlay to a file while the block runs, each as soon as it was seen."""
     path = tmp_path / f"{host}.pcap"
-    words = kernel.inside(namespace(world.lab.name, host), "tcpdump", "-i", "eth0", "--immediate-mode", "-U", "-s0",
-                          "-B", "16384", "-Z", "root", "-w", str(path))
+    words = kernel.inside(
+        namespace(world.lab.name, host),
+        "tcpdump",
+        "-i",
+        "eth0",
+        "--immediate-mode",
+        "-U",
+        "-s0",
+        "-B",
+        "16384",
+        "-Z",
+        "root",
+        "-w",
+        str(path),
+    )
     process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
     try:
         assert process.stderr is not None
@@ -166,12 +185,18 @@ def pinging(world: World, place: str, address: str) -> Iterator[list[float]]:
 
 def test_tcp_and_ping_between_all_hosts_and_nothing_readable_on_the_wire(net: World, tmp_path: Path) -> None:
     addresses = names_of(net.report("h1"))
-    with dump(net, "h2", tmp_path) as wire, probes.background(net.lab, "c2", sys.executable, "-ISc", probes.ECHO,
-                                                              "7000"):
+    with (
+        dump(net, "h2", tmp_path) as wire,
+        probes.background(net.lab, "c2", sys.executable, "-ISc", probes.ECHO, "7000"),
+    ):
         for place in ("c1", "c3"):
-            net.until(lambda place=place: net.lab.execute(  # type: ignore[misc]
-                place, sys.executable, "-ISc", TRANSFER, addresses["c2"], MARK), lambda done: done.returncode == 0,
-                f"{place} has no TCP to c2")
+            net.until(
+                lambda place=place: net.lab.execute(  # type: ignore[misc]
+                    place, sys.executable, "-ISc", TRANSFER, addresses["c2"], MARK
+                ),
+                lambda done: done.returncode == 0,
+                f"{place} has no TCP to c2",
+            )
             assert net.reaches(place, addresses["c2"])
             net.python(place, SHOUT, addresses["c2"], MARK)
     data = wire.read_bytes()
@@ -185,8 +210,10 @@ def test_tcp_and_ping_between_all_hosts_and_nothing_readable_on_the_wire(net: Wo
 @pytest.mark.parametrize("target", ["10.47.255.255", "239.1.2.3"])
 def test_broadcast_and_multicast_reach_every_host(net: World, target: str) -> None:
     addresses = names_of(net.report("h1"))
-    with probes.background(net.lab, "c2", sys.executable, "-ISc", LISTEN, addresses["c2"]) as two, \
-            probes.background(net.lab, "c3", sys.executable, "-ISc", LISTEN, addresses["c3"]) as three:
+    with (
+        probes.background(net.lab, "c2", sys.executable, "-ISc", LISTEN, addresses["c2"]) as two,
+        probes.background(net.lab, "c3", sys.executable, "-ISc", LISTEN, addresses["c3"]) as three,
+    ):
         for listener in (two, three):
             assert listener.stdout is not None
             assert listener.stdout.readline() == "ready\n"
@@ -196,11 +223,20 @@ def test_broadcast_and_multicast_reach_every_host(net: World, target: str) -> No
 
 def test_status_shows_the_path_and_the_reason_for_fallback(net: World) -> None:
     row = next(line for line in net.weave("h1", "status", "links").splitlines() if "(h2)" in line)
-    for word in ("sleeve", "198.51.100.2:6783", "mtu=1450", "rtt_ms=", "loss=", "sent=", "received=",
-                 "not in --trusted-subnets of this host"):
+    for word in (
+        "sleeve",
+        "198.51.100.2:6783",
+        "mtu=1450",
+        "rtt_ms=",
+        "loss=",
+        "sent=",
+        "received=",
+        "not in --trusted-subnets of this host",
+    ):
         assert word in row
     assert "encrypted=true" in net.weave("h1", "status", "connections") or "encrypted " in net.weave(
-        "h1", "status", "connections")
+        "h1", "status", "connections"
+    )
 
 
 def test_secrets_are_not_in_the_list_of_processes(net: World) -> None:
@@ -271,13 +307,28 @@ def test_garbage_on_the_port_does_not_affect_traffic(net: World) -> None:
 def lone_sleeve(tmp_path: Path) -> Iterator[tuple[subprocess.Popen[bytes], Path]]:
     """Have a sleeve in a network namespace of its own, and the socket where it waits for a router."""
     path = tmp_path / "s"
-    words = [sys.executable, "-m", "weave.net.sleeve.main", "--socket", str(path), "--device", "weave-sleeve",
-             "--port", "6783", "--most", "1472"]
+    words = [
+        sys.executable,
+        "-m",
+        "weave.net.sleeve.main",
+        "--socket",
+        str(path),
+        "--device",
+        "weave-sleeve",
+        "--port",
+        "6783",
+        "--most",
+        "1472",
+    ]
     with subprocess.Popen(["unshare", "--net", "sh", "-c", 'ip link set lo up; exec "$@"', "sh", *words]) as process:
         try:
             devices = Path(f"/proc/{process.pid}/net/dev")
-            probes.wait_for(lambda: path.exists() and "weave-sleeve" in devices.read_text(), bool,
-                            "the sleeve does not listen", 20.0)
+            probes.wait_for(
+                lambda: path.exists() and "weave-sleeve" in devices.read_text(),
+                bool,
+                "the sleeve does not listen",
+                20.0,
+            )
             yield process, path
         finally:
             process.terminate()
@@ -287,8 +338,15 @@ def test_a_sleeve_without_keys_uses_no_resources(tmp_path: Path) -> None:
     with lone_sleeve(tmp_path) as (process, _):
         inside = ["nsenter", "--net", f"--target={process.pid}"]
         subprocess.run([*inside, "ip", "link", "set", "weave-sleeve", "up"], check=True)
-        subprocess.run([*inside, sys.executable, "-ISc", "import socket; socket.socket(socket.AF_INET, "
-                        "socket.SOCK_DGRAM).sendto(b'hello', ('127.0.0.1', 6783))"], check=True)
+        subprocess.run(
+            [
+                *inside,
+                sys.executable,
+                "-ISc",
+                "import socket; socket.socket(socket.AF_INET, socket.SOCK_DGRAM).sendto(b'hello', ('127.0.0.1', 6783))",
+            ],
+            check=True,
+        )
         before = processor_ticks(process.pid)
         time.sleep(1.0)
         assert processor_ticks(process.pid) - before < 5
@@ -322,8 +380,11 @@ def test_a_host_whose_address_changes_stays_reachable(net: World) -> None:
     host = namespace(net.lab.name, "h3")
     with pinging(net, "c1", addresses["c3"]) as outages:
         readdress(host, "198.51.100.3", "198.51.100.77")
-        net.wait("h1", lambda seen: any(row["NickName"] == "h3" and "198.51.100.77" in row["Address"]
-                                        for row in seen["Links"]), "h3 is not seen at its new address")
+        net.wait(
+            "h1",
+            lambda seen: any(row["NickName"] == "h3" and "198.51.100.77" in row["Address"] for row in seen["Links"]),
+            "h3 is not seen at its new address",
+        )
         net.until(lambda: net.reaches("c1", addresses["c3"]), bool, "c3 is not reached")
         readdress(host, "198.51.100.77", "198.51.100.3")
         net.until(lambda: net.reaches("c1", addresses["c3"]), bool, "c3 is not reached at its old address")
@@ -340,9 +401,15 @@ def test_two_hosts_behind_nat_discover_each_other_through_a_third(net: World) ->
         for number in hosts:
             os.kill(sleeve_pid(net, f"h{number}"), signal.SIGKILL)
         for here, there in ((2, 3), (3, 2)):
-            net.wait(f"h{here}", lambda seen, there=there: any(  # type: ignore[misc]
-                row["NickName"] == f"h{there}" and row["Address"] == f"198.51.100.{there}:4000{there}"
-                for row in seen["Links"]), f"has not found h{there}", deadline_s=30.0)
+            net.wait(
+                f"h{here}",
+                lambda seen, there=there: any(  # type: ignore[misc]
+                    row["NickName"] == f"h{there}" and row["Address"] == f"198.51.100.{there}:4000{there}"
+                    for row in seen["Links"]
+                ),
+                f"has not found h{there}",
+                deadline_s=30.0,
+            )
         net.until(lambda: net.reaches("c2", addresses["c3"]), bool, "c3 is not reached")
         net.until(lambda: net.reaches("c1", addresses["c3"]), bool, "c3 is not reached from the third host")
     finally:
@@ -360,12 +427,16 @@ def test_traffic_is_relayed_when_two_hosts_cannot_reach_each_other(net: World) -
 
     net.lab.cut("h1", "h3")
     try:
-        net.wait("h1", lambda seen: path(seen) == "via h2", "does not reach h3 through h2",
-                 deadline_s=PROBE_IDLE_S + 25.0)  # without traffic, only the next idle probe detects the cut
+        net.wait(
+            "h1", lambda seen: path(seen) == "via h2", "does not reach h3 through h2", deadline_s=PROBE_IDLE_S + 25.0
+        )  # without traffic, only the next idle probe detects the cut
         net.until(lambda: net.reaches("c1", addresses["c3"]), bool, "c3 is not reached through h2")
         with probes.background(net.lab, "c3", sys.executable, "-ISc", probes.ECHO, "7000"):
-            net.until(lambda: net.lab.execute("c1", sys.executable, "-ISc", TRANSFER, addresses["c3"], MARK),
-                      lambda done: done.returncode == 0, "no TCP through h2")
+            net.until(
+                lambda: net.lab.execute("c1", sys.executable, "-ISc", TRANSFER, addresses["c3"], MARK),
+                lambda done: done.returncode == 0,
+                "no TCP through h2",
+            )
     finally:
         net.lab.heal()
     net.wait("h1", lambda seen: path(seen) == "198.51.100.3:6783", "does not reach h3 directly again", deadline_s=30.0)
@@ -385,17 +456,26 @@ def test_traffic_is_relayed_while_the_direct_path_is_degraded(net: World) -> Non
     switch = namespace(net.lab.name, SWITCH)
 
     def reaches(host: str, other: str, address: str) -> None:
-        net.wait(host, lambda seen: [row["Address"] for row in seen["Links"] if row["NickName"] == other] == [address],
-                 f"does not reach {other} at {address}", deadline_s=CHANGES_S)
+        net.wait(
+            host,
+            lambda seen: [row["Address"] for row in seen["Links"] if row["NickName"] == other] == [address],
+            f"does not reach {other} at {address}",
+            deadline_s=CHANGES_S,
+        )
 
     with pinging(net, "c1", addresses["c3"]) as outages_on_the_change:
         kernel.run("ip", "netns", "exec", switch, "nft", "-f", "-", stdin=LOSE)
         try:
             for host, other in (("h1", "h3"), ("h3", "h1")):
                 reaches(host, other, "via h2")
-                net.until(lambda host=host, other=other: next(  # type: ignore[misc]
-                    line for line in net.weave(host, "status", "links").splitlines() if f"({other})" in line),
-                    says_that_more_is_lost_directly, "no reason for the relay is shown", deadline_s=CHANGES_S)
+                net.until(
+                    lambda host=host, other=other: next(  # type: ignore[misc]
+                        line for line in net.weave(host, "status", "links").splitlines() if f"({other})" in line
+                    ),
+                    says_that_more_is_lost_directly,
+                    "no reason for the relay is shown",
+                    deadline_s=CHANGES_S,
+                )
             with pinging(net, "c3", addresses["c1"]) as outages:
                 time.sleep(4.0)
             assert sum(outages) < 0.2, "hardly anything is lost through h2"
@@ -435,9 +515,11 @@ table ip translator {{
 def test_connections_survive_a_change_of_trust(net: World, tmp_path: Path) -> None:
     addresses = names_of(net.report("h1"))
     trusting = [*SECRET, "--trusted-subnets=198.51.100.0/24"]
-    with dump(net, "h2", tmp_path) as wire, \
-            probes.background(net.lab, "c2", sys.executable, "-ISc", probes.ECHO, "7001"), \
-            probes.background(net.lab, "c1", sys.executable, "-ISc", LONG, addresses["c2"]) as talk:
+    with (
+        dump(net, "h2", tmp_path) as wire,
+        probes.background(net.lab, "c2", sys.executable, "-ISc", probes.ECHO, "7001"),
+        probes.background(net.lab, "c1", sys.executable, "-ISc", LONG, addresses["c2"]) as talk,
+    ):
         assert talk.stdout is not None
         assert talk.stdout.readline() == "talking\n"
         for options, mode in ((trusting, "vxlan"), (list(SECRET), "sleeve")):
@@ -445,8 +527,13 @@ def test_connections_survive_a_change_of_trust(net: World, tmp_path: Path) -> No
                 net.lab.kill(host, signal.SIGTERM)
                 net.lab.start(host, options=options)
             for host, other in (("h1", "h2"), ("h2", "h1")):
-                net.wait(host, lambda seen, other=other, mode=mode: any(  # type: ignore[misc]
-                    row["NickName"] == other and row["Mode"] == mode for row in seen["Links"]), f"is not {mode}")
+                net.wait(
+                    host,
+                    lambda seen, other=other, mode=mode: any(  # type: ignore[misc]
+                        row["NickName"] == other and row["Mode"] == mode for row in seen["Links"]
+                    ),
+                    f"is not {mode}",
+                )
         sleeved(net, "h1", "h2")
         quiet = wire.stat().st_size
         net.until(lambda: net.reaches("c1", addresses["c2"]), bool, "c2 is not reached")

@@ -1,8 +1,8 @@
 """A sleeve in a separate container keeps running when the router's container stops.
 
-    h1                                      h2
-    router --sleeve-apart, weave-sleeve     the same
-    c1                                      c2
+h1                                      h2
+router --sleeve-apart, weave-sleeve     the same
+c1                                      c2
 """
 
 import subprocess

@@ -107,8 +107,11 @@ def six(neighbours: tuple[World, str, str]) -> dict[str, str]:
         [link] = json.loads(net.inside(container, "ip", "-6", "-j", "address", "show", "ethwe", "scope", "global"))
         found[container] = str(link["addr_info"][0]["local"])
     for place, to in (("good", "bad"), ("other", "good"), ("other", "bad")):
-        net.until(lambda place=place, to=to: net.reaches(place, found[to]), bool,  # type: ignore[misc]
-                  f"{place} does not reach {to}")
+        net.until(
+            lambda place=place, to=to: net.reaches(place, found[to]),
+            bool,  # type: ignore[misc]
+            f"{place} does not reach {to}",
+        )
     return found
 
 
@@ -141,16 +144,21 @@ def lodger(world: World) -> Iterator[Box]:
     """Create an unmanaged container on h1 that is masqueraded to the address of h1."""
     with world.box("h1", "lodger") as box:
         try:
-            world.inside("h1", "ip", "link", "add", "lodging", "type", "veth", "peer", "name", "eth0",
-                         "netns", box.netns)
+            world.inside(
+                "h1", "ip", "link", "add", "lodging", "type", "veth", "peer", "name", "eth0", "netns", box.netns
+            )
             world.inside("h1", "ip", "address", "add", "172.31.9.1/24", "dev", "lodging")
             world.inside("h1", "ip", "link", "set", "lodging", "up")
             box.run("ip", "address", "add", "172.31.9.2/24", "dev", "eth0")
             box.run("ip", "link", "set", "eth0", "up")
             box.run("ip", "route", "add", "default", "via", "172.31.9.1")
             world.inside("h1", "sysctl", "-qw", "net.ipv4.ip_forward=1")
-            world.inside("h1", "nft", "add table ip lodging; add chain ip lodging out { type nat hook postrouting "
-                         "priority 100; }; add rule ip lodging out ip saddr 172.31.9.0/24 masquerade")
+            world.inside(
+                "h1",
+                "nft",
+                "add table ip lodging; add chain ip lodging out { type nat hook postrouting "
+                "priority 100; }; add rule ip lodging out ip saddr 172.31.9.0/24 masquerade",
+            )
             yield box
         finally:
             world.inside("h1", "nft", "add table ip lodging; delete table ip lodging")
@@ -217,8 +225,7 @@ def test_a_container_cannot_spoof_vxlan_from_its_host(neighbours: tuple[World, s
         world.weave("h1", "hide")
 
 
-def test_an_unmanaged_container_cannot_spoof_vxlan_from_its_host(
-        neighbours: tuple[World, str, str]) -> None:
+def test_an_unmanaged_container_cannot_spoof_vxlan_from_its_host(neighbours: tuple[World, str, str]) -> None:
     world, good, other = neighbours
     with lodger(world) as box:
         box.run("ping", "-c1", "-W5", str(underlay_address(2)))
@@ -229,12 +236,20 @@ def test_an_unmanaged_container_cannot_spoof_vxlan_from_its_host(
         assert drops_of_vxlan(world, "h2", "guard") > before, "the packet from an unknown host was not dropped"
 
 
-@pytest.mark.parametrize(("tags", "is_inspected"), [
-    ("81000000", True), ("88a80000", True), ("8100000081000000", True), ("88a8000081000000", True),
-    ("91000000", False), ("92000000", False),
-])
-def test_a_spoofed_source_ip_behind_a_vlan_tag_is_dropped(neighbours: tuple[World, str, str], tags: str,
-                                                     is_inspected: bool) -> None:
+@pytest.mark.parametrize(
+    ("tags", "is_inspected"),
+    [
+        ("81000000", True),
+        ("88a80000", True),
+        ("8100000081000000", True),
+        ("88a8000081000000", True),
+        ("91000000", False),
+        ("92000000", False),
+    ],
+)
+def test_a_spoofed_source_ip_behind_a_vlan_tag_is_dropped(
+    neighbours: tuple[World, str, str], tags: str, is_inspected: bool
+) -> None:
     world, good, other = neighbours
     before = drops(world)
     with receiving(world, other) as output:
@@ -244,15 +259,24 @@ def test_a_spoofed_source_ip_behind_a_vlan_tag_is_dropped(neighbours: tuple[Worl
 
 
 @pytest.mark.parametrize("source", ["", "fe80::bad"])
-@pytest.mark.parametrize("how", ["openly", "behind options of each hop", "behind options of the destination",
-                                 "in one fragment", "in fragments"])
-def test_a_spoofed_neighbour_advertisement_is_dropped(net: World, six: dict[str, str], source: str,
-                                                                 how: str) -> None:
+@pytest.mark.parametrize(
+    "how",
+    ["openly", "behind options of each hop", "behind options of the destination", "in one fragment", "in fragments"],
+)
+def test_a_spoofed_neighbour_advertisement_is_dropped(net: World, six: dict[str, str], source: str, how: str) -> None:
     # as if the fragments were reassembled in transit, which the kernel of a host does when it filters bridges
     net.inside("other", "sysctl", "-qw", "net.ipv6.conf.ethwe.suppress_frag_ndisc=0")
     before = drops(net)
-    net.python("bad", ADVERTISEMENT, mac_of(net, "bad"), mac_of(net, "other"), source or six["bad"], six["other"],
-               six["good"], how)
+    net.python(
+        "bad",
+        ADVERTISEMENT,
+        mac_of(net, "bad"),
+        mac_of(net, "other"),
+        source or six["bad"],
+        six["other"],
+        six["good"],
+        how,
+    )
     assert mac_of(net, "good") in net.inside("other", "ip", "neighbour", "show", six["good"])
     assert drops(net) == before + 1
     assert net.reaches("other", six["good"])

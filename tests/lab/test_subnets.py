@@ -1,7 +1,7 @@
 """Subnets isolate containers: they need a route to reach each other, and the host provides none.
 
-    h1, exposed in blue and red      h2
-    blue1   red1                     blue2   red2
+h1, exposed in blue and red      h2
+blue1   red1                     blue2   red2
 """
 
 import signal
@@ -27,8 +27,11 @@ def net() -> Iterator[World]:
 @pytest.fixture(scope="module")
 def containers(net: World) -> Mapping[str, str]:
     """Containers and the addresses of h1, by name."""
-    found = {f"{colour}{number}": net.container(f"h{number}", f"{colour}{number}", f"net:{subnet}")
-             for colour, subnet in (("blue", BLUE), ("red", RED)) for number in (1, 2)}
+    found = {
+        f"{colour}{number}": net.container(f"h{number}", f"{colour}{number}", f"net:{subnet}")
+        for colour, subnet in (("blue", BLUE), ("red", RED))
+        for number in (1, 2)
+    }
     for colour, subnet in (("blue", BLUE), ("red", RED)):
         found[colour] = net.weave("h1", "expose", f"net:{subnet}").strip()
     for near, far in (("blue1", "blue2"), ("red1", "red2")):
@@ -49,8 +52,12 @@ def routed(net: World, containers: Mapping[str, str]) -> Iterator[None]:
 
 def crossing(net: World, containers: Mapping[str, str]) -> set[tuple[str, str]]:
     """Return which containers of one subnet reach which of the other."""
-    pairs = [(f"{one}{a}", f"{other}{b}") for one, other in (("blue", "red"), ("red", "blue"))
-             for a in (1, 2) for b in (1, 2)]
+    pairs = [
+        (f"{one}{a}", f"{other}{b}")
+        for one, other in (("blue", "red"), ("red", "blue"))
+        for a in (1, 2)
+        for b in (1, 2)
+    ]
     return {pair for pair in pairs if net.reaches(pair[0], containers[pair[1]])}
 
 
@@ -73,8 +80,9 @@ def test_the_host_does_not_redirect_a_container_to_another_subnet(net: World) ->
     subnets = ("net:fd00:32:0:1::/64", "net:fd00:32:0:2::/64")
     net.weave("h1", "expose", *subnets)
     net.inside("h1", "sysctl", "-qw", "net.ipv6.conf.all.forwarding=1")
-    _, server = (net.container("h1", f"six{number}", "--default-route", subnet)
-                 for number, subnet in enumerate(subnets))
+    _, server = (
+        net.container("h1", f"six{number}", "--default-route", subnet) for number, subnet in enumerate(subnets)
+    )
     net.python("six0", CONNECT, server)  # Linux accepts the redirect for TCP, but not for ping
     assert " via " in net.inside("six0", "ip", "route", "get", server), "an ICMPv6 redirect has added an on-link route"
 

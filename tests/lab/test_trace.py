@@ -1,7 +1,7 @@
 """`weave trace` reports what blocks a packet, wherever it is and from the host at either end.
 
-    h1                 h2
-    web  other         client        `other` is in a subnet of its own
+h1                 h2
+web  other         client        `other` is in a subnet of its own
 """
 
 import json
@@ -27,9 +27,11 @@ def net() -> Iterator[World]:
         made.container("h1", "other", f"net:{RED}")
         made.container("h2", "client")
         made.agreed("h1", "h2")
-        made.until(lambda: trace(made, "h2", "client", "web", code=None),
-                   lambda hops: all(state == "ok" for hop in hops for state, _ in hop.values()),
-                   "the trace between the containers fails")
+        made.until(
+            lambda: trace(made, "h2", "client", "web", code=None),
+            lambda hops: all(state == "ok" for hop in hops for state, _ in hop.values()),
+            "the trace between the containers fails",
+        )
         yield made
 
 
@@ -37,8 +39,10 @@ def trace(net: World, host: str, source: str, destination: str, code: int | None
     """Return the state and text of every step of each direction."""
     done = net.lab.execute(host, "weave", "trace", source, destination, "--json", timeout=30.0)
     assert code in (None, done.returncode), done.stderr or done.stdout
-    return [{step["Step"]: (step["State"], step["Text"]) for step in hop["Steps"]}
-            for hop in json.loads(done.stdout)["Legs"]]
+    return [
+        {step["Step"]: (step["State"], step["Text"]) for step in hop["Steps"]}
+        for hop in json.loads(done.stdout)["Legs"]
+    ]
 
 
 def text(net: World, host: str, *words: str) -> str:
@@ -70,8 +74,11 @@ def test_an_interface_that_is_down_is_detected_by_its_host(net: World, asked: st
     assert {state for state, _ in there.values()} == {"ok"}
     assert back["container"][0] == "broken"
     assert "ethwe is down in web; `nsenter --net=" in back["container"][1]
-    net.until(lambda: net.lab.execute(asked, "weave", "trace", "client", "web").returncode, lambda code: code == 0,
-              "the trace fails after the interface is up")
+    net.until(
+        lambda: net.lab.execute(asked, "weave", "trace", "client", "web").returncode,
+        lambda code: code == 0,
+        "the trace fails after the interface is up",
+    )
 
 
 def test_a_removed_address_is_reported(net: World) -> None:
@@ -92,8 +99,11 @@ def test_altered_kernel_state_is_reported(net: World) -> None:
         net.inside("h2", "bridge", "fdb", "del", row["MAC"], "dev", "vxlan-6784", "self")
     finally:
         os.kill(pid, signal.SIGCONT)
-    net.until(lambda: trace(net, "h2", "client", "web", code=None)[0]["forwarding"],
-              lambda step: step[0] == "ok", "the entry is not put back")
+    net.until(
+        lambda: trace(net, "h2", "client", "web", code=None)[0]["forwarding"],
+        lambda step: step[0] == "ok",
+        "the entry is not put back",
+    )
 
 
 def test_subnet_isolation_is_reported(net: World) -> None:
@@ -129,8 +139,11 @@ def test_containers_are_still_inspected_after_a_restart(net: World) -> None:
     assert trace(net, "h2", "client", "web")[1]["router"][0] == "doubt"
     net.lab.start("h1")
     net.connected("h1", "h2")
-    net.until(lambda: trace(net, "h2", "client", "web", code=None)[1], lambda hop: list(hop) == STEPS and all(
-        state == "ok" for state, _ in hop.values()), "h1 does not see its container")
+    net.until(
+        lambda: trace(net, "h2", "client", "web", code=None)[1],
+        lambda hop: list(hop) == STEPS and all(state == "ok" for state, _ in hop.values()),
+        "h1 does not see its container",
+    )
 
 
 def test_invalid_arguments_are_refused(net: World) -> None:

@@ -32,15 +32,21 @@ def moved(name: str, options: tuple[str, ...]) -> Iterator[World]:
         yield made
 
 
-@pytest.mark.parametrize(("options", "mode", "mtu"), [
-    ((), "vxlan", 1430), ((*SECRET, f"--trusted-subnets={UNDERLAY6}"), "vxlan", 1430), (SECRET, "sleeve", 1430),
-], ids=["open", "trusted", "sealed"])
+@pytest.mark.parametrize(
+    ("options", "mode", "mtu"),
+    [((), "vxlan", 1430), ((*SECRET, f"--trusted-subnets={UNDERLAY6}"), "vxlan", 1430), (SECRET, "sleeve", 1430)],
+    ids=["open", "trusted", "sealed"],
+)
 def test_containers_communicate_over_an_ipv6_underlay(options: tuple[str, ...], mode: str, mtu: int) -> None:
     with moved("under6", options) as net:
         for host in HOSTS:
-            net.wait(host, lambda seen: [row["Mode"] for row in seen["Links"]] == [mode], f"has no link by {mode}",
-                     RETURNS_S)
+            net.wait(
+                host, lambda seen: [row["Mode"] for row in seen["Links"]] == [mode], f"has no link by {mode}", RETURNS_S
+            )
         address = names_of(net.report("h1"))["c2"]
-        net.until(lambda: net.lab.execute("c1", "ping", "-c1", "-W1", "-s", str(mtu - 28), "-Mdo", address).returncode,
-                  lambda status: status == 0, "c1 does not reach c2 by large packets")
+        net.until(
+            lambda: net.lab.execute("c1", "ping", "-c1", "-W1", "-s", str(mtu - 28), "-Mdo", address).returncode,
+            lambda status: status == 0,
+            "c1 does not reach c2 by large packets",
+        )
         assert probes.section(net.report("h1"), "Bridge")["MTU"] == mtu

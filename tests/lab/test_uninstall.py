@@ -24,8 +24,9 @@ iptables-legacy-save; iptables-nft-save; nft list tables; ip address
 
 
 def test_only_the_firewall_chains_and_the_external_ips_are_removed() -> None:
-    left = subprocess.run(["unshare", "--net", "sh", "-c", SCRIPT, sys.executable], check=True, stdout=subprocess.PIPE,
-                          text=True).stdout
+    left = subprocess.run(
+        ["unshare", "--net", "sh", "-c", SCRIPT, sys.executable], check=True, stdout=subprocess.PIPE, text=True
+    ).stdout
     assert [line for line in left.splitlines() if "weave" in line.lower()] == ["table inet weave-npc"]
     assert "deprecated" not in left, "the kernel still answers for the VIPs"
     assert left.count("-A FORWARD -i other -j ACCEPT") == 2

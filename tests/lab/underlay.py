@@ -19,11 +19,24 @@ def address6(host: str) -> IPv6Address:
 def move_to_ipv6(lab: Lab, host: str) -> None:
     """Take the IPv4 address from a host, whose router is down, and give it one of IPv6."""
     kernel.run("ip", "-n", namespace(lab.name, host), "address", "flush", "dev", "eth0")
-    kernel.run("ip", "-n", namespace(lab.name, host), "address", "add", f"{address6(host)}/{UNDERLAY6.prefixlen}",
-               "dev", "eth0", "nodad")
+    kernel.run(
+        "ip",
+        "-n",
+        namespace(lab.name, host),
+        "address",
+        "add",
+        f"{address6(host)}/{UNDERLAY6.prefixlen}",
+        "dev",
+        "eth0",
+        "nodad",
+    )
 
 
 def connect6(lab: Lab, host: str, *others: str) -> None:
     """Have the router of a host dial the IPv6 addresses of others."""
-    lab.client(host).call("POST", "connect", body={"peer": [f"[{address6(other)}]" for other in others],
-                                                   "replace": True}, timeout_s=TIMEOUT_S)
+    lab.client(host).call(
+        "POST",
+        "connect",
+        body={"peer": [f"[{address6(other)}]" for other in others], "replace": True},
+        timeout_s=TIMEOUT_S,
+    )

@@ -170,8 +170,9 @@ while True:
 
 
 @contextmanager
-def program(running: Controllers, host: str, container: str, script: str,
-            *words: str) -> Iterator[tuple[IO[str], IO[str]]]:
+def program(
+    running: Controllers, host: str, container: str, script: str, *words: str
+) -> Iterator[tuple[IO[str], IO[str]]]:
     """Run a process in a container, or on the host (""), during the block; yield its input and its output."""
     place = namespace(running.world.lab.name, *filter(None, (host, container)))
     command = kernel.inside(place, sys.executable, "-c", script, *words)

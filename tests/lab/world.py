@@ -31,10 +31,7 @@ from weave.lab.names import UNDERLAY, namespace
 from weave.lab.state import load
 from weave.lab.userns import UNPRIVILEGED, is_privileged
 
-LAB = [
-    pytest.mark.lab,
-    pytest.mark.skipif(not is_privileged(), reason=UNPRIVILEGED),
-]
+LAB = [pytest.mark.lab, pytest.mark.skipif(not is_privileged(), reason=UNPRIVILEGED)]
 SETTLE_S = 25.0
 """A change is everywhere within a second or two; a busy machine may take longer."""
 SILENCE_S = 40.0
@@ -65,8 +62,13 @@ class Box:
     @contextmanager
     def running(self, *words: str) -> Iterator["subprocess.Popen[str]"]:
         """Run a command inside for the duration of the block."""
-        process = subprocess.Popen(kernel.inside(self.netns, *words), stdin=subprocess.DEVNULL, text=True,
-                                   stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        process = subprocess.Popen(
+            kernel.inside(self.netns, *words),
+            stdin=subprocess.DEVNULL,
+            text=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        )
         try:
             yield process
         finally:
@@ -113,14 +115,17 @@ class World:
 
     # -- waiting --------------------------------------------------------------------------------------------------
 
-    def wait(self, host: str, holds: Callable[[Report], object], otherwise: str,
-             deadline_s: float = SETTLE_S) -> Report:
+    def wait(
+        self, host: str, holds: Callable[[Report], object], otherwise: str, deadline_s: float = SETTLE_S
+    ) -> Report:
         """Wait until the report of a host meets a condition, and return that report."""
-        return probes.wait_for(lambda: self.lab.report(host), lambda seen: bool(holds(seen)), f"{host}: {otherwise}",
-                               deadline_s)
+        return probes.wait_for(
+            lambda: self.lab.report(host), lambda seen: bool(holds(seen)), f"{host}: {otherwise}", deadline_s
+        )
 
-    def until(self, poll: Callable[[], Seen], holds: Callable[[Seen], object], otherwise: str,
-              deadline_s: float = SETTLE_S) -> Seen:
+    def until(
+        self, poll: Callable[[], Seen], holds: Callable[[Seen], object], otherwise: str, deadline_s: float = SETTLE_S
+    ) -> Seen:
         """Poll until the result meets a condition, and return that result. A failure shows the last result."""
         last: list[Seen] = []
 
@@ -139,13 +144,21 @@ class World:
         """Wait until each of these hosts is connected to all the others."""
         for host in hosts:
             others = set(hosts) - {host}
-            self.wait(host, lambda seen, others=others: others <= probes.established(seen),  # type: ignore[misc]
-                      f"is not connected to all of {sorted(others)}", deadline_s)
+            self.wait(
+                host,
+                lambda seen, others=others: others <= probes.established(seen),  # type: ignore[misc]
+                f"is not connected to all of {sorted(others)}",
+                deadline_s,
+            )
 
     def agreed(self, *hosts: str, deadline_s: float = SETTLE_S) -> Report:
         """Wait until these hosts agree on peers, ring, names and endpoints; return that state."""
-        views = self.until(lambda: [view_of(self.lab.report(host)) for host in hosts],
-                           lambda seen: all(view == seen[0] for view in seen), f"{hosts} do not agree", deadline_s)
+        views = self.until(
+            lambda: [view_of(self.lab.report(host)) for host in hosts],
+            lambda seen: all(view == seen[0] for view in seen),
+            f"{hosts} do not agree",
+            deadline_s,
+        )
         return views[0]
 
     # -- containers -----------------------------------------------------------------------------------------------
@@ -221,8 +234,11 @@ class World:
 
     def logs(self) -> str:
         """Return the end of every router's log, to diagnose a failed test."""
-        return "\n".join(f"--- {view.name}, {view.router}\n{self.log(view.name)[-LOG_SHOWN_CHARACTERS:]}"
-                         for view in self.lab.hosts() if self.lab.log_file(view.name).exists())
+        return "\n".join(
+            f"--- {view.name}, {view.router}\n{self.log(view.name)[-LOG_SHOWN_CHARACTERS:]}"
+            for view in self.lab.hosts()
+            if self.lab.log_file(view.name).exists()
+        )
 
     def state(self, host: str) -> Path:
         """Return the state directory of a host's router."""
@@ -255,17 +271,18 @@ def view_of(report: Report) -> Report:
     return {
         "peers": sorted((row["NickName"], row["Name"], row["Reachable"]) for row in report["Router"]["Peers"]),
         "ring": [(row["Token"], row["Size"], row["Peer"]) for row in report["IPAM"]["Entries"]],
-        "names": sorted((row["Hostname"], row["Address"], row["Origin"], row["Reachable"])
-                        for row in report["DNS"]["Entries"]),
-        "endpoints": sorted((row["MAC"], tuple(row["Addresses"]), row["ContainerID"], row["NickName"])
-                            for row in report["Endpoints"]),
+        "names": sorted(
+            (row["Hostname"], row["Address"], row["Origin"], row["Reachable"]) for row in report["DNS"]["Entries"]
+        ),
+        "endpoints": sorted(
+            (row["MAC"], tuple(row["Addresses"]), row["ContainerID"], row["NickName"]) for row in report["Endpoints"]
+        ),
     }
 
 
 def names_of(report: Report) -> dict[str, str]:
     """Return the first label and the address of every name that is not withheld."""
-    return {row["Hostname"].partition(".")[0]: row["Address"]
-            for row in report["DNS"]["Entries"] if row["Reachable"]}
+    return {row["Hostname"].partition(".")[0]: row["Address"] for row in report["DNS"]["Entries"] if row["Reachable"]}
 
 
 def peer(report: Report, nickname: str) -> Report:

@@ -127,11 +127,14 @@ class Allocator:
         self.node = node
         self.ledger = ledger
         self.core = IpamCore(
-            me=node.name, range_=ledger.range, default_subnet=None,
+            me=node.name,
+            range_=ledger.range,
+            default_subnet=None,
             init=Observer() if node.ip in ledger.observers else Consensus(ledger.electors),
             rng=node.world.rng(f"allocator {node.ip} {node.life}"),
             stored={table: node.disk.read(table) for table in table_names(ledger.range.version)},
-            is_copied=node.is_copied)
+            is_copied=node.is_copied,
+        )
         self._effects: deque[Effect] = deque()
         self._early: list[tuple[PeerName, bytes, bytes | None]] = []
         self._waiting: dict[int, str] = {}

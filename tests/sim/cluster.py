@@ -184,9 +184,7 @@ class Cluster:
 
     def _check_truth(self, channel: str) -> None:
         """Check that every node received exactly what the running owners have published."""
-        truth = {
-            (node.name, key): value for node in self.up for key, value in self.scribe(node).truth[channel].items()
-        }
+        truth = {(node.name, key): value for node in self.up for key, value in self.scribe(node).truth[channel].items()}
         up = {node.name for node in self.up}
         for node in self.up:
             received = {key: value for key, value in self.scribe(node).received[channel].items() if key[0] in up}
@@ -198,12 +196,8 @@ class Cluster:
 
     def _check_routes(self) -> None:
         """Check that unicast paths end, and that every broadcast reaches each node once."""
-        vias = {
-            node.name: {route.destination: route.via for route in node.core.unicast_routes()} for node in self.up
-        }
-        relays = {
-            node.name: {route.source: route.via for route in node.core.broadcast_routes()} for node in self.up
-        }
+        vias = {node.name: {route.destination: route.via for route in node.core.unicast_routes()} for node in self.up}
+        relays = {node.name: {route.source: route.via for route in node.core.broadcast_routes()} for node in self.up}
         for destination in vias:
             for source in vias:
                 _follow(vias, source, destination)
@@ -232,5 +226,3 @@ def _targets(rng: Random, number: int, seeds: int) -> tuple[str, ...]:
     """Every node knows node 0 or an earlier one, so that the whole can find together."""
     known = {rng.randrange(number) if number else 0 for _ in range(seeds)}
     return tuple(f"{ip_of(other)}:6783" for other in sorted(known) if other != number)
-
-

@@ -79,8 +79,13 @@ class HostAllocator(Allocator):
         self._announce(address, ident)
 
     def _announce(self, address: int, ident: str | None) -> None:
-        endpoint = Endpoint(mac=f"02:00:{address.to_bytes(4).hex(':')}", container=ident or "", interface="ethwe",
-                            addresses=(ip_interface((ip_address(address), self.ledger.range.prefixlen)),), peer=None)
+        endpoint = Endpoint(
+            mac=f"02:00:{address.to_bytes(4).hex(':')}",
+            container=ident or "",
+            interface="ethwe",
+            addresses=(ip_interface((ip_address(address), self.ledger.range.prefixlen)),),
+            peer=None,
+        )
         key, value = encode_endpoint(endpoint)
         self.node.publish(ENDPOINTS, key, None if ident is None else value)
 

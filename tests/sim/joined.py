@@ -56,8 +56,12 @@ MAX_ELECTORS = 5
 MIN_CLUSTERS, MAX_CLUSTERS = 3, 20
 """`--peers 100` simulates 20 clusters of 5 hosts, and `--peers 1000` simulates 20 clusters of 50 hosts."""
 OWN_CONFIG = replace(CONFIG, conn_limit=DEFAULT_CONNECTION_LIMIT)
-INTER_CONFIG = MeshConfig(channels=(REGISTRY_CHANNEL, *SHARED_CHANNELS), durable=frozenset({REGISTRY_CHANNEL}),
-                          conn_limit=DEFAULT_CONNECTION_LIMIT, full_mesh_peers=INTER_CLUSTER_FULL_MESH_PEERS)
+INTER_CONFIG = MeshConfig(
+    channels=(REGISTRY_CHANNEL, *SHARED_CHANNELS),
+    durable=frozenset({REGISTRY_CHANNEL}),
+    conn_limit=DEFAULT_CONNECTION_LIMIT,
+    full_mesh_peers=INTER_CLUSTER_FULL_MESH_PEERS,
+)
 HOSTS_PER_EVENT = 16
 """For each 16 hosts of a cluster, one container starts or stops per second, and the partition cuts off one host."""
 SETTLE_S = 120.0
@@ -97,8 +101,11 @@ class InterClusterApp:
 
     def __init__(self, node: Node, cluster: Cluster, *, is_observer: bool) -> None:
         self.node, self.state, self.endpoints = node, ClusterState(cluster, [NETWORK]), EndpointTable()
-        self._importer = None if not is_observer else Importer(
-            cast("MeshService", node), Imports(self.endpoints, None, lambda _: None, lambda: None))
+        self._importer = (
+            None
+            if not is_observer
+            else Importer(cast("MeshService", node), Imports(self.endpoints, None, lambda _: None, lambda: None))
+        )
 
     def start(self) -> None:
         self.node._run(self.node.core.set_feature(CLUSTER, str(self.state.local), self.node.world.now))
@@ -125,8 +132,13 @@ class InterClusterApp:
 
     def _refresh(self) -> None:
         if self._importer is not None:
-            self.state.update({peer.name: cluster for peer in self.node.core.peers()
-                               if (cluster := cluster_in(peer.features)) is not None})
+            self.state.update(
+                {
+                    peer.name: cluster
+                    for peer in self.node.core.peers()
+                    if (cluster := cluster_in(peer.features)) is not None
+                }
+            )
             self._importer.set_peers(self.state.joined_peers())
 
     def delivered(self, source: PeerName, kind: str, payload: bytes) -> None:
@@ -187,15 +199,28 @@ class Sites:
         for number in range(first, first + self.size):
             peers = [self.rng.randrange(first, number)] if number > first else []
             mistake = [first - self.size] if index and number == first + 1 else []
-            host = OwnNode(make_app=lambda node: ContainerHost(node, ledger), config=OWN_CONFIG, memo=memo,
-                           network=self.own, world=self.world, name=name_of(number), ip=ip_of(number),
-                           targets=_targets(mistake if self.size > FULL_MESH_PEERS else [*peers, *mistake]))
+            host = OwnNode(
+                make_app=lambda node: ContainerHost(node, ledger),
+                config=OWN_CONFIG,
+                memo=memo,
+                network=self.own,
+                world=self.world,
+                name=name_of(number),
+                ip=ip_of(number),
+                targets=_targets(mistake if self.size > FULL_MESH_PEERS else [*peers, *mistake]),
+            )
             if self._is_named(index, number - first):
                 observer = number == first
                 host.inter = Node(
                     make_app=lambda node, observer=observer: InterClusterApp(node, cluster, is_observer=observer),
-                    config=INTER_CONFIG, memo=self._inter_memo, network=self.inter, world=self.world, name=host.name,
-                    ip=host.ip, targets=_targets([*peers, number % 2 if index else 0]))
+                    config=INTER_CONFIG,
+                    memo=self._inter_memo,
+                    network=self.inter,
+                    world=self.world,
+                    name=host.name,
+                    ip=host.ip,
+                    targets=_targets([*peers, number % 2 if index else 0]),
+                )
             hosts.append(host)
         ledger.observers = {host.ip for host in hosts[MAX_ELECTORS:]}
         return Site(cluster, ledger, hosts)
@@ -229,8 +254,10 @@ class Sites:
         for _ in range(round(seconds)):
             for site in (*self.joined, self.twin) * self.events:
                 host = self.rng.choice(site.hosts[:2] if self.rng.random() < 0.7 else site.hosts)
-                is_full = sum(_allocator(each).core.space.active + len(_allocator(each).waiting())
-                              for each in site.hosts) >= site.ledger.range.num_addresses // 2
+                is_full = (
+                    sum(_allocator(each).core.space.active + len(_allocator(each).waiting()) for each in site.hosts)
+                    >= site.ledger.range.num_addresses // 2
+                )
                 if host.is_up and (is_full or self.rng.random() < 0.2):
                     _allocator(host).release_one(self.rng.random())
                 elif host.is_up:
@@ -250,6 +277,7 @@ class Sites:
 
     def settle(self, sites: list[Site]) -> None:
         """Run until all requests are served, and each of these clusters sees exactly the others' containers."""
+
         def problem() -> str:
             for site in (*self.joined, self.twin):
                 others = [each for each in sites if each is not site and site in sites]
@@ -290,7 +318,8 @@ def joined_clusters(world: World, peers: int) -> dict[str, object]:
     sites.live(10.0)
     sites.settle(sites.joined)
     cut_off = {host.ip for host in sites.joined[-1].hosts} | {
-        host.ip for site in sites.joined for host in sites.rng.sample(site.hosts, sites.events)}
+        host.ip for site in sites.joined for host in sites.rng.sample(site.hosts, sites.events)
+    }
     sites.partition(sorted(cut_off), [host.ip for host in sites.hosts if host.ip not in cut_off])
     sites.live(NOTICED_S)
     for site in sites.joined:  # each cluster can take over only the space of its own unreachable hosts
@@ -307,6 +336,11 @@ def joined_clusters(world: World, peers: int) -> dict[str, object]:
         if conflicts := [text for host in site.hosts for text in _allocator(host).core.view().conflicts]:
             raise InvariantBroken(f"{site.cluster.name} shows {conflicts[0]}")
     hosts = [host for site in sites.joined for host in site.hosts]
-    return {"clusters": clusters, "hosts": len(hosts), "named_hosts": sum(host.inter is not None for host in hosts),
-            "containers": sum(site.ledger.granted for site in sites.joined),
-            "refused_as_member": sites.own.refusals, "refused_as_cluster": sites.inter.refusals}
+    return {
+        "clusters": clusters,
+        "hosts": len(hosts),
+        "named_hosts": sum(host.inter is not None for host in hosts),
+        "containers": sum(site.ledger.granted for site in sites.joined),
+        "refused_as_member": sites.own.refusals,
+        "refused_as_cluster": sites.inter.refusals,
+    }

@@ -228,6 +228,7 @@ def _split(cluster: Cluster) -> None:
 
 def _make_later_versions_talkative(cluster: Cluster) -> None:
     """Let hosts of the later version send messages that this version does not support."""
+
     def chat(node: Node) -> None:
         for conn in sorted(node.ends):
             cluster.network.send(node.ends[conn], Unknown(77))
@@ -235,5 +236,3 @@ def _make_later_versions_talkative(cluster: Cluster) -> None:
 
     for node in cluster.nodes[1::2]:
         cluster.world.after(2.0, chat, node)
-
-

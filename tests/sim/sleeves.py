@@ -30,14 +30,27 @@ class Sleeves:
         self._addresses = {name: (f"10.0.{index >> 8}.{index & 255}", PORT) for index, name in enumerate(clusters)}
         self._names = {address: name for name, address in self._addresses.items()}
         self._due = dict.fromkeys(clusters, inf)
-        self.cores = {name: SleeveCore(keys[name], [sleeve_psk(bytes(32))], random, MTU - UDP_OVERHEAD)
-                      for name in clusters}
+        self.cores = {
+            name: SleeveCore(keys[name], [sleeve_psk(bytes(32))], random, MTU - UDP_OVERHEAD) for name in clusters
+        }
         for name, core in self.cores.items():
             joined = frozenset(other for other in clusters if clusters[other] != clusters[name])
             on_demand = on_demand_peers(name, joined, relays)
-            core.set_peers([PeerConfig(other, Key(keys[other].public), (self._addresses[other],),
-                                       other_cluster=other in joined, on_demand=other in on_demand,
-                                       rendezvous=other in relays) for other in clusters if other != name], world.now)
+            core.set_peers(
+                [
+                    PeerConfig(
+                        other,
+                        Key(keys[other].public),
+                        (self._addresses[other],),
+                        other_cluster=other in joined,
+                        on_demand=other in on_demand,
+                        rendezvous=other in relays,
+                    )
+                    for other in clusters
+                    if other != name
+                ],
+                world.now,
+            )
             self._flush(name)
 
     def _tick(self, name: PeerName, due: float) -> None:
@@ -62,8 +75,9 @@ class Sleeves:
         for effect in effects:
             if isinstance(effect, SendDatagram):
                 self.sent[name] += UDP_OVERHEAD + len(effect.datagram)
-                self._world.after(DELAY_S, self._receive, self._names[effect.address], effect.datagram,
-                                  self._addresses[name])
+                self._world.after(
+                    DELAY_S, self._receive, self._names[effect.address], effect.datagram, self._addresses[name]
+                )
         if (due := core.deadline()) < self._due[name]:
             self._due[name] = due
             self._world.at(due, self._tick, name, due)

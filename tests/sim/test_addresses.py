@@ -33,12 +33,15 @@ def ignore(_self: object, *_events: object) -> list[Effect]:
     return []
 
 
-@pytest.mark.parametrize(("place", "method", "scenario", "seed"), [
-    (HostAllocator, "_others_use", "takeover-and-return", 6),
-    (IpamCore, "clone_seen", "clone", 1),
-    (IpamCore, "resync", "suspension", 1),
-    (SpaceGrants, "_grant_reclaim", "split-removal", 1),
-])
+@pytest.mark.parametrize(
+    ("place", "method", "scenario", "seed"),
+    [
+        (HostAllocator, "_others_use", "takeover-and-return", 6),
+        (IpamCore, "clone_seen", "clone", 1),
+        (IpamCore, "resync", "suspension", 1),
+        (SpaceGrants, "_grant_reclaim", "split-removal", 1),
+    ],
+)
 def test_router_that_ignores_what_it_learns_is_found(
     monkeypatch: pytest.MonkeyPatch, place: type, method: str, scenario: str, seed: int
 ) -> None:

@@ -1,13 +1,13 @@
 """Run the labs of a seed, or replay one of them. Needs root.
 
-    python -m tests.system --seed 7                  all labs of this seed
-    python -m tests.system --seed 7 --lab 3          one lab
-    python -m tests.system --seed 7 --soak 30        one random lab with a random schedule of 30 events
-    python -m tests.system --seed 7 --chaos 10       one random lab with 10 rounds of overlapping faults
-    python -m tests.system --lab 0 --events drain    one lab with other events; `--events none` probes only at rest
-    python -m tests.system --setup egress sleeve --events flush --cells 'lan → external IP by ARP.*h2.*IPv4'
-    python -m tests.system --lab 0 --check-all       compare every cell with `weave check FROM TO`, not only a sample
-    python -m tests.system --list                    the default labs, and the known failures in each
+python -m tests.system --seed 7                  all labs of this seed
+python -m tests.system --seed 7 --lab 3          one lab
+python -m tests.system --seed 7 --soak 30        one random lab with a random schedule of 30 events
+python -m tests.system --seed 7 --chaos 10       one random lab with 10 rounds of overlapping faults
+python -m tests.system --lab 0 --events drain    one lab with other events; `--events none` probes only at rest
+python -m tests.system --setup egress sleeve --events flush --cells 'lan → external IP by ARP.*h2.*IPv4'
+python -m tests.system --lab 0 --check-all       compare every cell with `weave check FROM TO`, not only a sample
+python -m tests.system --list                    the default labs, and the known failures in each
 """
 
 import argparse
@@ -34,22 +34,35 @@ def report(grace_s: float, checks_all: bool, job: tuple[str, Scenario]) -> bool:
     started = time.monotonic()
 
     def show_progress(event: Event, verdict: Verdict) -> None:
-        print(f"{time.monotonic() - started:4.0f} s, event {event}, {scenario.setup}: {len(verdict.failures)} failures",
-              *verdict.failures[-1:], sep="; the last: ", file=sys.stderr, flush=True)
+        print(
+            f"{time.monotonic() - started:4.0f} s, event {event}, {scenario.setup}: {len(verdict.failures)} failures",
+            *verdict.failures[-1:],
+            sep="; the last: ",
+            file=sys.stderr,
+            flush=True,
+        )
 
     verdict = run(scenario, grace_s, show_progress, checks_all=checks_all)
-    print(f"{'FAILED' if verdict.failures else 'passed'} in {time.monotonic() - started:.0f} s, {verdict.cells} cells, "
-          f"{verdict.checked} compared with `weave check` ({len(verdict.rechecked)} more than once): {scenario}",
-          *(f"    compared again: {line}" for line in verdict.rechecked[:MAX_SHOWN]),
-          *(f"    known ({count}): {name}" for name, count in sorted(verdict.known.items())),
-          *([verdict.describe_failures(command)] if verdict.failures else []), sep="\n", flush=True)
+    print(
+        f"{'FAILED' if verdict.failures else 'passed'} in {time.monotonic() - started:.0f} s, {verdict.cells} cells, "
+        f"{verdict.checked} compared with `weave check` ({len(verdict.rechecked)} more than once): {scenario}",
+        *(f"    compared again: {line}" for line in verdict.rechecked[:MAX_SHOWN]),
+        *(f"    known ({count}): {name}" for name, count in sorted(verdict.known.items())),
+        *([verdict.describe_failures(command)] if verdict.failures else []),
+        sep="\n",
+        flush=True,
+    )
     return not verdict.failures
 
 
 def describe(command: str, scenario: Scenario) -> None:
     """Print a scenario, and the known failures that it must show."""
-    causes = {known.cause for event in scenario.events for case in cases(scenario.setup, event)
-              if (known := cause(case)) and known.is_certain(case)}
+    causes = {
+        known.cause
+        for event in scenario.events
+        for case in cases(scenario.setup, event)
+        if (known := cause(case)) and known.is_certain(case)
+    }
     print(command, f"    {scenario}", *(f"    known: {name}" for name in sorted(causes)), sep="\n")
 
 
@@ -67,9 +80,13 @@ def select(given: argparse.Namespace) -> list[tuple[str, Scenario]]:
     options += ["--cells", given.cells] if given.cells else []
     options += ["--check-all"] if given.check_all else []
     events = given.events and (Event.NONE, *(event for event in given.events if event is not Event.NONE))
-    return [(replay_command(given.seed, f"{selection} {shlex.join(options)}".strip()),
-             replace(scenario, events=events or scenario.events, only=given.cells))
-            for selection, scenario in scenarios.items()]
+    return [
+        (
+            replay_command(given.seed, f"{selection} {shlex.join(options)}".strip()),
+            replace(scenario, events=events or scenario.events, only=given.cells),
+        )
+        for selection, scenario in scenarios.items()
+    ]
 
 
 def main() -> int:
@@ -79,18 +96,40 @@ def main() -> int:
     choice.add_argument("--lab", type=int, choices=range(LABS), help="run only this lab")
     choice.add_argument("--soak", type=int, metavar="EVENTS", help="run a random schedule of this many events")
     choice.add_argument("--chaos", type=int, metavar="ROUNDS", help="run this many rounds of overlapping faults")
-    choice.add_argument("--setup", nargs="*", choices=SETTINGS, metavar="SETTING",
-                        help=f"run one lab with these settings: {', '.join(SETTINGS)}")
-    parser.add_argument("--events", nargs="+", type=Event, metavar="EVENT",
-                        help=f"run these events instead of the planned events: {', '.join(Event)}")
-    parser.add_argument("--cells", default="", metavar="REGEX",
-                        help="probe only the cells whose description matches, and skip plain `weave check`")
-    parser.add_argument("--check-all", action="store_true",
-                        help="compare every cell with `weave check FROM TO`; takes about a minute for each event")
+    choice.add_argument(
+        "--setup",
+        nargs="*",
+        choices=SETTINGS,
+        metavar="SETTING",
+        help=f"run one lab with these settings: {', '.join(SETTINGS)}",
+    )
+    parser.add_argument(
+        "--events",
+        nargs="+",
+        type=Event,
+        metavar="EVENT",
+        help=f"run these events instead of the planned events: {', '.join(Event)}",
+    )
+    parser.add_argument(
+        "--cells",
+        default="",
+        metavar="REGEX",
+        help="probe only the cells whose description matches, and skip plain `weave check`",
+    )
+    parser.add_argument(
+        "--check-all",
+        action="store_true",
+        help="compare every cell with `weave check FROM TO`; takes about a minute for each event",
+    )
     parser.add_argument("--list", action="store_true", help="run nothing")
     parser.add_argument("--jobs", type=int, default=3, help="labs that run at the same time (3)")
-    parser.add_argument("--grace", type=float, default=GRACE_S, metavar="SECONDS",
-                        help=f"how much later than the docs say a cell may work ({GRACE_S:g})")
+    parser.add_argument(
+        "--grace",
+        type=float,
+        default=GRACE_S,
+        metavar="SECONDS",
+        help=f"how much later than the docs say a cell may work ({GRACE_S:g})",
+    )
     given = parser.parse_args()
     if any(event in FINAL_EVENTS for event in (given.events or [])[:-1]):
         parser.error(f"only the last event may be one of: {', '.join(FINAL_EVENTS)}")

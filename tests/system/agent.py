@@ -94,6 +94,7 @@ class Agent:
 
     async def probe(self, probes: list[Probe], timeout_s: float) -> list[list[str]]:
         """Run all probes at once. Return the distinct replies to each: `SERVER SOURCE`, or `!ERROR`."""
+
         async def repeat(probe: Probe) -> list[str]:
             replies: set[str] = set()
             for _ in range(probe["rounds"]):  # in sequence, because thousands of connections overload a busy machine
@@ -101,6 +102,7 @@ class Agent:
                 if any(reply.startswith("!") for reply in replies):
                     break
             return sorted(replies)
+
         return await asyncio.gather(*map(repeat, probes))
 
     # -- server -----------------------------------------------------------------------------------------------------
@@ -112,8 +114,9 @@ class Agent:
         with suppress(OSError, EOFError):  # the client has timed out
             status = self._status if b"/health" in await reader.readuntil(b"\r\n\r\n") else 200
             body = self._identify(writer.get_extra_info("peername"))
-            writer.write(b"HTTP/1.1 %d X\r\nConnection: close\r\nContent-Length: %d\r\n\r\n" % (status, len(body))
-                         + body)
+            writer.write(
+                b"HTTP/1.1 %d X\r\nConnection: close\r\nContent-Length: %d\r\n\r\n" % (status, len(body)) + body
+            )
         writer.close()
 
     async def _on_stream(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -231,8 +234,9 @@ class Agent:
         labels = b"".join(bytes([len(label)]) + label.encode() for label in probe["address"].split("."))
         with _socket(4, socket.SOCK_DGRAM) as sock:
             sock.connect((probe["resolver"], 53))
-            response = await self._exchange(sock, struct.pack(">6H", 1, 0x100, 1, 0, 0, 0) + labels
-                                            + struct.pack(">BHH", 0, record, 1), b"\0\1")
+            response = await self._exchange(
+                sock, struct.pack(">6H", 1, 0x100, 1, 0, 0, 0) + labels + struct.pack(">BHH", 0, record, 1), b"\0\1"
+            )
         if response[6:8] == b"\0\0":
             raise OSError("no address for the name")
         return socket.inet_ntop(FAMILIES[probe["family"]], response[-size:])

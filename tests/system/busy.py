@@ -12,9 +12,12 @@ from weave.features.flow_cache.controller import reason_unsupported
 
 LOCAL = Cell(Client.C1, Target.SERVICE, Traffic.UDP, 4, backend=1)
 """Stays within h1, so it can be cached in every setup."""
-CELLS = (LOCAL, Cell(Client.C1, Target.ADDRESS, Traffic.STREAM, 6, backend=1),
-         Cell(Client.C1, Target.SERVICE, Traffic.UDP, 6, backend=2),
-         Cell(Client.C3, Target.SERVICE, Traffic.STREAM, 4, backend=2))
+CELLS = (
+    LOCAL,
+    Cell(Client.C1, Target.ADDRESS, Traffic.STREAM, 6, backend=1),
+    Cell(Client.C1, Target.SERVICE, Traffic.UDP, 6, backend=2),
+    Cell(Client.C3, Target.SERVICE, Traffic.STREAM, 4, backend=2),
+)
 
 
 @contextmanager
@@ -25,8 +28,16 @@ def cached_connections(site: Deployment, event: Event, held: Collection[Case]) -
     """
     before = site.lab.report(OWNER)["FlowCache"]
     assert before["Enabled"] == (not site.setup.no_flow_cache and not reason_unsupported()), before
-    cells = [case.cell for case in held if before["Enabled"] and case.cell in CELLS and (
-        case.cell.traffic is Traffic.UDP or is_answered(Case(site.setup, event, replace(case.cell, phase=Phase.OPEN))))]
+    cells = [
+        case.cell
+        for case in held
+        if before["Enabled"]
+        and case.cell in CELLS
+        and (
+            case.cell.traffic is Traffic.UDP
+            or is_answered(Case(site.setup, event, replace(case.cell, phase=Phase.OPEN)))
+        )
+    ]
     clients = sorted({cell.client for cell in cells})
     for client in clients:
         site.agents[client].call("keep_busy", [connection_id(cell) for cell in cells if cell.client is client])

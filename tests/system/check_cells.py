@@ -70,24 +70,35 @@ def run_check(site: Deployment, host: str, query: Mapping[str, str], ignored: Co
         report: Any = site.lab.client(host).value("GET", "check", query=query, timeout_s=TIMEOUT_S)
     except Refused as exc:
         return Answer("broken" if exc.reason == "not-found" else "an error", str(exc))
-    counted = [item for item in report["Findings"]
-               if item["State"] == "broken" or (item["State"] == "doubt" and item["Subject"] not in ignored)]
-    return Answer(report["Verdict"]["State"] if counted or report["Silent"] else "ok", "; ".join(
-        [report["Verdict"]["Text"], *(item["Text"] for item in report["Findings"] if item["State"] != "note")]),
-        _port_states(report))
+    counted = [
+        item
+        for item in report["Findings"]
+        if item["State"] == "broken" or (item["State"] == "doubt" and item["Subject"] not in ignored)
+    ]
+    return Answer(
+        report["Verdict"]["State"] if counted or report["Silent"] else "ok",
+        "; ".join(
+            [report["Verdict"]["Text"], *(item["Text"] for item in report["Findings"] if item["State"] != "note")]
+        ),
+        _port_states(report),
+    )
 
 
 def select(cases: Iterable[Case], count: int | None) -> list[Case]:
     """Return the cases of new connections: all, or a seeded sample."""
-    named = sorted((case for case in cases if case.cell.phase is Phase.NEW
-                    and (count is None or _is_sampled(case))), key=str)
+    named = sorted(
+        (case for case in cases if case.cell.phase is Phase.NEW and (count is None or _is_sampled(case))), key=str
+    )
     return named if count is None or count >= len(named) else Random(str(named[0])).sample(named, count)
 
 
 def _is_sampled(case: Case) -> bool:
     """Return whether a case has a defined outcome, and is one that the check reproduces exactly."""
-    return (case.cell.traffic not in (Traffic.POST, Traffic.LARGE_UDP) and expect(case).outcome is not Outcome.ANY
-            and (case.cell.client.host is not None or case.event is not Event.PARTITION))
+    return (
+        case.cell.traffic not in (Traffic.POST, Traffic.LARGE_UDP)
+        and expect(case).outcome is not Outcome.ANY
+        and (case.cell.client.host is not None or case.event is not Event.PARTITION)
+    )
 
 
 def disagreements(site: Deployment, results: Mapping[Case, Result], *, shares_ports: bool) -> dict[Case, str]:
@@ -95,6 +106,7 @@ def disagreements(site: Deployment, results: Mapping[Case, Result], *, shares_po
 
     With `shares_ports`, one check without a port answers for all ports that it probes.
     """
+
     def compare(route: Route) -> dict[Case, str]:
         cases, query = by_route[route], {"from": route.source, "to": route.destination}
         answers: dict[str, Answer] = {}
@@ -103,9 +115,12 @@ def disagreements(site: Deployment, results: Mapping[Case, Result], *, shares_po
             answers = {port: replace(shared, state=state) for port, state in shared.ports.items()}
         for port in sorted({_port(case) for case in cases} - answers.keys()):
             answers[port] = run_check(site, route.host, {**query, "port": port})
-        return {case: f"{case}: {route.host}# `weave check {' '.join(query.values())}` for {_port(case)} {wrong}: "
-                      f"{answers[_port(case)].text}"
-                for case in cases if (wrong := disagreement(answers[_port(case)].state, results[case]))}
+        return {
+            case: f"{case}: {route.host}# `weave check {' '.join(query.values())}` for {_port(case)} {wrong}: "
+            f"{answers[_port(case)].text}"
+            for case in cases
+            if (wrong := disagreement(answers[_port(case)].state, results[case]))
+        }
 
     by_route: dict[Route, list[Case]] = defaultdict(list)
     for case in results:
@@ -124,8 +139,11 @@ def _port_states(report: Any) -> dict[str, str]:
     if not report["Paths"]:
         return {}
     path, state = report["Paths"][0], report["Verdict"]["State"]
-    return {row["Flow"]: "broken" if row["Verdict"]["State"] == "broken" else state for row in path["Packets"]
-            if row["Flow"] in path["Services"] and (state != "broken" or row["Verdict"]["State"] == "broken")}
+    return {
+        row["Flow"]: "broken" if row["Verdict"]["State"] == "broken" else state
+        for row in path["Packets"]
+        if row["Flow"] in path["Services"] and (state != "broken" or row["Verdict"]["State"] == "broken")
+    }
 
 
 def _write_resolvers(site: Deployment) -> None:

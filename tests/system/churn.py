@@ -67,8 +67,15 @@ def churn(cycles: int, endpoints: int) -> None:
 @contextmanager
 def crowd(net: World, endpoints: int) -> Iterator[Callable[[], None]]:
     """Have a crowd on h3 that comes when the result is called, goes when it is called again, and so on."""
-    words = kernel.inside(namespace(net.lab.name, "h3"), sys.executable, "-m", "tests.lab.crowd",
-                          str(underlay_address(3)), str(underlay_address(1)), str(endpoints))
+    words = kernel.inside(
+        namespace(net.lab.name, "h3"),
+        sys.executable,
+        "-m",
+        "tests.lab.crowd",
+        str(underlay_address(3)),
+        str(underlay_address(1)),
+        str(endpoints),
+    )
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdin is not None
         assert process.stdout is not None
@@ -82,8 +89,11 @@ def crowd(net: World, endpoints: int) -> Iterator[Callable[[], None]]:
         try:
             assert process.stdout.readline() == "joined\n"
             for host in HOSTS:
-                net.wait(host, lambda seen: any(row["NickName"] == "crowd" and row["Mode"] == "vxlan"
-                                                for row in seen["Links"]), "does not see the crowd")
+                net.wait(
+                    host,
+                    lambda seen: any(row["NickName"] == "crowd" and row["Mode"] == "vxlan" for row in seen["Links"]),
+                    "does not see the crowd",
+                )
             yield toggle
         finally:
             process.kill()
@@ -97,6 +107,7 @@ def wait_for_cleanup(net: World, host: str, before: Snapshot) -> None:
         nonlocal left
         left = differences(before, snapshot(net, host))
         return not left
+
     try:
         net.until(compare, bool, "something is left", CLEANUP_S)
     except EnvironmentFailure as exc:
@@ -114,8 +125,14 @@ def attach_and_detach(net: World, boxes: list[Box], cycles: int) -> None:
 def wait_for_endpoints(net: World, endpoints: int) -> None:
     """Wait until both hosts have programmed that many interfaces of the crowd."""
     for host in HOSTS:
-        net.until(lambda host=host: net.inside(host, "bridge", "fdb", "show", "dev", "vxlan-6784").count(  # type: ignore[misc]
-            " dst 198.51.100.3 "), lambda seen: seen == endpoints + 1, f"{host} does not have them all", CLEANUP_S)
+        net.until(
+            lambda host=host: net.inside(host, "bridge", "fdb", "show", "dev", "vxlan-6784").count(  # type: ignore[misc]
+                " dst 198.51.100.3 "
+            ),
+            lambda seen: seen == endpoints + 1,
+            f"{host} does not have them all",
+            CLEANUP_S,
+        )
 
 
 def stable_snapshots(net: World) -> dict[str, Snapshot]:
@@ -125,14 +142,18 @@ def stable_snapshots(net: World) -> dict[str, Snapshot]:
     def again() -> bool:
         seen.append({host: snapshot(net, host) for host in HOSTS})
         return seen[-1] == seen[-2]
+
     net.until(again, bool, "the hosts do not come to rest", CLEANUP_S)
     return seen[-1]
 
 
 def differences(before: Snapshot, after: Snapshot) -> dict[str, tuple[object, object]]:
     """Return the entries that differ. Open files and threads may decrease, because idle ones are closed."""
-    return {name: (was, after[name]) for name, was in before.items()
-            if after[name] != was and not (name in COUNTED and after[name] < was)}  # type: ignore[operator]
+    return {
+        name: (was, after[name])
+        for name, was in before.items()
+        if after[name] != was and not (name in COUNTED and after[name] < was)
+    }  # type: ignore[operator]
 
 
 def snapshot(net: World, host: str) -> Snapshot:

@@ -47,10 +47,22 @@ SERVICE_PORTS = {agent.HTTP_PORT: 80, agent.STREAM_PORT: 70, agent.UDP_PORT: 50}
 """The port of a service for each port of its backends. The hosts listen on the latter."""
 ARP_VIP, BGP_VIP, EGRESS_IP = 50, 50, 60
 """The last number of each VIP; the number of the service is added to the first two."""
-CONTAINERS = {"c1": "h1", "c2": "h2", "c3": "h3", "web1": "h1", "web2": "h2", "spare1": "h2", "spare2": "h2",
-              "c4": JOINED_HOST, "web4": JOINED_HOST}
-LINK_OPTIONS = {Link.VXLAN: [], Link.SLEEVE: ["--no-vxlan"],
-                Link.DIRECT: [f"--direct-subnets={','.join(LAN.prefixes)}"]}
+CONTAINERS = {
+    "c1": "h1",
+    "c2": "h2",
+    "c3": "h3",
+    "web1": "h1",
+    "web2": "h2",
+    "spare1": "h2",
+    "spare2": "h2",
+    "c4": JOINED_HOST,
+    "web4": JOINED_HOST,
+}
+LINK_OPTIONS = {
+    Link.VXLAN: [],
+    Link.SLEEVE: ["--no-vxlan"],
+    Link.DIRECT: [f"--direct-subnets={','.join(LAN.prefixes)}"],
+}
 
 
 class ClustersLab(Lab):
@@ -66,8 +78,12 @@ class AgentProcess:
 
     def __init__(self, name: str, netns: Path) -> None:
         self._name = name
-        self._process = subprocess.Popen(["nsenter", f"--net={netns}", sys.executable, "-IS", agent.__file__, name],
-                                         stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self._process = subprocess.Popen(
+            ["nsenter", f"--net={netns}", sys.executable, "-IS", agent.__file__, name],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
 
     def send(self, *command: object) -> None:
         print(json.dumps(command), file=self._process.stdin, flush=True)
@@ -147,29 +163,51 @@ class Deployment:
         to_east = {Link.VXLAN if self.setup.link is Link.DIRECT else self.setup.link}  # never direct
         expected = [True] * (len(HOSTS) - 1 + self.setup.second_cluster)
         for host in HOSTS:
-            self.wait(host, lambda report: expected == [
-                link["Mode"] in (to_east if link["NickName"] == JOINED_HOST else modes) for link in report["Links"]],
-                      f"the links are not in the mode {self.setup.link}")
+            self.wait(
+                host,
+                lambda report: (
+                    expected
+                    == [
+                        link["Mode"] in (to_east if link["NickName"] == JOINED_HOST else modes)
+                        for link in report["Links"]
+                    ]
+                ),
+                f"the links are not in the mode {self.setup.link}",
+            )
 
     def wait_for_backends(self, *names: str) -> None:
         """Wait until every host lists exactly these backends as up."""
         desired = {address for name in names for address in self.addresses[name]}
         for host in HOSTS:
-            self.wait(host, lambda report: desired == {
-                backend["Address"] for service in report["Services"] for backend in service["Backends"]
-                if backend["State"] == "up"}, f"the backends that are up are not {', '.join(names)}")
+            self.wait(
+                host,
+                lambda report: (
+                    desired
+                    == {
+                        backend["Address"]
+                        for service in report["Services"]
+                        for backend in service["Backends"]
+                        if backend["State"] == "up"
+                    }
+                ),
+                f"the backends that are up are not {', '.join(names)}",
+            )
 
     def wait_for_routes(self, host: str, addresses: list[str]) -> None:
         """Wait until a host advertises these addresses by BGP."""
-        self.wait(host, lambda report: {*addresses} <= _advertised(report),
-                  f"does not advertise {', '.join(addresses)}")
+        self.wait(
+            host, lambda report: {*addresses} <= _advertised(report), f"does not advertise {', '.join(addresses)}"
+        )
 
     def wait_for_gateway(self, host: str, addresses: list[str]) -> None:
         """Wait until the gateway routes these addresses through this host alone."""
         for address in addresses:
-            probes.wait_for(partial(self.underlay.next_hops, address),
-                            lambda hops: len(hops) == 1 and hops <= self.underlay.addresses[host],
-                            f"the gateway does not route {address} through {host} alone", DEADLINE_S)
+            probes.wait_for(
+                partial(self.underlay.next_hops, address),
+                lambda hops: len(hops) == 1 and hops <= self.underlay.addresses[host],
+                f"the gateway does not route {address} through {host} alone",
+                DEADLINE_S,
+            )
 
     def start_agent(self, name: str, netns: Path) -> None:
         self.agents[name] = AgentProcess(name, netns)
@@ -183,8 +221,18 @@ class Deployment:
         netns = self.container_netns(name)
         kernel.add_namespace(netns)
         self.start_agent(name, kernel.NETNS_DIR / netns)
-        self.addresses[name] = _by_family(self.weave(CONTAINERS[name], "attach", "--default-route", "-h", name,
-                                                     *self._labels(name), *self._subnets(int(name[-1])), netns))
+        self.addresses[name] = _by_family(
+            self.weave(
+                CONTAINERS[name],
+                "attach",
+                "--default-route",
+                "-h",
+                name,
+                *self._labels(name),
+                *self._subnets(int(name[-1])),
+                netns,
+            )
+        )
 
     def detach(self, name: str) -> None:
         """Detach a container, and remove it."""
@@ -203,25 +251,41 @@ class Deployment:
     def _subnets(self, number: int) -> list[str]:
         if f"h{number}" == JOINED_HOST:
             return [f"net:{subnet}" for subnet in EAST_RANGES]
-        return [f"net:{subnet}" for subnet in
-                (SECOND_SUBNETS if self.setup.second_subnet and number == 2 else DEFAULT_SUBNETS)]
+        return [
+            f"net:{subnet}"
+            for subnet in (SECOND_SUBNETS if self.setup.second_subnet and number == 2 else DEFAULT_SUBNETS)
+        ]
 
     def _start_routers(self) -> None:
-        options = [f"--ipalloc-range={RANGES}", f"--ipalloc-default-subnet={','.join(DEFAULT_SUBNETS)}",
-                   f"--bgp={LAN.address(GATEWAY, 4)},as=64512", *self._common_options(WEST)]
+        options = [
+            f"--ipalloc-range={RANGES}",
+            f"--ipalloc-default-subnet={','.join(DEFAULT_SUBNETS)}",
+            f"--bgp={LAN.address(GATEWAY, 4)},as=64512",
+            *self._common_options(WEST),
+        ]
         if self.setup.docker:
             self.lab.up(len(HOSTS) - 1, options=options)
             options.append(f"--docker={self._directory}/docker.sock")
         self.lab.up(len(HOSTS), options=options)
 
     def _common_options(self, cluster: str) -> list[str]:
-        return [f"--mtu={MTU}", *LINK_OPTIONS[self.setup.link], *["--no-flow-cache"] * self.setup.no_flow_cache,
-                *[f"--cluster-name={cluster}", f"--network-range={NETWORK_RANGES}"] * self.setup.second_cluster]
+        return [
+            f"--mtu={MTU}",
+            *LINK_OPTIONS[self.setup.link],
+            *["--no-flow-cache"] * self.setup.no_flow_cache,
+            *[f"--cluster-name={cluster}", f"--network-range={NETWORK_RANGES}"] * self.setup.second_cluster,
+        ]
 
     def _join_second_cluster(self) -> None:
         """Start h4 last, so that running containers must get their routes. Its --cluster-peer h3 never fails."""
-        self.lab.up(len(HOSTS) + 1, options=[f"--ipalloc-range={','.join(EAST_RANGES)}",
-                                             f"--cluster-peer={LAN.address(3, 4)}", *self._common_options(EAST)])
+        self.lab.up(
+            len(HOSTS) + 1,
+            options=[
+                f"--ipalloc-range={','.join(EAST_RANGES)}",
+                f"--cluster-peer={LAN.address(3, 4)}",
+                *self._common_options(EAST),
+            ],
+        )
         self.underlay.configure_host(JOINED_HOST)
         self._expose(JOINED_HOST)
         for name in ("web4", "c4"):
@@ -233,22 +297,35 @@ class Deployment:
         self.resolvers[host] = self.lab.report(host)["DNS"]["Address"].rpartition(":")[0]
 
     def _add_services(self) -> None:
-        ports = [f"{public}:{port}/{'udp' if port == agent.UDP_PORT else 'tcp'}"
-                 for port, public in SERVICE_PORTS.items()]
+        ports = [
+            f"{public}:{port}/{'udp' if port == agent.UDP_PORT else 'tcp'}" for port, public in SERVICE_PORTS.items()
+        ]
         may_fail = self.setup.oldest_nft  # the command stores the change, and the cells show what does not work
         owned = LAN.addresses(EGRESS_IP) if self.setup.egress else []
         if owned:
             self.weave(OWNER, "egress", "add", *owned, "--from=label:app=bank", may_fail=may_fail)
         for number in (1, 2):
             by_arp, by_bgp = self.underlay.vip_subnet.addresses(ARP_VIP + number), ANNOUNCED.addresses(BGP_VIP + number)
-            self.weave(OWNER, "service", "add", f"shop{number}", *ports, f"--of=label:app=shop{number}",
-                       f"--check=http:{agent.HEALTH_PORT}/health", *(f"--outside={vip}" for vip in by_arp + by_bgp),
-                       *(f"--address={subnet}" for subnet in self._subnets(number)), may_fail=may_fail)
+            self.weave(
+                OWNER,
+                "service",
+                "add",
+                f"shop{number}",
+                *ports,
+                f"--of=label:app=shop{number}",
+                f"--check=http:{agent.HEALTH_PORT}/health",
+                *(f"--outside={vip}" for vip in by_arp + by_bgp),
+                *(f"--address={subnet}" for subnet in self._subnets(number)),
+                may_fail=may_fail,
+            )
             owned += by_arp
         for service in self.lab.report(OWNER)["Services"]:
             self.addresses[service["Name"]] = _by_family(" ".join(service["Addresses"]))
-        self.wait(OWNER, lambda report: {*owned} <= {
-            vip["Address"] for vip in report["Outside"] if vip["Holder"] == OWNER}, "does not own every VIP")
+        self.wait(
+            OWNER,
+            lambda report: {*owned} <= {vip["Address"] for vip in report["Outside"] if vip["Holder"] == OWNER},
+            "does not own every VIP",
+        )
 
     def _start_policy(self) -> None:
         directory = self._directory / "policies"
@@ -263,8 +340,16 @@ class Deployment:
         self._stack.callback(docker.close)
         docker.start()
         docker.add_image()
-        docker.run("network", "create", "-d", "weave", "--ipam-driver=weave", f"--subnet={DEFAULT_SUBNETS[0]}",
-                   "--opt=subnet=common", "mesh")
+        docker.run(
+            "network",
+            "create",
+            "-d",
+            "weave",
+            "--ipam-driver=weave",
+            f"--subnet={DEFAULT_SUBNETS[0]}",
+            "--opt=subnet=common",
+            "mesh",
+        )
         docker.run("run", "-d", "--network=mesh", f"--name={name}", *self._labels(name), IMAGE, "sleep", "1000000")
         [container] = json.loads(docker.run("inspect", name))
         self.addresses[name] = [container["NetworkSettings"]["Networks"]["mesh"]["IPAddress"]]

@@ -22,8 +22,10 @@ from weave.lab.probes import background
 
 PORT = 5432
 SERVE = f"import socket, time; s = socket.create_server(('', {PORT})); [s.accept()[0].close() for _ in iter(int, 1)]"
-SERVE_6 = (f"import socket, time; s = socket.create_server(('::', {PORT}), family=socket.AF_INET6); "
-           "[s.accept()[0].close() for _ in iter(int, 1)]")
+SERVE_6 = (
+    f"import socket, time; s = socket.create_server(('::', {PORT}), family=socket.AF_INET6); "
+    "[s.accept()[0].close() for _ in iter(int, 1)]"
+)
 CROWD = 150
 """Containers on each host."""
 BUSY = "while True: pass"

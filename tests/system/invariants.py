@@ -28,8 +28,11 @@ def usage(lab: Lab) -> Usage:
     router = load(lab.name).hosts[OWNER].router
     assert router is not None
     status = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{router.pid}/status").read_text()))
-    return {"MiB of memory": int(status["VmRSS"]) // 1024, "threads": int(status["Threads"]),
-            "file descriptors": len(os.listdir(f"/proc/{router.pid}/fd"))}
+    return {
+        "MiB of memory": int(status["VmRSS"]) // 1024,
+        "threads": int(status["Threads"]),
+        "file descriptors": len(os.listdir(f"/proc/{router.pid}/fd")),
+    }
 
 
 def growth(samples: Sequence[Usage]) -> Iterator[str]:

@@ -67,8 +67,11 @@ class Setup:
         return not (self.oldest_nft and (self.link is Link.DIRECT or self.http_rules))
 
     def __str__(self) -> str:
-        changed = [(field.name, getattr(self, field.name)) for field in fields(self)
-                   if getattr(self, field.name) != field.default]
+        changed = [
+            (field.name, getattr(self, field.name))
+            for field in fields(self)
+            if getattr(self, field.name) != field.default
+        ]
         return ", ".join(f"{name} on" if value is True else value for name, value in changed) or "defaults"
 
 
@@ -250,15 +253,17 @@ def cells(setup: Setup, event: Event = Event.NONE) -> Iterator[Cell]:
 def _backends(setup: Setup, client: Client, target: Target, traffic: Traffic) -> tuple[int | None, ...]:
     if target not in (*CONTAINER_TARGETS, *BALANCED):
         return (None,)
-    calls_east = (setup.second_cluster and client.host in HOSTS and target in CONTAINER_TARGETS
-                  and traffic is not Traffic.POST)
+    calls_east = (
+        setup.second_cluster and client.host in HOSTS and target in CONTAINER_TARGETS and traffic is not Traffic.POST
+    )
     return (1, 2, JOINED_BACKEND) if calls_east else (1, 2)
 
 
 def _exists(setup: Setup, client: Client, target: Target, traffic: Traffic) -> bool:
     if client is Client.C4:  # services and VIPs stay in their cluster
-        return setup.second_cluster and target in CONTAINER_TARGETS and (
-            setup.http_rules or traffic is not Traffic.POST)
+        return (
+            setup.second_cluster and target in CONTAINER_TARGETS and (setup.http_rules or traffic is not Traffic.POST)
+        )
     if traffic is Traffic.POST:
         return setup.http_rules and client.is_container and target in (Target.ADDRESS, Target.SERVICE)
     if target in OUTBOUND:

@@ -24,12 +24,16 @@ NOISE = 3
 """Random part of the cost of a move, in pairs. It lets the search leave a local minimum."""
 DIMENSIONS: Mapping[str, tuple[Any, ...]] = {
     field.name: (False, True) if field.type is bool else tuple(type(field.default))  # type: ignore[arg-type]
-    for field in fields(Setup)}
+    for field in fields(Setup)
+}
 COSTLY = "second_cluster"
 """This dimension needs another router. The planner chooses it last, and turns it on in as few labs as possible."""
 SEARCHED = tuple(name for name in DIMENSIONS if name != COSTLY)
-SETTINGS = {name if value is True else value.name.lower(): (name, value)
-            for name, choices in DIMENSIONS.items() for value in choices[1:]}
+SETTINGS = {
+    name if value is True else value.name.lower(): (name, value)
+    for name, choices in DIMENSIONS.items()
+    for value in choices[1:]
+}
 """The word on the command line for each value that is not a default."""
 REVERSIBLE_EVENTS = tuple(event for event in Event if event is not Event.NONE and event not in FINAL_EVENTS)
 
@@ -96,8 +100,10 @@ def plan(seed: int) -> list[Scenario]:
 
 def _search(random: Random) -> list[Scenario]:
     """Return scenarios that cover every pair of the `SEARCHED` dimensions and the events."""
-    scenarios = [Scenario(Setup(), (Event.NONE, *REVERSIBLE_EVENTS, random.choice(FINAL_EVENTS))),
-                 *(_random_scenario(random) for _ in range(LABS - 1))]
+    scenarios = [
+        Scenario(Setup(), (Event.NONE, *REVERSIBLE_EVENTS, random.choice(FINAL_EVENTS))),
+        *(_random_scenario(random) for _ in range(LABS - 1)),
+    ]
     while not _cover(scenarios, random):
         scenarios.append(_random_scenario(random))
     for event in REVERSIBLE_EVENTS:
@@ -140,10 +146,14 @@ def _random_scenario(random: Random) -> Scenario:
 def _random_faults(random: Random) -> tuple[Fault, ...]:
     """Return two to four faults, with at most one fault for each router and for each pair of hosts."""
     routers = [(random.choice((FaultKind.SUSPEND, FaultKind.KILL)), host, "") for host in HOSTS]
-    links = [(random.choice((FaultKind.ONE_WAY_CUT, FaultKind.CUT)), *random.sample(pair, 2))
-             for pair in combinations(HOSTS, 2)]
-    return tuple(Fault(kind, host, peer, random.choice(FAULT_DELAYS_S))
-                 for kind, host, peer in random.sample([*routers, *links], random.randint(2, 4)))
+    links = [
+        (random.choice((FaultKind.ONE_WAY_CUT, FaultKind.CUT)), *random.sample(pair, 2))
+        for pair in combinations(HOSTS, 2)
+    ]
+    return tuple(
+        Fault(kind, host, peer, random.choice(FAULT_DELAYS_S))
+        for kind, host, peer in random.sample([*routers, *links], random.randint(2, 4))
+    )
 
 
 def _cover(scenarios: list[Scenario], random: Random) -> bool:

@@ -12,8 +12,13 @@ from tests.system.verdict import Reply, Result
 
 ATTEMPTS = 24
 """Connections of a cell whose backend or route is a choice between two. All miss a fault in 1 of 16 million runs."""
-PORTS = {Traffic.GET: agent.HTTP_PORT, Traffic.POST: agent.HTTP_PORT, Traffic.STREAM: agent.STREAM_PORT,
-         Traffic.UDP: agent.UDP_PORT, Traffic.LARGE_UDP: agent.UDP_PORT}
+PORTS = {
+    Traffic.GET: agent.HTTP_PORT,
+    Traffic.POST: agent.HTTP_PORT,
+    Traffic.STREAM: agent.STREAM_PORT,
+    Traffic.UDP: agent.UDP_PORT,
+    Traffic.LARGE_UDP: agent.UDP_PORT,
+}
 
 
 def probe(site: Deployment, cases: Iterable[Case], timeout_s: float, *, hold: bool = False) -> dict[Case, Result]:
@@ -33,8 +38,11 @@ def launch(site: Deployment, cases: Iterable[Case], timeout_s: float, *, hold: b
 
 def collect(site: Deployment, batches: Mapping[str, Sequence[Case]]) -> dict[Case, Result]:
     """Wait for the results of `launch`."""
-    return {case: tuple(_reply(site, case.cell, text) for text in replies) for client, batch in batches.items()
-            for case, replies in zip(batch, site.agents[client].receive(), strict=True)}
+    return {
+        case: tuple(_reply(site, case.cell, text) for text in replies)
+        for client, batch in batches.items()
+        for case, replies in zip(batch, site.agents[client].receive(), strict=True)
+    }
 
 
 def broadcast(site: Deployment, command: str) -> None:
@@ -100,8 +108,9 @@ def _reply(site: Deployment, cell: Cell, text: str) -> Reply:
     server, source = text.split()
     machines, bridges = site.underlay.addresses, site.bridge_addresses
     candidates = {
-        Source.CLIENT: [address for table in (site.addresses, machines, bridges)
-                        for address in table.get(cell.client, ())],
+        Source.CLIENT: [
+            address for table in (site.addresses, machines, bridges) for address in table.get(cell.client, ())
+        ],
         Source.CLIENT_HOST: machines.get(cell.client.host or "", ()),
         Source.BRIDGE: [address for addresses in bridges.values() for address in addresses],
         Source.EGRESS_IP: LAN.addresses(EGRESS_IP),

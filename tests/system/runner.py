@@ -29,9 +29,13 @@ SAMPLED_CELLS = 2
 """The cells that are compared with `weave check FROM TO` at rest. After each event, one cell is compared."""
 
 
-def run(scenario: Scenario, grace_s: float = GRACE_S,
-        on_step: Callable[[Event, Verdict], None] = lambda _event, _verdict: None, *,
-        checks_all: bool = False) -> Verdict:
+def run(
+    scenario: Scenario,
+    grace_s: float = GRACE_S,
+    on_step: Callable[[Event, Verdict], None] = lambda _event, _verdict: None,
+    *,
+    checks_all: bool = False,
+) -> Verdict:
     """Run a scenario, and return its verdict. An error ends the scenario, and becomes the first failure.
 
     With `checks_all`, every cell is compared with `weave check FROM TO`; otherwise only a sample is.
@@ -96,8 +100,11 @@ class Runner:
     def disturb(self, overlapping: Sequence[Fault]) -> None:
         """Start faults one after another and probe continuously; then end the faults, and evaluate every cell."""
         site, first_new = self._site, len(self._verdict.failures)
-        batch = [case for case in self._cases(Event.NONE)  # any host may own a VIP afterwards
-                 if not any(cause(replace(case, owner=host)) for host in HOSTS)]
+        batch = [
+            case
+            for case in self._cases(Event.NONE)  # any host may own a VIP afterwards
+            if not any(cause(replace(case, owner=host)) for host in HOSTS)
+        ]
         wrong: set[str] = set()
         with ExitStack() as stack:
             for fault in overlapping:
@@ -124,8 +131,11 @@ class Runner:
 
     def _cases(self, event: Event) -> list[Case]:
         """Return the cases of an event. The filter sees each cell as it is at rest, so it selects all its phases."""
-        return [case for case in cases(self._site.setup, event)
-                if re.search(self._only, str(Case(Setup(), Event.NONE, case.cell)))]
+        return [
+            case
+            for case in cases(self._site.setup, event)
+            if re.search(self._only, str(Case(Setup(), Event.NONE, case.cell)))
+        ]
 
     def _converge(self, batch: Sequence[Case], recovered_at: float, *, hold: bool = False) -> Mapping[Case, Result]:
         """Probe until every cell is right and every known failure has shown, or until the deadline.
@@ -157,8 +167,9 @@ class Runner:
         """Run `weave check` until its verdict fits the packets, or until the deadline."""
         deadline = time.monotonic() + self._grace_s
         while True:
-            answer = check_cells.run_check(self._site, check_cells.CHECK_HOST, {},
-                                           () if self._checks_all else check_cells.LOAD_SUBJECTS)
+            answer = check_cells.run_check(
+                self._site, check_cells.CHECK_HOST, {}, () if self._checks_all else check_cells.LOAD_SUBJECTS
+            )
             wrong = evaluate_check(answer.state, event, losses)
             if wrong is None or time.monotonic() > deadline:
                 break

@@ -12,14 +12,18 @@ SCENARIOS = plan(DEFAULT_SEED)
 LONGEST_FIRST = sorted(range(len(SCENARIOS)), key=lambda index: -len(SCENARIOS[index].events))
 
 pytestmark = [
-    *LAB, pytest.mark.matrix, pytest.mark.timeout(TIMEOUT_S),
+    *LAB,
+    pytest.mark.matrix,
+    pytest.mark.timeout(TIMEOUT_S),
     # weave.lab starts the policy controllers as daemons, and kills them with the lab
     pytest.mark.filterwarnings(r"ignore:subprocess \d+ is still running:ResourceWarning"),
 ]
 
 
-@pytest.mark.parametrize("index", [pytest.param(index, marks=pytest.mark.xdist_group(f"matrix-{rank}"))
-                                   for rank, index in enumerate(LONGEST_FIRST)])
+@pytest.mark.parametrize(
+    "index",
+    [pytest.param(index, marks=pytest.mark.xdist_group(f"matrix-{rank}")) for rank, index in enumerate(LONGEST_FIRST)],
+)
 def test_lab(index: int) -> None:
     verdict = run(SCENARIOS[index])
     if verdict.failures:

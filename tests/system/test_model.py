@@ -15,8 +15,15 @@ RIGHT = Reply("web2", Source.CLIENT)
 TIMEOUT = Reply(error="timeout")
 
 
-def case(client: Client = Client.LAN, target: Target = Target.ARP_VIP, traffic: Traffic = Traffic.GET,
-         event: Event = Event.NONE, phase: Phase = Phase.NEW, backend: int | None = 2, **setup: bool) -> Case:
+def case(
+    client: Client = Client.LAN,
+    target: Target = Target.ARP_VIP,
+    traffic: Traffic = Traffic.GET,
+    event: Event = Event.NONE,
+    phase: Phase = Phase.NEW,
+    backend: int | None = 2,
+    **setup: bool,
+) -> Case:
     return Case(Setup(**setup), event, Cell(client, target, traffic, 4, backend, phase))  # type: ignore[arg-type]
 
 
@@ -26,40 +33,54 @@ def known(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(verdict, "KNOWN_FAILURES", [KnownFailure("egress", lambda case: case.setup.egress)])
 
 
-@pytest.mark.parametrize(("given", "outcome"), [
-    (case(), Outcome.ANSWER),
-    (case(Client.C2, Target.SERVICE, policy=True), Outcome.NO_ANSWER),
-    (case(Client.REMOTE, traffic=Traffic.UDP, policy=True), Outcome.NO_ANSWER),
-    (case(Client.C1, Target.ADDRESS, Traffic.POST, http_rules=True), Outcome.FORBIDDEN),
-    (case(Client.C1, Target.ADDRESS, second_subnet=True), Outcome.NO_ANSWER),
-    (case(Client.C2, Target.ADDRESS, second_subnet=True), Outcome.ANSWER),
-    (case(target=Target.PORT_AT_ARP_VIP, backend=None), Outcome.RESET),
-    (case(event=Event.PARTITION), Outcome.ANSWER),
-    (case(Client.C1, Target.SERVICE, event=Event.PARTITION), Outcome.ANY),
-    (case(Client.C2, Target.SERVICE, event=Event.PARTITION, backend=1, policy=True), Outcome.NO_ANSWER),
-    (case(Client.C4, Target.NAME, second_cluster=True), Outcome.ANSWER),
-    (case(Client.C4, Target.NAME, second_cluster=True, policy=True), Outcome.NO_ANSWER),
-    (case(Client.C4, Target.ADDRESS, second_cluster=True, second_subnet=True), Outcome.NO_ANSWER),
-    (case(Client.C2, Target.NAME, backend=4, second_cluster=True, policy=True), Outcome.ANSWER),
-    (case(Client.C2, Target.NAME, event=Event.REMOVE, backend=4, second_cluster=True), Outcome.ANSWER),
-])
+@pytest.mark.parametrize(
+    ("given", "outcome"),
+    [
+        (case(), Outcome.ANSWER),
+        (case(Client.C2, Target.SERVICE, policy=True), Outcome.NO_ANSWER),
+        (case(Client.REMOTE, traffic=Traffic.UDP, policy=True), Outcome.NO_ANSWER),
+        (case(Client.C1, Target.ADDRESS, Traffic.POST, http_rules=True), Outcome.FORBIDDEN),
+        (case(Client.C1, Target.ADDRESS, second_subnet=True), Outcome.NO_ANSWER),
+        (case(Client.C2, Target.ADDRESS, second_subnet=True), Outcome.ANSWER),
+        (case(target=Target.PORT_AT_ARP_VIP, backend=None), Outcome.RESET),
+        (case(event=Event.PARTITION), Outcome.ANSWER),
+        (case(Client.C1, Target.SERVICE, event=Event.PARTITION), Outcome.ANY),
+        (case(Client.C2, Target.SERVICE, event=Event.PARTITION, backend=1, policy=True), Outcome.NO_ANSWER),
+        (case(Client.C4, Target.NAME, second_cluster=True), Outcome.ANSWER),
+        (case(Client.C4, Target.NAME, second_cluster=True, policy=True), Outcome.NO_ANSWER),
+        (case(Client.C4, Target.ADDRESS, second_cluster=True, second_subnet=True), Outcome.NO_ANSWER),
+        (case(Client.C2, Target.NAME, backend=4, second_cluster=True, policy=True), Outcome.ANSWER),
+        (case(Client.C2, Target.NAME, event=Event.REMOVE, backend=4, second_cluster=True), Outcome.ANSWER),
+    ],
+)
 def test_outcome_of_a_new_connection(given: Case, outcome: Outcome) -> None:
     assert expect(given).outcome is outcome
 
 
-@pytest.mark.parametrize(("event", "outcome"), [
-    (Event.RESTART, Outcome.ANSWER), (Event.FLUSH, Outcome.ANSWER), (Event.DRAIN, Outcome.ANSWER),
-    (Event.EXIT, Outcome.RESET), (Event.REMOVE, Outcome.RESET), (Event.REBOOT, Outcome.ANY)])
+@pytest.mark.parametrize(
+    ("event", "outcome"),
+    [
+        (Event.RESTART, Outcome.ANSWER),
+        (Event.FLUSH, Outcome.ANSWER),
+        (Event.DRAIN, Outcome.ANSWER),
+        (Event.EXIT, Outcome.RESET),
+        (Event.REMOVE, Outcome.RESET),
+        (Event.REBOOT, Outcome.ANY),
+    ],
+)
 def test_outcome_of_an_open_connection(event: Event, outcome: Outcome) -> None:
     assert expect(case(traffic=Traffic.STREAM, event=event, phase=Phase.OPEN)).outcome is outcome
 
 
-@pytest.mark.parametrize(("given", "source"), [
-    (case(), Source.CLIENT),
-    (case(target=Target.ADDRESS), Source.BRIDGE),
-    (case(Client.C2, Target.MASQUERADE, backend=None), Source.CLIENT_HOST),
-    (case(Client.C1, Target.EGRESS, backend=None, egress=True), Source.EGRESS_IP),
-])
+@pytest.mark.parametrize(
+    ("given", "source"),
+    [
+        (case(), Source.CLIENT),
+        (case(target=Target.ADDRESS), Source.BRIDGE),
+        (case(Client.C2, Target.MASQUERADE, backend=None), Source.CLIENT_HOST),
+        (case(Client.C1, Target.EGRESS, backend=None, egress=True), Source.EGRESS_IP),
+    ],
+)
 def test_source_that_the_server_sees(given: Case, source: Source) -> None:
     assert expect(given).source is source
 
@@ -84,11 +105,13 @@ def test_an_answer_fails_a_denied_cell() -> None:
 @pytest.mark.usefixtures("known")
 def test_a_failure_names_its_cell_and_a_known_failure_is_strict() -> None:
     found = Verdict()
-    evaluate({case(docker=True): (TIMEOUT,), case(egress=True): (TIMEOUT,),
-              case(Client.H3, egress=True): (RIGHT,)}, found)
+    evaluate(
+        {case(docker=True): (TIMEOUT,), case(egress=True): (TIMEOUT,), case(Client.H3, egress=True): (RIGHT,)}, found
+    )
     assert found.known == {"egress": 1}
-    assert found.failures[0] == ("lan → external IP by ARP, backend on h2, short TCP, IPv4, docker on: "
-                                 "expected an answer, got a timeout")
+    assert found.failures[0] == (
+        "lan → external IP by ARP, backend on h2, short TCP, IPv4, docker on: expected an answer, got a timeout"
+    )
     assert "passes, so narrow or remove" in found.failures[1]
 
 
@@ -100,9 +123,17 @@ def test_plain_weave_check_is_ok_exactly_when_all_cells_are_right() -> None:
     assert evaluate_check("ok", Event.POWER_LOSS, []) == "says ok although a host is unreachable"
 
 
-@pytest.mark.parametrize(("state", "reply", "agrees"), [
-    ("ok", RIGHT, True), ("broken", RIGHT, False), ("an error", RIGHT, False),
-    ("broken", TIMEOUT, True), ("ok", TIMEOUT, False), ("doubt", TIMEOUT, False)])
+@pytest.mark.parametrize(
+    ("state", "reply", "agrees"),
+    [
+        ("ok", RIGHT, True),
+        ("broken", RIGHT, False),
+        ("an error", RIGHT, False),
+        ("broken", TIMEOUT, True),
+        ("ok", TIMEOUT, False),
+        ("doubt", TIMEOUT, False),
+    ],
+)
 def test_the_check_of_a_cell_must_agree_with_its_packets(state: str, reply: Reply, agrees: bool) -> None:
     assert (disagreement(state, (reply,)) is None) == agrees
 

@@ -14,11 +14,17 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("seed", [DEFAULT_SEED, 2, 3])
 def test_every_pair_of_settings_and_events_is_in_a_lab(seed: int) -> None:
-    rows = [{**{name: getattr(scenario.setup, name) for name in DIMENSIONS}, "event": event}
-            for scenario in plan(seed) for event in scenario.events]
+    rows = [
+        {**{name: getattr(scenario.setup, name) for name in DIMENSIONS}, "event": event}
+        for scenario in plan(seed)
+        for event in scenario.events
+    ]
     dimensions = {**DIMENSIONS, "event": tuple(Event)}
-    missing = {(a, b, pair) for a, b in combinations(dimensions, 2)
-               for pair in {*product(dimensions[a], dimensions[b])} - {(row[a], row[b]) for row in rows}}
+    missing = {
+        (a, b, pair)
+        for a, b in combinations(dimensions, 2)
+        for pair in {*product(dimensions[a], dimensions[b])} - {(row[a], row[b]) for row in rows}
+    }
     assert missing == {("link", "oldest_nft", ("direct", True)), ("http_rules", "oldest_nft", (True, True))}
 
 
@@ -48,6 +54,11 @@ def test_a_lab_has_every_client_target_and_traffic_after_each_event(event: Event
 
 
 def test_the_default_labs_show_every_known_failure() -> None:
-    shown = {known for scenario in plan(DEFAULT_SEED) for event in scenario.events
-             for case in cases(scenario.setup, event) if (known := cause(case)) and known.is_certain(case)}
+    shown = {
+        known
+        for scenario in plan(DEFAULT_SEED)
+        for event in scenario.events
+        for case in cases(scenario.setup, event)
+        if (known := cause(case)) and known.is_certain(case)
+    }
     assert [known.cause for known in KNOWN_FAILURES if known not in shown] == []

@@ -75,8 +75,15 @@ class Underlay:
         """Apply the settings of a host, as its boot scripts would."""
         setup, number = self._setup, int(host[1:])
         self._sysctl(host, rp_filter=int(setup.strict_rp_filter), forwarding=True)
-        self.run(host, "sysctl", "-qew", *(f"net.bridge.bridge-nf-call-{tables}={setup.br_netfilter:d}"
-                                           for tables in ("iptables", "ip6tables", "arptables")))
+        self.run(
+            host,
+            "sysctl",
+            "-qew",
+            *(
+                f"net.bridge.bridge-nf-call-{tables}={setup.br_netfilter:d}"
+                for tables in ("iptables", "ip6tables", "arptables")
+            ),
+        )
         self._ip(host, [f"address add {LAN.address(number, 6)}/64 dev eth0 nodad"])
         self.addresses[host] = set(LAN.addresses(number))
         self._add_default_routes(host, LAN)
@@ -96,14 +103,22 @@ class Underlay:
     def bird_command(self, directory: Path) -> list[str]:
         """Write the configuration that outside.md recommends, and return the command that runs BIRD on the gateway."""
         channels = "".join(f"ipv{family} {{ import all; export none; }}; " for family in (4, 6))
-        (directory / "bird.conf").write_text("\n".join([
-            f"router id {LAN.address(GATEWAY, 4)}; protocol device {{}}",
-            *(f"protocol kernel {{ merge paths on; ipv{family} {{ export all; }}; }}" for family in (4, 6)),
-            *(f"protocol bgp {host} {{ local as 64512; neighbor {LAN.address(number, 4)} as 64513; "
-              f"graceful restart on; error wait time 1, 1; {channels} }}"
-              for number, host in enumerate(HOSTS, 1))]))
-        return kernel.inside(self.netns("gateway"), "bird", "-f", "-c", str(directory / "bird.conf"),
-                             "-s", str(directory / "bird.ctl"))
+        (directory / "bird.conf").write_text(
+            "\n".join(
+                [
+                    f"router id {LAN.address(GATEWAY, 4)}; protocol device {{}}",
+                    *(f"protocol kernel {{ merge paths on; ipv{family} {{ export all; }}; }}" for family in (4, 6)),
+                    *(
+                        f"protocol bgp {host} {{ local as 64512; neighbor {LAN.address(number, 4)} as 64513; "
+                        f"graceful restart on; error wait time 1, 1; {channels} }}"
+                        for number, host in enumerate(HOSTS, 1)
+                    ),
+                ]
+            )
+        )
+        return kernel.inside(
+            self.netns("gateway"), "bird", "-f", "-c", str(directory / "bird.conf"), "-s", str(directory / "bird.ctl")
+        )
 
     def flush_neighbours(self) -> None:
         """Make the LAN machine and the gateway resolve every address again, as a new client would."""
@@ -127,18 +142,26 @@ class Underlay:
         """Drop IP packets between h1 and the other hosts, as a wrong firewall rule does. ARP and NDP still pass."""
         owner = ", ".join(self._ports(OWNER))
         others = ", ".join(port for host in (*HOSTS, JOINED_HOST) if host != OWNER for port in self._ports(host))
-        self.run(SWITCH, "nft", f"""table bridge partition {{ chain forward {{
+        self.run(
+            SWITCH,
+            "nft",
+            f"""table bridge partition {{ chain forward {{
             type filter hook forward priority 1; ether type arp accept; icmpv6 type {{ 135, 136 }} accept
             iifname {{ {owner} }} oifname {{ {others} }} drop
-            iifname {{ {others} }} oifname {{ {owner} }} drop; }}; }}""")
+            iifname {{ {others} }} oifname {{ {owner} }} drop; }}; }}""",
+        )
 
     @contextmanager
     def dropping(self, source: str, destination: str) -> Iterator[None]:
         """Drop all frames from one host to another host while the block runs."""
         table = f"bridge drop_{source}_{destination}"
         inputs, outputs = (", ".join(self._ports(host)) for host in (source, destination))
-        self.run(SWITCH, "nft", f"""table {table} {{ chain forward {{ type filter hook forward priority 1;
-            iifname {{ {inputs} }} oifname {{ {outputs} }} drop; }}; }}""")
+        self.run(
+            SWITCH,
+            "nft",
+            f"""table {table} {{ chain forward {{ type filter hook forward priority 1;
+            iifname {{ {inputs} }} oifname {{ {outputs} }} drop; }}; }}""",
+        )
         yield
         self.run(SWITCH, "nft", f"delete table {table}")
 
@@ -153,28 +176,55 @@ class Underlay:
 
     def _plug(self, machine: str, device: str, subnet: Subnet, number: int) -> None:
         mac = f"02:1a:b0:02:{number:02x}:{int(device[-1]):02x}"
-        self._ip(SWITCH, [f"link add {machine}{device} master {subnet.bridge} up type veth "
-                          f"peer name {device} address {mac} netns {self.netns(machine)}"])
-        self._ip(machine, [f"link set {device} up", f"address add {subnet.address(number, 4)}/24 dev {device}",
-                           f"address add {subnet.address(number, 6)}/64 dev {device} nodad"])
+        self._ip(
+            SWITCH,
+            [
+                f"link add {machine}{device} master {subnet.bridge} up type veth "
+                f"peer name {device} address {mac} netns {self.netns(machine)}"
+            ],
+        )
+        self._ip(
+            machine,
+            [
+                f"link set {device} up",
+                f"address add {subnet.address(number, 4)}/24 dev {device}",
+                f"address add {subnet.address(number, 6)}/64 dev {device} nodad",
+            ],
+        )
         self.addresses.setdefault(machine, set()).update(subnet.addresses(number))
 
     def _add_default_routes(self, machine: str, subnet: Subnet) -> None:
-        self._ip(machine, [f"route add {default} via {gateway}"
-                           for default, gateway in zip(("0.0.0.0/0", "::/0"), subnet.addresses(GATEWAY), strict=True)])
+        self._ip(
+            machine,
+            [
+                f"route add {default} via {gateway}"
+                for default, gateway in zip(("0.0.0.0/0", "::/0"), subnet.addresses(GATEWAY), strict=True)
+            ],
+        )
 
     def _sysctl(self, machine: str, *, rp_filter: int, forwarding: bool) -> None:
         """Set what a new namespace would otherwise inherit from this machine, and turn off ICMP redirects and DAD."""
         settings = [f"ipv6.conf.all.forwarding={forwarding:d}"]
         for scope in ("all", "default"):
-            settings += [f"ipv4.conf.{scope}.rp_filter={rp_filter}", f"ipv4.conf.{scope}.arp_ignore=0",
-                         f"ipv4.conf.{scope}.arp_announce=0", f"ipv4.conf.{scope}.arp_filter=0"]
+            settings += [
+                f"ipv4.conf.{scope}.rp_filter={rp_filter}",
+                f"ipv4.conf.{scope}.arp_ignore=0",
+                f"ipv4.conf.{scope}.arp_announce=0",
+                f"ipv4.conf.{scope}.arp_filter=0",
+            ]
             if machine in MACHINES:
-                settings += [f"ipv4.conf.{scope}.accept_redirects=0", f"ipv6.conf.{scope}.accept_redirects=0",
-                             f"ipv4.conf.{scope}.send_redirects=0", f"ipv6.conf.{scope}.accept_dad=0"]
+                settings += [
+                    f"ipv4.conf.{scope}.accept_redirects=0",
+                    f"ipv6.conf.{scope}.accept_redirects=0",
+                    f"ipv4.conf.{scope}.send_redirects=0",
+                    f"ipv6.conf.{scope}.accept_dad=0",
+                ]
         if machine in MACHINES:
-            settings += [f"ipv4.ip_forward={forwarding:d}", "ipv4.fib_multipath_hash_policy=1",
-                         "ipv6.fib_multipath_hash_policy=1"]
+            settings += [
+                f"ipv4.ip_forward={forwarding:d}",
+                "ipv4.fib_multipath_hash_policy=1",
+                "ipv6.fib_multipath_hash_policy=1",
+            ]
         else:
             settings.append(f"ipv4.conf.eth0.rp_filter={rp_filter}")
         self.run(machine, "sysctl", "-qw", *(f"net.{setting}" for setting in settings))

@@ -106,14 +106,20 @@ def evaluate(results: Mapping[Case, Result], verdict: Verdict) -> None:
 
 def violations(results: Mapping[Case, Result]) -> list[str]:
     """Return the answers that are wrong even during a fault: a denied connection, a wrong server or a wrong source."""
-    return [f"{case}: {wrong}" for case, result in results.items()
-            if (wrong := mismatch(case, tuple(reply for reply in result if not reply.error)))]
+    return [
+        f"{case}: {wrong}"
+        for case, result in results.items()
+        if (wrong := mismatch(case, tuple(reply for reply in result if not reply.error)))
+    ]
 
 
 def lost(results: Mapping[Case, Result]) -> list[Case]:
     """Return the cases in which new connections should pass and do not."""
-    return [case for case, result in results.items()
-            if case.cell.phase is Phase.NEW and is_answered(case) and any(reply.error for reply in result)]
+    return [
+        case
+        for case, result in results.items()
+        if case.cell.phase is Phase.NEW and is_answered(case) and any(reply.error for reply in result)
+    ]
 
 
 def evaluate_check(state: str, event: Event, losses: Iterable[Case]) -> str | None:

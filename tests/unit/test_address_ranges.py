@@ -10,10 +10,24 @@ def test_ranges_are_written_in_three_ways():
     ranges = parse_ranges("192.168.1.50-192.168.1.60, 192.168.1.64/28,fd00::50")
     assert str(ranges) == "192.168.1.50-192.168.1.60, 192.168.1.64-192.168.1.79, fd00::50"
     assert ranges.families == {4, 6}
-    inside = {text: ip_address(text) in ranges for text in
-              ("192.168.1.49", "192.168.1.50", "192.168.1.60", "192.168.1.61", "192.168.1.79", "fd00::50", "fd00::51")}
+    inside = {
+        text: ip_address(text) in ranges
+        for text in (
+            "192.168.1.49",
+            "192.168.1.50",
+            "192.168.1.60",
+            "192.168.1.61",
+            "192.168.1.79",
+            "fd00::50",
+            "fd00::51",
+        )
+    }
     assert [text for text, is_in in inside.items() if is_in] == [
-        "192.168.1.50", "192.168.1.60", "192.168.1.79", "fd00::50"]
+        "192.168.1.50",
+        "192.168.1.60",
+        "192.168.1.79",
+        "fd00::50",
+    ]
 
 
 def test_first_free_address_is_the_lowest_of_the_first_range_with_one():
@@ -36,9 +50,16 @@ def test_no_text_is_no_range():
     assert not parse_ranges(" , ")
 
 
-@pytest.mark.parametrize(("text", "why"), [
-    ("192.168.1.60-192.168.1.50", "write the lower address first"), ("10.0.0.1-fd00::1", "not a range"),
-    ("10.0.0.1-", "not an IP address"), ("10.0.0.1/24", "host bits"), ("lan", "not an IP address")])
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("192.168.1.60-192.168.1.50", "write the lower address first"),
+        ("10.0.0.1-fd00::1", "not a range"),
+        ("10.0.0.1-", "not an IP address"),
+        ("10.0.0.1/24", "host bits"),
+        ("lan", "not an IP address"),
+    ],
+)
 def test_an_invalid_range_is_reported_with_the_reason(text, why):
     with pytest.raises(LocalError, match=why):
         parse_ranges(text)

@@ -16,8 +16,22 @@ def test_a_cluster_survives_the_wire(text: str) -> None:
     assert str(decode_cluster(text)) == text
 
 
-@pytest.mark.parametrize("text", ["", "East", "a.b", "-a", "a" * 33, "a ", "a 10.32.0.1/13", "a fd00:1:0::/64",
-                                  "a 10.32.0.0/13 10.40.0.0/13", "a fd00:1::/64 10.32.0.0/13", 7])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        "East",
+        "a.b",
+        "-a",
+        "a" * 33,
+        "a ",
+        "a 10.32.0.1/13",
+        "a fd00:1:0::/64",
+        "a 10.32.0.0/13 10.40.0.0/13",
+        "a fd00:1::/64 10.32.0.0/13",
+        7,
+    ],
+)
 def test_an_invalid_cluster_is_refused(text: object) -> None:
     with pytest.raises(WireError):
         decode_cluster(text)
@@ -28,14 +42,17 @@ def test_a_family_outside_the_network_range_is_not_joined() -> None:
     assert cluster.within_families([ip_network("10.32.0.0/11")]) == Cluster("a", (ip_network("10.32.0.0/13"),))
 
 
-@pytest.mark.parametrize(("wanted", "network", "taken", "free"), [
-    ("10.32.0.0/12", "10.32.0.0/11", ["10.32.0.0/12"], "10.48.0.0/12"),
-    ("10.32.0.0/12", "10.32.0.0/11", ["10.32.0.0/12", "10.48.0.0/16"], "10.56.0.0/13"),
-    ("10.0.0.0/8", "10.32.0.0/11", [], "10.32.0.0/12"),
-    ("10.32.0.0/16", "10.32.0.0/11", ["10.33.0.0/16", "10.32.0.0/24"], "10.34.0.0/16"),
-    ("10.32.0.0/12", "10.32.0.0/11", ["10.32.0.0/12", "10.48.0.0/12"], None),
-    ("fd00::/64", "fd00::/48", ["10.32.0.0/12", "fd00::/64"], "fd00:0:0:1::/64"),
-])
+@pytest.mark.parametrize(
+    ("wanted", "network", "taken", "free"),
+    [
+        ("10.32.0.0/12", "10.32.0.0/11", ["10.32.0.0/12"], "10.48.0.0/12"),
+        ("10.32.0.0/12", "10.32.0.0/11", ["10.32.0.0/12", "10.48.0.0/16"], "10.56.0.0/13"),
+        ("10.0.0.0/8", "10.32.0.0/11", [], "10.32.0.0/12"),
+        ("10.32.0.0/16", "10.32.0.0/11", ["10.33.0.0/16", "10.32.0.0/24"], "10.34.0.0/16"),
+        ("10.32.0.0/12", "10.32.0.0/11", ["10.32.0.0/12", "10.48.0.0/12"], None),
+        ("fd00::/64", "fd00::/48", ["10.32.0.0/12", "fd00::/64"], "fd00:0:0:1::/64"),
+    ],
+)
 def test_the_free_range_is_the_largest_and_lowest(wanted: str, network: str, taken: list[str], free: str) -> None:
     found = free_range(ip_network(wanted), ip_network(network), list(map(ip_network, taken)))
     assert found == (free and ip_network(free))

@@ -11,10 +11,18 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 FILES = sorted(path for package in ("weave", "store") for path in (ROOT / package).rglob("*.py"))
-UNUSED = ("dnslib", "urllib.request", "weave.features.bgp.controller", "weave.features.bgp.session",
-          "weave.features.clusters.controller",
-          "weave.features.diagnosis.findings", "weave.features.diagnosis.service",
-          "weave.features.docker.controller", "weave.features.revocation.controller", "weave.net.crypt.service")
+UNUSED = (
+    "dnslib",
+    "urllib.request",
+    "weave.features.bgp.controller",
+    "weave.features.bgp.session",
+    "weave.features.clusters.controller",
+    "weave.features.diagnosis.findings",
+    "weave.features.diagnosis.service",
+    "weave.features.docker.controller",
+    "weave.features.revocation.controller",
+    "weave.net.crypt.service",
+)
 """Modules that a router imports only for a password, Docker, BGP, joined clusters or `weave check`."""
 
 

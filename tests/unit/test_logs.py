@@ -35,8 +35,10 @@ def test_what_repeats_is_held_back_and_counted():
     assert limit.admit("x", 11) == 2
 
 
-@pytest.mark.parametrize(("level", "priority"), [
-    (logging.DEBUG, 7), (logging.INFO, 6), (logging.WARNING, 4), (logging.ERROR, 3), (logging.CRITICAL, 2)])
+@pytest.mark.parametrize(
+    ("level", "priority"),
+    [(logging.DEBUG, 7), (logging.INFO, 6), (logging.WARNING, 4), (logging.ERROR, 3), (logging.CRITICAL, 2)],
+)
 def test_the_journal_gets_the_priority_and_no_second_time(level, priority):
     line = JournalFormatter(TextFormatter()).format(record("it happened", level, peer="a"))
     assert line == f"<{priority}>weave.test: it happened peer=a"
@@ -58,8 +60,13 @@ def test_json_in_the_journal_is_still_json():
     assert json.loads(line.removeprefix("<4>"))["event"] == "it happened"
 
 
-@pytest.mark.parametrize(("is_journal", "words"), [(True, "<4>weave.test: odd\n<3>weave: cannot do it\n"),
-                                                  (False, " WARNING weave.test: odd\nweave: cannot do it\n")])
+@pytest.mark.parametrize(
+    ("is_journal", "words"),
+    [
+        (True, "<4>weave.test: odd\n<3>weave: cannot do it\n"),
+        (False, " WARNING weave.test: odd\nweave: cannot do it\n"),
+    ],
+)
 def test_a_process_detects_whether_it_logs_to_the_journal(is_journal, words, tmp_path):
     body = """
 import logging
@@ -77,7 +84,12 @@ process.run("weave", body)
     with (tmp_path / "log").open("w+") as file:
         status = os.fstat(file.fileno())
         stream = f"{status.st_dev}:{status.st_ino if is_journal else status.st_ino + 1}"
-        done = subprocess.run([sys.executable, "-c", body], stderr=file, env={**os.environ, "JOURNAL_STREAM": stream},
-                              check=False, timeout=60)
+        done = subprocess.run(
+            [sys.executable, "-c", body],
+            stderr=file,
+            env={**os.environ, "JOURNAL_STREAM": stream},
+            check=False,
+            timeout=60,
+        )
         file.seek(0)
         assert (done.returncode, file.read().endswith(words)) == (1, True)

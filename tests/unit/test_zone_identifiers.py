@@ -25,11 +25,16 @@ ZONES = ["eth0", "1", "x } ; table inet other {"]
 
 
 @pytest.mark.parametrize("zone", ZONES)
-@pytest.mark.parametrize(("parse", "text"), [
-    (addresses.ip_address, "fd00::50%{}"), (addresses.ip_interface, "fd00::50%{}/64"),
-    (addresses.ip_network, "fd00::%{}/64"), (lambda text: addresses.ip_network((text, 64)), "fd00::%{}"),
-    (lambda text: addresses.ip_network(text, strict=False), "fd00::50%{}/64"),
-])
+@pytest.mark.parametrize(
+    ("parse", "text"),
+    [
+        (addresses.ip_address, "fd00::50%{}"),
+        (addresses.ip_interface, "fd00::50%{}/64"),
+        (addresses.ip_network, "fd00::%{}/64"),
+        (lambda text: addresses.ip_network((text, 64)), "fd00::%{}"),
+        (lambda text: addresses.ip_network(text, strict=False), "fd00::50%{}/64"),
+    ],
+)
 def test_low_level_parsers_reject_a_zone(parse: Callable[[str], object], text: str, zone: str) -> None:
     parse(text.replace("%{}", ""))
     with pytest.raises(ValueError, match="zone identifiers"):
@@ -37,27 +42,50 @@ def test_low_level_parsers_reject_a_zone(parse: Callable[[str], object], text: s
 
 
 @pytest.mark.parametrize("zone", ZONES)
-@pytest.mark.parametrize(("parse", "text"), [
-    (addresses.parse_address, "fd00::50%{}"), (addresses.parse_interface, "fd00::50%{}/64"),
-    (addresses.parse_network, "fd00::%{}/64"), (lambda text: parse_external_ips([text]), "fd00::50%{}"),
-    (lambda text: parse_address_requests([text]), "net:fd00::%{}/64"),
-    (lambda text: egress_rule(text, ["fd00:1::/64"]), "fd00::50%{}"),
-    (lambda text: egress_rule("fd00::50", [text]), "fd00:1::%{}/64"),
-    (lambda text: dial_key(text, 6783), "fd00::50%{}"),
-])
+@pytest.mark.parametrize(
+    ("parse", "text"),
+    [
+        (addresses.parse_address, "fd00::50%{}"),
+        (addresses.parse_interface, "fd00::50%{}/64"),
+        (addresses.parse_network, "fd00::%{}/64"),
+        (lambda text: parse_external_ips([text]), "fd00::50%{}"),
+        (lambda text: parse_address_requests([text]), "net:fd00::%{}/64"),
+        (lambda text: egress_rule(text, ["fd00:1::/64"]), "fd00::50%{}"),
+        (lambda text: egress_rule("fd00::50", [text]), "fd00:1::%{}/64"),
+        (lambda text: dial_key(text, 6783), "fd00::50%{}"),
+    ],
+)
 def test_user_input_with_a_zone_is_rejected(parse: Callable[[str], object], text: str, zone: str) -> None:
     parse(text.replace("%{}", ""))
     with pytest.raises(LocalError):
         parse(text.format(zone))
 
 
-@pytest.mark.parametrize("decode", [
-    lambda zone: decode_definition("web", pack({
-        "v": 1, "a": ["10.32.0.9/12"], "p": ["80"], "m": "web", "c": "none", "o": [f"fd00::50{zone}"], "w": ["any"]})),
-    lambda zone: decode_endpoint(PeerName("02:00:00:00:00:01"), b"\2\0\0\0\0\2",
-                                 pack({"a": [f"fd00::50{zone}/64"], "c": "web", "i": "ethwe"})),
-    lambda zone: decode_network(pack({"n": "blue", "s": [f"fd00::{zone}/64"]})),
-])
+@pytest.mark.parametrize(
+    "decode",
+    [
+        lambda zone: decode_definition(
+            "web",
+            pack(
+                {
+                    "v": 1,
+                    "a": ["10.32.0.9/12"],
+                    "p": ["80"],
+                    "m": "web",
+                    "c": "none",
+                    "o": [f"fd00::50{zone}"],
+                    "w": ["any"],
+                }
+            ),
+        ),
+        lambda zone: decode_endpoint(
+            PeerName("02:00:00:00:00:01"),
+            b"\2\0\0\0\0\2",
+            pack({"a": [f"fd00::50{zone}/64"], "c": "web", "i": "ethwe"}),
+        ),
+        lambda zone: decode_network(pack({"n": "blue", "s": [f"fd00::{zone}/64"]})),
+    ],
+)
 def test_gossip_with_a_zone_is_rejected(decode: Callable[[str], object]) -> None:
     decode("")
     with pytest.raises(WireError, match="zone identifiers"):
@@ -72,8 +100,9 @@ def test_only_an_operator_may_name_the_interface_of_a_link_local_peer() -> None:
 
 
 def test_a_stored_request_loses_its_zone() -> None:
-    spec = decode_spec(pack({"container": "web", "interface": "ethwe", "fqdns": [], "labels": {},
-                             "addresses": ["fd00::50%eth0/64"]}))
+    spec = decode_spec(
+        pack({"container": "web", "interface": "ethwe", "fqdns": [], "labels": {}, "addresses": ["fd00::50%eth0/64"]})
+    )
     assert spec.requests == tuple(parse_address_requests([str(IPv6Interface("fd00::50/64"))]))
 
 

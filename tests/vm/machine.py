@@ -39,13 +39,19 @@ def run(bed: Path, commands: str, deadline_s: float) -> Iterator[str]:
     """
     tree = _kernel(bed)
     # compiled here, once, or there by each process, which takes longer than all it does afterwards
-    subprocess.run([sys.executable, "-m", "compileall", "-q", "weave", "store", "bench", "tests/vm"], cwd=REPOSITORY,
-                   check=True)
+    subprocess.run(
+        [sys.executable, "-m", "compileall", "-q", "weave", "store", "bench", "tests/vm"], cwd=REPOSITORY, check=True
+    )
     with tempfile.TemporaryDirectory() as scratch:
         script = Path(scratch, "guest.sh")
         script.write_text(PRELUDE + commands)
-        with subprocess.Popen(["stdbuf", "-oL", bed / "run.sh", "--smp", "1", "--kernel-tree", tree, script], text=True,
-                              stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, start_new_session=True) as process:
+        with subprocess.Popen(
+            ["stdbuf", "-oL", bed / "run.sh", "--smp", "1", "--kernel-tree", tree, script],
+            text=True,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            start_new_session=True,
+        ) as process:
             clock = threading.Timer(deadline_s, _end, (process.pid,))
             clock.start()
             try:

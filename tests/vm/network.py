@@ -70,9 +70,16 @@ class World:
         containers = [names.namespace(self.lab.name, host, f"c{host[1:]}") for host in self.ends]
         for host, container in zip(self.ends, containers, strict=True):
             await trio.to_thread.run_sync(kernel.add_namespace, container)
-            made = await trio.to_thread.run_sync(partial(
-                self.lab.client(host).value, "PUT", "attachment", container,
-                body={"netns": str(kernel.NETNS_DIR / container)}, timeout_s=DEADLINE_S))
+            made = await trio.to_thread.run_sync(
+                partial(
+                    self.lab.client(host).value,
+                    "PUT",
+                    "attachment",
+                    container,
+                    body={"netns": str(kernel.NETNS_DIR / container)},
+                    timeout_s=DEADLINE_S,
+                )
+            )
             self.addresses.append(made["addresses"][0].partition("/")[0])
         self.traffic = Traffic([namespace_of(container) for container in containers], self.addresses)
         self._nursery.start_soon(self.traffic.run)
@@ -88,8 +95,11 @@ class World:
         directions.
         """
         ends = {end: mode for (a, b), mode in wanted.items() for end in ((a, b), (b, a))}
-        await until(lambda: all(self._modes(here).get(there) == mode for (here, there), mode in ends.items()),
-                    self._describe, DEADLINE_S)
+        await until(
+            lambda: all(self._modes(here).get(there) == mode for (here, there), mode in ends.items()),
+            self._describe,
+            DEADLINE_S,
+        )
         await self.traffic.arrives(lambda: f"nothing arrives; {self._describe()}", DEADLINE_S)
         for (here, there), mode in ends.items():
             assert (words := await self.link(here, there)).startswith(f"{mode} "), words
@@ -102,7 +112,7 @@ class World:
 
     def _modes(self, host: str) -> dict[str, str]:
         """Return the modes that a router last logged in this life: asked all the time it would come to nothing else."""
-        words = self.lab.log_file(host).read_text(errors="replace")[self._former[host]:]
+        words = self.lab.log_file(host).read_text(errors="replace")[self._former[host] :]
         return dict(LINK.findall(words))
 
     def _describe(self) -> str:

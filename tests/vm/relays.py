@@ -1,10 +1,10 @@
 """Scenario with three hosts: two partitioned hosts relay through the third, and one moves behind NAT.
 
-           switch                                       switch
-      │       │       │                            │       │      198.51.100.254
-      h1      h2      h3        and later          h1      h2      gateway that masquerades
-      │               │                            │               │ 192.168.7.1
-      c1              c3                           c1              h3 192.168.7.2 ── c3
+     switch                                       switch
+│       │       │                            │       │      198.51.100.254
+h1      h2      h3        and later          h1      h2      gateway that masquerades
+│               │                            │               │ 192.168.7.1
+c1              c3                           c1              h3 192.168.7.2 ── c3
 """
 
 from pathlib import Path
@@ -27,8 +27,10 @@ CAPTURE = Path("/tmp/weave-vm-relays.pcap")
 NEAR, CROSS, FAR = ("h1", "h2"), ("h1", "h3"), ("h2", "h3")
 OUTSIDE = "198.51.100.254"
 INSIDE = "192.168.7.1", "192.168.7.2"
-MASQUERADE = "add table ip nat; add chain ip nat post { type nat hook postrouting priority 100; }; " \
-             "add rule ip nat post oifname eth0 masquerade"
+MASQUERADE = (
+    "add table ip nat; add chain ip nat post { type nat hook postrouting priority 100; }; "
+    "add rule ip nat post oifname eth0 masquerade"
+)
 
 
 async def three_routers_come_to_wireguard(world: World) -> None:

@@ -52,8 +52,23 @@ class Station:
         self._datapath: Datapath | None = None
         self._stale = trio.Event()
         self._mail_in, self._mail = trio.open_memory_channel[bytes](MAIL)
-        run("ip", "link", "add", f"p{number}", "up", "master", "lan", "type", "veth", "peer", "name", "u0",
-            "netns", f"/proc/{os.getpid()}/fd/{self.host}", where=switch)
+        run(
+            "ip",
+            "link",
+            "add",
+            f"p{number}",
+            "up",
+            "master",
+            "lan",
+            "type",
+            "veth",
+            "peer",
+            "name",
+            "u0",
+            "netns",
+            f"/proc/{os.getpid()}/fd/{self.host}",
+            where=switch,
+        )
         run("ip", "link", "set", "u0", "up", where=self.host)
         prefix = f"{self.address}/{24 if version == 4 else 64}"
         run("ip", "address", "add", prefix, "dev", "u0", *([] if version == 4 else ["nodad"]), where=self.host)
@@ -65,8 +80,9 @@ class Station:
         config = DatapathConfig(self.peer, sealing=self.ability.overhead)
         async with Datapath.open(config, netns=self.host) as datapath:
             self._datapath = datapath
-            crypt = CryptConfig(config, self.static, self.life, (PASSWORD_KEY,), datapath.mtu, datapath.underlay_mtu,
-                                self.ability)
+            crypt = CryptConfig(
+                config, self.static, self.life, (PASSWORD_KEY,), datapath.mtu, datapath.underlay_mtu, self.ability
+            )
             async with SecureLinks.open(crypt, netns=self.host) as secure, trio.open_nursery() as nursery:
                 self.secure = secure
                 secure.on_send = lambda _peer, payload: self.other.deliver(payload)
@@ -87,8 +103,9 @@ class Station:
         """Put the container on the bridge."""
         assert self._datapath is not None
         address = parse_interface(f"10.32.0.{self.number}/12")
-        made = await self._datapath.attach(AttachRequest(
-            f"c{self.number}", Path(f"/proc/{os.getpid()}/fd/{self.container}"), (address,)))
+        made = await self._datapath.attach(
+            AttachRequest(f"c{self.number}", Path(f"/proc/{os.getpid()}/fd/{self.container}"), (address,))
+        )
         self.endpoint = Endpoint(made.mac, made.addresses, made.container, made.interface, self.peer)
         self.other._stale.set()
 
@@ -143,6 +160,7 @@ class Station:
 
 def uses(stations: tuple[Station, Station], mode: KernelTunnel | None) -> bool:
     """Say whether both hosts use a tunnel of this mode."""
-    return all(station.secure is not None and station.other.peer in station.secure.links()
-               and station.link().mode == mode for station in stations)
-
+    return all(
+        station.secure is not None and station.other.peer in station.secure.links() and station.link().mode == mode
+        for station in stations
+    )

@@ -72,8 +72,9 @@ class World:
         self.stations = Station(number, switch, ability, version), Station(number + 1, switch, ability, version)
         first, second = self.stations
         first.other, second.other = second, first
-        self.traffic = Traffic([station.container for station in self.stations],
-                               [f"10.32.0.{station.number}" for station in self.stations])
+        self.traffic = Traffic(
+            [station.container for station in self.stations], [f"10.32.0.{station.number}" for station in self.stations]
+        )
         self._stop = {station.number: trio.CancelScope() for station in self.stations}
         self._nursery: trio.Nursery
 
@@ -115,12 +116,14 @@ class World:
         """Wait until both hosts use this tunnel and packets arrive by it, in both directions."""
         await until(lambda: uses(self.stations, mode), self.describe, SWITCH_S)
         if mode is not None:
-            await self.traffic.arrives(lambda: f"{mode.link_mode} is used but carries nothing; {self.describe()}",
-                                       SWITCH_S)
+            await self.traffic.arrives(
+                lambda: f"{mode.link_mode} is used but carries nothing; {self.describe()}", SWITCH_S
+            )
 
     def describe(self) -> str:
-        return " | ".join(f"h{station.number}: {station.link()}" for station in self.stations
-                          if station.secure is not None)
+        return " | ".join(
+            f"h{station.number}: {station.link()}" for station in self.stations if station.secure is not None
+        )
 
     def block(self, *kinds: str) -> None:
         """Have both hosts drop packets of these kinds."""

@@ -99,8 +99,7 @@ class Traffic:
 
     def lost(self, since: tuple[int, int]) -> int:
         """Return how many of the packets sent since then, but for the last second's, have not arrived."""
-        return sum(len(set(range(start, self.sent[index] - 10)) - self.got[index])
-                   for index, start in enumerate(since))
+        return sum(len(set(range(start, self.sent[index] - 10)) - self.got[index]) for index, start in enumerate(since))
 
     def now(self) -> tuple[int, int]:
         """Return the numbers of the next packets."""
@@ -109,8 +108,9 @@ class Traffic:
     async def arrives(self, words: Callable[[], str], deadline_s: float) -> None:
         """Wait until more packets have arrived in both directions; fail with a message at the deadline."""
         before = [len(got) for got in self.got]
-        await until(lambda: all(len(got) > count + 3 for got, count in zip(self.got, before, strict=True)), words,
-                    deadline_s)
+        await until(
+            lambda: all(len(got) > count + 3 for got, count in zip(self.got, before, strict=True)), words, deadline_s
+        )
 
     async def _send(self, index: int) -> None:
         target = self._addresses[1 - index], PORT
@@ -124,7 +124,7 @@ class Traffic:
         sock = self._sockets[1 - index]
         while True:
             await trio.lowlevel.wait_readable(sock)
-            self.got[index].add(int.from_bytes(sock.recv(2000)[len(MARK):]))
+            self.got[index].add(int.from_bytes(sock.recv(2000)[len(MARK) :]))
 
 
 def _socket() -> socket.socket:
@@ -136,8 +136,10 @@ def _socket() -> socket.socket:
 @contextmanager
 def captured(switch: int, device: str, path: Path) -> Iterator[None]:
     """Write down every packet between the hosts, as a device of the switch sees them."""
-    with subprocess.Popen(["nsenter", f"--net=/proc/{os.getpid()}/fd/{switch}", "tcpdump", "-U", "-n", "-i", device,
-                           "-w", str(path)], stderr=subprocess.PIPE) as process:
+    with subprocess.Popen(
+        ["nsenter", f"--net=/proc/{os.getpid()}/fd/{switch}", "tcpdump", "-U", "-n", "-i", device, "-w", str(path)],
+        stderr=subprocess.PIPE,
+    ) as process:
         assert process.stderr is not None
         assert any(b"listening" in line for line in process.stderr), "tcpdump does not listen"
         try:

@@ -104,15 +104,44 @@ class CheckReport(TypedDict):
     """The probed paths, one per destination address; empty if the whole mesh was checked."""
 
 
-def finding(state: FindingState, subject: str, host: str, cause: str, remedy: str = "", command: str = "", *,
-            seen: str = "", other: str = "", safe: bool = False) -> FindingReport:
+def finding(
+    state: FindingState,
+    subject: str,
+    host: str,
+    cause: str,
+    remedy: str = "",
+    command: str = "",
+    *,
+    seen: str = "",
+    other: str = "",
+    safe: bool = False,
+) -> FindingReport:
     """Build a finding of `weave check`. Its `Text` joins the cause and the fix."""
-    return {"State": state, "Subject": subject, "Host": host, "Text": sentence(cause, remedy, command), "Cause": cause,
-            "Remedy": remedy, "Command": command, "Seen": seen, "Other": other, "Safe": safe}
+    return {
+        "State": state,
+        "Subject": subject,
+        "Host": host,
+        "Text": sentence(cause, remedy, command),
+        "Cause": cause,
+        "Remedy": remedy,
+        "Command": command,
+        "Seen": seen,
+        "Other": other,
+        "Safe": safe,
+    }
 
 
-def problem(state: FindingState, subject: str, cause: str, remedy: str = "", command: str = "", *, seen: str = "",
-            other: str = "", safe: bool = False) -> FindingReport:
+def problem(
+    state: FindingState,
+    subject: str,
+    cause: str,
+    remedy: str = "",
+    command: str = "",
+    *,
+    seen: str = "",
+    other: str = "",
+    safe: bool = False,
+) -> FindingReport:
     """Build a finding whose `Host` the caller fills in later."""
     return finding(state, subject, "", cause, remedy, command, seen=seen, other=other, safe=safe)
 
@@ -132,13 +161,19 @@ def _split_cause(text: str) -> tuple[str, str]:
     depth = 0
     for mark in re.finditer(r"[()]|; ", text):
         if mark[0] == "; " and not depth:
-            return text[:mark.start()], text[mark.end():]
+            return text[: mark.start()], text[mark.end() :]
         depth = max(0, depth + (mark[0] == "(") - (mark[0] == ")"))
     return text, ""
 
 
-def conclude(findings: Sequence[FindingReport], *, hosts: Sequence[str], silent: Sequence[str], summary: str,
-             paths: Sequence[PathReport] = ()) -> CheckReport:
+def conclude(
+    findings: Sequence[FindingReport],
+    *,
+    hosts: Sequence[str],
+    silent: Sequence[str],
+    summary: str,
+    paths: Sequence[PathReport] = (),
+) -> CheckReport:
     """Build the report of `weave check`. Its verdict is `ok` only if all hosts answered without error or warning."""
     broken = sum(item["State"] == BROKEN for item in findings)
     warnings = sum(item["State"] == WARNING for item in findings)
@@ -149,8 +184,14 @@ def conclude(findings: Sequence[FindingReport], *, hosts: Sequence[str], silent:
         verdict = {"State": WARNING, "Text": f"{len(hosts)} of {len(hosts) + len(silent)} hosts answered"}
     elif warnings:
         verdict = {"State": WARNING, "Text": f"{summary}; {plural(warnings, 'warning')}"}
-    return {"Verdict": verdict, "Findings": list(findings), "Hosts": list(hosts), "Silent": list(silent),
-            "Summary": summary, "Paths": list(paths)}
+    return {
+        "Verdict": verdict,
+        "Findings": list(findings),
+        "Hosts": list(hosts),
+        "Silent": list(silent),
+        "Summary": summary,
+        "Paths": list(paths),
+    }
 
 
 def complete(received: object) -> CheckReport:
@@ -158,11 +199,18 @@ def complete(received: object) -> CheckReport:
     report = cast("CheckReport", received)
     if isinstance(received, dict) and "Verdict" in received:
         return report
-    findings = [{**read_finding(item["State"], item["Subject"], item["Host"], item["Text"]), **item}
-                for item in report["Findings"]]
+    findings = [
+        {**read_finding(item["State"], item["Subject"], item["Host"], item["Text"]), **item}
+        for item in report["Findings"]
+    ]
     paths: list[PathReport] = [{**path, "Services": path.get("Services", [])} for path in report["Paths"]]
-    return conclude(cast("list[FindingReport]", findings), hosts=report["Hosts"], silent=report["Silent"],
-                    summary=report["Summary"], paths=paths)
+    return conclude(
+        cast("list[FindingReport]", findings),
+        hosts=report["Hosts"],
+        silent=report["Silent"],
+        summary=report["Summary"],
+        paths=paths,
+    )
 
 
 def plural(count: int, noun: str) -> str:

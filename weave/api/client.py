@@ -144,8 +144,9 @@ def exchange(socket_path: str, octets: bytes, timeout_s: float) -> HttpResponse:
             connection.connect(socket_path)
             return _send_and_receive(connection, octets, deadline)
     except TimeoutError as exc:
-        raise Unreachable(f"the router at {socket_path} did not answer within {timeout_s:g} s; check the router's log"
-                          ) from exc
+        raise Unreachable(
+            f"the router at {socket_path} did not answer within {timeout_s:g} s; check the router's log"
+        ) from exc
     except (OSError, RemoteError) as exc:
         raise _unreachable(socket_path, exc) from exc
 

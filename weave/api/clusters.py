@@ -56,22 +56,40 @@ def joined_clusters(clusters: Sequence[ClusterReport]) -> list[ClusterReport]:
 
 def joined_cluster_at(clusters: Sequence[ClusterReport], address: IPAddress) -> str:
     """Return the name of the other cluster whose range contains an address; empty if there is none."""
-    return next((row["Name"] for row in joined_clusters(clusters)
-                 if any(address in ip_network(text) for text in row["Ranges"])), "")
+    return next(
+        (
+            row["Name"]
+            for row in joined_clusters(clusters)
+            if any(address in ip_network(text) for text in row["Ranges"])
+        ),
+        "",
+    )
 
 
 def joined_step(clusters: Sequence[ClusterReport], address: IPAddress) -> StepReport | None:
     """Return the trace step for a destination in another cluster; None if the address is in no joined cluster."""
     if not (name := joined_cluster_at(clusters, address)):
         return None
-    return step("address", WARNING, f"{address} is in the cluster {name}, whose hosts and policies are not traced",
-                f"to see whether a policy denies the connection, run on a host of {name}", "weave flows --denied")
+    return step(
+        "address",
+        WARNING,
+        f"{address} is in the cluster {name}, whose hosts and policies are not traced",
+        f"to see whether a policy denies the connection, run on a host of {name}",
+        "weave flows --denied",
+    )
 
 
 def render_clusters(clusters: Sequence[ClusterReport]) -> str:
     """Return the table of `weave cluster ls`."""
-    rows = [(row["Name"], ",".join(row["Ranges"]) or "-", row["State"],
-             "-" if row["State"] == LEFT else f"{row['ReachableHosts']}/{row['Hosts']}") for row in clusters]
+    rows = [
+        (
+            row["Name"],
+            ",".join(row["Ranges"]) or "-",
+            row["State"],
+            "-" if row["State"] == LEFT else f"{row['ReachableHosts']}/{row['Hosts']}",
+        )
+        for row in clusters
+    ]
     return "".join(f"{line}\n" for line in aligned([("CLUSTER", "RANGE", "STATE", "HOSTS"), *rows]))
 
 

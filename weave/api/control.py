@@ -197,8 +197,9 @@ class PodInterfaces(Protocol):
 class HostExposure(Protocol):
     """Assigns container-network addresses to the host (`weave expose`)."""
 
-    async def expose(self, requests: Sequence[AddressRequest], fqdn: str | None, *,
-                     masquerade: bool) -> Sequence[IPInterface]:
+    async def expose(
+        self, requests: Sequence[AddressRequest], fqdn: str | None, *, masquerade: bool
+    ) -> Sequence[IPInterface]:
         """Assign overlay addresses to the host; return the requested addresses, including those already assigned."""
 
     async def hide(self, requests: Sequence[AddressRequest]) -> Sequence[IPInterface]:
@@ -249,8 +250,9 @@ class Diagnosis(Protocol):
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
         """Return the kernel state and the settings on the path from `source` to a port of `destination`."""
 
-    async def check(self, source: str | None, destination: str | None, port: str | None, *,
-                    repair: bool = True) -> CheckReport:
+    async def check(
+        self, source: str | None, destination: str | None, port: str | None, *, repair: bool = True
+    ) -> CheckReport:
         """Run `weave check` on all hosts, or on the path from `source` to `destination`.
 
         With `repair`, a host on the path reconciles its datapath at once if its kernel state differs from the desired

@@ -75,8 +75,9 @@ def parse_selector(text: str) -> Selector:
     try:
         subnet = parse_network(text[:MAX_SELECTOR_CHARACTERS])
     except LocalError as exc:
-        raise LocalError(f"{text[:80]!r} is not a valid container selector; use label:app=bank, or a subnet such as "
-                         "10.32.2.0/24") from exc
+        raise LocalError(
+            f"{text[:80]!r} is not a valid container selector; use label:app=bank, or a subnet such as 10.32.2.0/24"
+        ) from exc
     return Selector(str(subnet), {}, subnet)
 
 
@@ -84,8 +85,9 @@ def egress_rule(address: str, members: Sequence[str], owners: OwnerPolicy = ANY_
     """Parse an egress rule; raise `LocalError` if it is invalid."""
     if not 1 <= len(members) <= MAX_SELECTORS:
         raise LocalError(f"the egress rule has {len(members)} selectors; specify 1 to {MAX_SELECTORS} with --from")
-    return EgressRule(check_egress_ip(parse_address(address)), tuple(map(parse_selector, dict.fromkeys(members))),
-                      owners)
+    return EgressRule(
+        check_egress_ip(parse_address(address)), tuple(map(parse_selector, dict.fromkeys(members))), owners
+    )
 
 
 def check_egress_ip(address: IPAddress) -> IPAddress:
@@ -120,11 +122,21 @@ def egress_step(rule: EgressReport, unreachable: Collection[str]) -> StepReport:
     """Return the trace step for a container that this rule selects. `unreachable` are nicknames of hosts."""
     address, owner = rule["Address"], rule["Holder"]
     if not owner:
-        return step("forward", BROKEN, f"the container must use the egress IP {address}, but no host owns that address",
-                    "to see the reason, run", "weave status")
+        return step(
+            "forward",
+            BROKEN,
+            f"the container must use the egress IP {address}, but no host owns that address",
+            "to see the reason, run",
+            "weave status",
+        )
     if owner in unreachable:
-        return step("forward", BROKEN, f"the container must use the egress IP {address}, but its owner {owner} is "
-                    "unreachable", "to see the reason, run", "weave check")
+        return step(
+            "forward",
+            BROKEN,
+            f"the container must use the egress IP {address}, but its owner {owner} is unreachable",
+            "to see the reason, run",
+            "weave check",
+        )
     return step("forward", "ok", f"an egress rule assigns the egress IP {address} on {owner}")
 
 
@@ -132,12 +144,21 @@ def render_egress(rules: Sequence[EgressReport]) -> str:
     """Render the egress IPs and their containers as tables."""
     if not rules:
         return "no egress rules; `weave egress add --help` shows how to add one\n"
-    rows = [("ADDRESS", "FROM", "HOST", "CONTAINERS"), *(
-        (rule["Address"], ",".join(rule["From"]) or "-", rule["Holder"] or "none", str(len(rule["Clients"])))
-        for rule in rules)]
-    clients = [("ADDRESS", "CONTAINER", "INSIDE", "HOST"), *(
-        (rule["Address"], short_id(client["ContainerID"]), client["Address"], client["NickName"])
-        for rule in rules for client in rule["Clients"])]
+    rows = [
+        ("ADDRESS", "FROM", "HOST", "CONTAINERS"),
+        *(
+            (rule["Address"], ",".join(rule["From"]) or "-", rule["Holder"] or "none", str(len(rule["Clients"])))
+            for rule in rules
+        ),
+    ]
+    clients = [
+        ("ADDRESS", "CONTAINER", "INSIDE", "HOST"),
+        *(
+            (rule["Address"], short_id(client["ContainerID"]), client["Address"], client["NickName"])
+            for rule in rules
+            for client in rule["Clients"]
+        ),
+    ]
     problems = [f"{rule['Address']}: {problem}" for rule in rules for problem in rule["Problems"]]
     lines = [*aligned(rows), "", *(aligned(clients) if len(clients) > 1 else ["no containers are selected yet"])]
     return "\n".join([*lines, *(["", *problems] if problems else []), ""])

@@ -67,11 +67,18 @@ class ImportsReport(TypedDict):
 
 def render_imports(services: Sequence[ImportReport]) -> str:
     """Return the table of `weave cluster services`."""
+
     def port(row: ImportPortReport) -> str:
         return f"{row['Port']}-{row['Last']}/{row['Protocol']}" if row["Last"] else f"{row['Port']}/{row['Protocol']}"
 
-    rows = [(row["Name"], "headless" if row["Headless"] else ",".join(row["Addresses"]) or "pending",
-             ",".join(map(port, row["Ports"])) or "-",
-             ", ".join(f"{cluster['Backends']} in {cluster['Name']}" for cluster in row["Clusters"]),
-             ",".join(row["Conflicts"]) or "-") for row in services]
+    rows = [
+        (
+            row["Name"],
+            "headless" if row["Headless"] else ",".join(row["Addresses"]) or "pending",
+            ",".join(map(port, row["Ports"])) or "-",
+            ", ".join(f"{cluster['Backends']} in {cluster['Name']}" for cluster in row["Clusters"]),
+            ",".join(row["Conflicts"]) or "-",
+        )
+        for row in services
+    ]
     return "".join(f"{line}\n" for line in aligned([("SERVICE", "IP", "PORTS", "BACKENDS", "CONFLICTS"), *rows]))

@@ -106,10 +106,12 @@ class FlowQuery:
 
     def matches(self, flow: FlowReport) -> bool:
         """Return whether a flow matches all fields of this filter."""
-        return ((not self.denied or flow["Verdict"] == "denied")
-                and set(filter(None, self.port.lower().split("/"))) <= {str(flow["Port"]), flow["Protocol"]}
-                and _matches_any(self.clients, self.source, flow["From"])
-                and _matches_any(self.servers, self.destination, flow["To"]))
+        return (
+            (not self.denied or flow["Verdict"] == "denied")
+            and set(filter(None, self.port.lower().split("/"))) <= {str(flow["Port"]), flow["Protocol"]}
+            and _matches_any(self.clients, self.source, flow["From"])
+            and _matches_any(self.servers, self.destination, flow["To"])
+        )
 
 
 def involves(flow: FlowReport, words: Collection[str]) -> bool:
@@ -162,15 +164,26 @@ def first_names(names: Sequence[str], limit: int) -> str:
 def aligned(rows: Sequence[Sequence[str]], numbers: Collection[int] = ()) -> list[str]:
     """Return the lines of a table, with the given numeric columns right-aligned."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return ["  ".join(cell.rjust(width) if index in numbers else cell.ljust(width)
-                      for index, (cell, width) in enumerate(zip(row, widths, strict=True))).rstrip() for row in rows]
+    return [
+        "  ".join(
+            cell.rjust(width) if index in numbers else cell.ljust(width)
+            for index, (cell, width) in enumerate(zip(row, widths, strict=True))
+        ).rstrip()
+        for row in rows
+    ]
 
 
 def _row(flow: FlowReport) -> tuple[str, ...]:
     port = port_words(flow["Protocol"], flow["Port"])
-    return (flow["From"]["Name"], flow["To"]["Name"], port, str(flow["Connections"]),
-            "-" if flow["Bytes"] is None else size(flow["Bytes"]), age(flow["SecondsAgo"]),
-            f"denied by {flow['Policy']}" if flow["Policy"] else flow["Verdict"])
+    return (
+        flow["From"]["Name"],
+        flow["To"]["Name"],
+        port,
+        str(flow["Connections"]),
+        "-" if flow["Bytes"] is None else size(flow["Bytes"]),
+        age(flow["SecondsAgo"]),
+        f"denied by {flow['Policy']}" if flow["Policy"] else flow["Verdict"],
+    )
 
 
 def port_words(protocol: str, port: int) -> str:
@@ -200,19 +213,25 @@ def parse_duration(text: str) -> int:
     return int(number) * SECONDS[unit]
 
 
-def merged(flows: Sequence[FlowReport], missing: Mapping[str, str], left_out: int,
-           requests: Sequence[RequestCountReport] = ()) -> FlowsReport:
+def merged(
+    flows: Sequence[FlowReport], missing: Mapping[str, str], left_out: int, requests: Sequence[RequestCountReport] = ()
+) -> FlowsReport:
     """Merge the flows of several hosts into one report.
 
     The client's host reports a UDP flow as allowed even if the server's host denies it. If a UDP flow is reported as
     both allowed and denied, only the denied flow is kept.
     """
     denied = {_pair(flow) for flow in flows if flow["Verdict"] == "denied" and flow["Protocol"] == "udp"}
-    latest = sorted((flow for flow in flows if flow["Verdict"] == "denied" or _pair(flow) not in denied),
-                    key=lambda flow: flow["SecondsAgo"])
-    return {"Flows": latest[:MAX_FLOWS], "Missing": dict(sorted(missing.items())),
-            "Requests": sorted(requests, key=lambda row: (row["Policy"], row["Host"])),
-            "LeftOut": left_out + max(0, len(latest) - MAX_FLOWS)}
+    latest = sorted(
+        (flow for flow in flows if flow["Verdict"] == "denied" or _pair(flow) not in denied),
+        key=lambda flow: flow["SecondsAgo"],
+    )
+    return {
+        "Flows": latest[:MAX_FLOWS],
+        "Missing": dict(sorted(missing.items())),
+        "Requests": sorted(requests, key=lambda row: (row["Policy"], row["Host"])),
+        "LeftOut": left_out + max(0, len(latest) - MAX_FLOWS),
+    }
 
 
 def pair_key(client: FlowEndReport, server: FlowEndReport, protocol: str, port: int) -> PairKey:

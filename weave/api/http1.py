@@ -79,8 +79,9 @@ class ResponseReader:
         end = self.buffer.find(b"\r\n\r\n", 0, MAX_HEAD)
         if end < 0:
             if is_end or len(self.buffer) >= MAX_HEAD:
-                raise RemoteError("the response is not HTTP" if self.buffer else
-                                  "the connection was closed without a response")
+                raise RemoteError(
+                    "the response is not HTTP" if self.buffer else "the connection was closed without a response"
+                )
             return False
         first, *lines = self.buffer[:end].decode("latin-1").split("\r\n")
         status_line = _STATUS_LINE.match(first)

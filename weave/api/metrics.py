@@ -49,8 +49,9 @@ def _family(name: str, metrics: Sequence[Metric]) -> MetricFamily:
         histogram = HistogramMetricFamily(name, first.help, labels=[key for key, _ in first.labels])
         for metric in metrics:
             assert isinstance(metric, Distribution)
-            histogram.add_metric([value for _, value in metric.labels], _buckets(metric.latencies),
-                                 metric.latencies.total_s)
+            histogram.add_metric(
+                [value for _, value in metric.labels], _buckets(metric.latencies), metric.latencies.total_s
+            )
         return histogram
     is_counter = first.kind is SampleKind.COUNTER
     family = (CounterMetricFamily if is_counter else GaugeMetricFamily)(name, first.help)
@@ -75,13 +76,22 @@ def report_samples(report: Report) -> list[Sample]:
     return [
         _gauge("weave_ready", "1 once peers can connect and containers can be attached.", report["Ready"]),
         _gauge("weave_build_info", "Version of this router.", 1, version=report["Version"]),
-        _gauge("weave_host_info", "Name and nickname of this host, as in `peer` and `nickname` of other metrics.", 1,
-               peer=report["Router"]["Name"], nickname=report["Router"]["NickName"]),
+        _gauge(
+            "weave_host_info",
+            "Name and nickname of this host, as in `peer` and `nickname` of other metrics.",
+            1,
+            peer=report["Router"]["Name"],
+            nickname=report["Router"]["NickName"],
+        ),
         *_mesh_samples(report),
         *(_ipam_samples(report["IPAM"]) if report["IPAM"] is not None else ()),
         *(_second_ring(report["IPAM6"]) if report["IPAM6"] is not None else ()),
-        *(sample for family, ipam in (("4", report["IPAM"]), ("6", report["IPAM6"])) if ipam is not None
-          for sample in _address_samples(ipam, family)),
+        *(
+            sample
+            for family, ipam in (("4", report["IPAM"]), ("6", report["IPAM6"]))
+            if ipam is not None
+            for sample in _address_samples(ipam, family)
+        ),
         *(_dns_samples(report["DNS"], report["Router"]["Name"]) if report["DNS"] is not None else ()),
         *_network_samples(report),
     ]
@@ -90,13 +100,22 @@ def report_samples(report: Report) -> list[Sample]:
 def _mesh_samples(report: Report) -> Iterator[Sample]:
     router = report["Router"]
     connections = Counter(
-        (connection["State"], str(connection["Attrs"].get("mode", "")),
-         "yes" if connection["Attrs"].get("encrypted") else "")
+        (
+            connection["State"],
+            str(connection["Attrs"].get("mode", "")),
+            "yes" if connection["Attrs"].get("encrypted") else "",
+        )
         for connection in router["Connections"]
     )
     for (state, mode, encryption), count in sorted(connections.items()):
-        yield _gauge("weave_connections", "Connections to peers and targets.", count, state=state, type=mode,
-                     encryption=encryption)
+        yield _gauge(
+            "weave_connections",
+            "Connections to peers and targets.",
+            count,
+            state=state,
+            type=mode,
+            encryption=encryption,
+        )
     yield _counter("weave_connection_terminations_total", "Connections that ended.", router["TerminationCount"])
     reachable = Counter(str(peer["Reachable"]).lower() for peer in router["Peers"])
     for word in ("false", "true"):
@@ -111,10 +130,16 @@ def _ipam_samples(ipam: IpamReport) -> Iterator[Sample]:
     yield _gauge("weave_ips", "Addresses in use on this host.", ipam["ActiveIPs"], state="local-used")
     yield _gauge("weave_max_ips", "Addresses in the range.", ipam["RangeNumIPs"])
     yield _gauge("weave_ipam_unreachable_count", "Unreachable peers that own addresses.", len(lost))
-    yield _gauge("weave_ipam_unreachable_percentage", "Share of the range that unreachable peers own.",
-                 sum(owner["Percent"] for owner in lost))
-    yield _gauge("weave_ipam_owned_ips", "Addresses that this peer owns.",
-                 sum(owner["IPs"] for owner in ipam["Owners"] if owner["Active"] is not None))
+    yield _gauge(
+        "weave_ipam_unreachable_percentage",
+        "Share of the range that unreachable peers own.",
+        sum(owner["Percent"] for owner in lost),
+    )
+    yield _gauge(
+        "weave_ipam_owned_ips",
+        "Addresses that this peer owns.",
+        sum(owner["IPs"] for owner in ipam["Owners"] if owner["Active"] is not None),
+    )
     yield _gauge("weave_ipam_ranges", "Ranges in the ring.", len(ipam["Entries"]))
     yield _gauge("weave_ipam_conflicts", "Ranges with conflicting owners.", len(ipam["Conflicts"]))
     yield _gauge("weave_ipam_pending_allocates", "Requests that wait for an address.", len(ipam["PendingAllocates"]))
@@ -128,8 +153,9 @@ def _address_samples(ipam: IpamReport, family: str) -> Iterator[Sample]:
     yield _gauge("weave_addresses", "Addresses of the range.", ipam["RangeNumIPs"], family=family)
     yield _gauge("weave_owned_addresses", "Addresses that this host owns and can allocate.", owned, family=family)
     yield _gauge("weave_used_addresses", "Addresses in use on this host.", ipam["ActiveIPs"], family=family)
-    yield _gauge("weave_unreachable_addresses_ratio", "Share of the range that unreachable hosts own.", lost / 100,
-                 family=family)
+    yield _gauge(
+        "weave_unreachable_addresses_ratio", "Share of the range that unreachable hosts own.", lost / 100, family=family
+    )
 
 
 def _second_ring(ipam: IpamReport) -> Iterator[Sample]:
@@ -150,12 +176,19 @@ def _network_samples(report: Report) -> Iterator[Sample]:
     for mode, count in sorted(Counter(link["Mode"] for link in report["Links"]).items()):
         yield _gauge("weave_links", "Data links to peers.", count, mode=mode)
     for link in report["Links"]:
-        yield _gauge("weave_link_info", "The data link to each host.", 1, peer=link["Peer"], nickname=link["NickName"],
-                     mode=link["Mode"])
+        yield _gauge(
+            "weave_link_info",
+            "The data link to each host.",
+            1,
+            peer=link["Peer"],
+            nickname=link["NickName"],
+            mode=link["Mode"],
+        )
     local = sum(endpoint["Local"] for endpoint in report["Endpoints"])
     yield _gauge("weave_endpoints", "Container interfaces on the network.", local, origin="local")
-    yield _gauge("weave_endpoints", "Container interfaces on the network.", len(report["Endpoints"]) - local,
-                 origin="remote")
+    yield _gauge(
+        "weave_endpoints", "Container interfaces on the network.", len(report["Endpoints"]) - local, origin="remote"
+    )
     yield _gauge("weave_bridge_mtu_bytes", "MTU of the bridge.", report["Bridge"]["MTU"])
 
 

@@ -24,6 +24,7 @@ def render_networks(networks: Sequence[NetworkReport]) -> str:
     """Render the networks as a table."""
     if not networks:
         return "no networks; to create one, run `docker network create -d weave NAME`\n"
-    rows = [(row["Name"], ",".join(row["Subnets"]) or "common", row["Scope"], ",".join(row["Hosts"]))
-            for row in networks]
+    rows = [
+        (row["Name"], ",".join(row["Subnets"]) or "common", row["Scope"], ",".join(row["Hosts"])) for row in networks
+    ]
     return "".join(f"{line}\n" for line in aligned([("NETWORK", "SUBNETS", "SCOPE", "HOSTS"), *rows]))

@@ -48,11 +48,15 @@ def decode_change(data: bytes) -> PolicyChange:
     """Decode the policy change in a request body; raise `LocalError` if it is invalid."""
     try:
         contents, watch_s, access = json.loads(zlib.decompressobj().decompress(data, MAX_CHANGE_BYTES))
-        change = PolicyChange({str(place): b64decode(content, validate=True) for place, content in contents.items()},
-                              int(watch_s), None if access is None else {str(key): str(access[key]) for key in access})
+        change = PolicyChange(
+            {str(place): b64decode(content, validate=True) for place, content in contents.items()},
+            int(watch_s),
+            None if access is None else {str(key): str(access[key]) for key in access},
+        )
     except (zlib.error, ValueError, TypeError, AttributeError, RecursionError) as exc:
-        raise LocalError(f"the policy change cannot be read, or is larger than {MAX_CHANGE_BYTES} bytes: {exc}"
-                         ) from exc
+        raise LocalError(
+            f"the policy change cannot be read, or is larger than {MAX_CHANGE_BYTES} bytes: {exc}"
+        ) from exc
     if not change.contents or not all(place.startswith("/") for place in change.contents):
         raise LocalError("invalid policy change: expected file contents keyed by absolute path")
     if not 1 <= change.watch_s <= MAX_WATCH_S:

@@ -34,11 +34,17 @@ class OpenInvitation(TypedDict):
 
 def render_revocation(report: RevocationReport) -> str:
     """Render the effect of a revocation on each host as a table."""
-    effects = [*((host, "revoked") for host in report["Revoked"]),
-               *((host, "has not confirmed" if host in report["Unconfirmed"] else "gets the new password")
-                 for host in report["Remaining"]),
-               *((host, "offline or behind a revoked host: is refused until you give it the new password")
-                 for host in report["Offline"])]
+    effects = [
+        *((host, "revoked") for host in report["Revoked"]),
+        *(
+            (host, "has not confirmed" if host in report["Unconfirmed"] else "gets the new password")
+            for host in report["Remaining"]
+        ),
+        *(
+            (host, "offline or behind a revoked host: is refused until you give it the new password")
+            for host in report["Offline"]
+        ),
+    ]
     rows = [("HOST", "PEER", "EFFECT"), *((host["NickName"] or "-", host["Name"], text) for host, text in effects)]
     return "\n".join([*aligned(rows), ""])
 

@@ -1,10 +1,10 @@
 """The specification of a service, its syntax in commands and labels, and its report as JSON and as a table.
 
-    syntax  NAME PORT... [CHECK] [OPTION...], as in: shop 80:8080 53/udp http:/health near
-    PORT    PORT[:TARGET_PORT][/udp] or FIRST-LAST[/udp]
-    CHECK   the health check: tcp, http:/PATH, https:/PATH or none, optionally with a port as in tcp:9000
-    OPTION  sticky, near, external-ip=192.168.1.50, external-ip=any,
-            check-host=shop.example, check-interval=5, check-timeout=3, prefer-host=h1,h2
+syntax  NAME PORT... [CHECK] [OPTION...], as in: shop 80:8080 53/udp http:/health near
+PORT    PORT[:TARGET_PORT][/udp] or FIRST-LAST[/udp]
+CHECK   the health check: tcp, http:/PATH, https:/PATH or none, optionally with a port as in tcp:9000
+OPTION  sticky, near, external-ip=192.168.1.50, external-ip=any,
+        check-host=shop.example, check-interval=5, check-timeout=3, prefer-host=h1,h2
 """
 
 import re
@@ -107,10 +107,13 @@ class HealthCheck:
         if self.host and self.kind not in ("http", "https"):
             raise LocalError("--check-host needs an HTTP or HTTPS health check; add --check http:/health")
         if self.host and _HOST.fullmatch(self.host) is None:
-            raise LocalError(f"--check-host {self.host[:80]!r} is not a valid host name; use a name such as "
-                             "shop.example.com")
-        for option, seconds, limit in (("interval", self.interval_s, MAX_CHECK_INTERVAL_S),
-                                       ("timeout", self.timeout_s, MAX_CHECK_TIMEOUT_S)):
+            raise LocalError(
+                f"--check-host {self.host[:80]!r} is not a valid host name; use a name such as shop.example.com"
+            )
+        for option, seconds, limit in (
+            ("interval", self.interval_s, MAX_CHECK_INTERVAL_S),
+            ("timeout", self.timeout_s, MAX_CHECK_TIMEOUT_S),
+        ):
             if not 1 <= seconds <= limit:
                 raise LocalError(f"--check-{option} must be from 1 to {limit} seconds, not {seconds}")
         if self.kind == "none" and (self.interval_s, self.timeout_s) != (CHECK_INTERVAL_S, CHECK_TIMEOUT_S):
@@ -146,13 +149,15 @@ class ServiceSpec:
             raise LocalError(f"the service {self.name} has {len(self.ports)} ports; specify 1 to {MAX_PORTS} ports")
         for first, second in combinations(self.ports, 2):
             if (port := first.overlap(second)) is not None:
-                raise LocalError(f"the service {self.name} has a duplicate port, {port}/{first.protocol}; specify "
-                                 "each port once")
+                raise LocalError(
+                    f"the service {self.name} has a duplicate port, {port}/{first.protocol}; specify each port once"
+                )
         if self.owners != ANY_OWNER and not self.external_ips:
             raise LocalError("--prefer-host and --exclude-host choose the owner of an external IP; add --external-ip")
         if len(self.external_ips) > MAX_EXTERNAL_IPS:
-            raise LocalError(f"the service {self.name} has {len(self.external_ips)} external IPs; the limit is "
-                             f"{MAX_EXTERNAL_IPS}")
+            raise LocalError(
+                f"the service {self.name} has {len(self.external_ips)} external IPs; the limit is {MAX_EXTERNAL_IPS}"
+            )
         member_labels(self.members)
 
     def has_member(self, names: Collection[str], labels: Labels) -> bool:
@@ -207,8 +212,10 @@ class ServiceReport(TypedDict):
 def check_name(name: str) -> str:
     """Return the name of a service; raise `LocalError` if the name is invalid."""
     if _NAME.fullmatch(name) is None:
-        raise LocalError(f"{name[:80]!r} is not a valid service name; use up to 63 lowercase letters, digits and "
-                         "'-', and start and end with a letter or digit")
+        raise LocalError(
+            f"{name[:80]!r} is not a valid service name; use up to 63 lowercase letters, digits and "
+            "'-', and start and end with a letter or digit"
+        )
     return name
 
 
@@ -219,8 +226,9 @@ def member_labels(members: str) -> dict[str, str] | None:
             return parse_labels(members.removeprefix(_MEMBER_LABEL).split(","))
         if _NAME.fullmatch(members):
             return None
-    raise LocalError(f"{members[:80]!r} is not a valid backend selector; use a container name such as web, or "
-                     "label:app=web")
+    raise LocalError(
+        f"{members[:80]!r} is not a valid backend selector; use a container name such as web, or label:app=web"
+    )
 
 
 def parse_port(text: str) -> ServicePort:
@@ -236,8 +244,10 @@ def parse_port(text: str) -> ServicePort:
                 return ServicePort(port, target)
             if protocol == "udp":
                 return ServicePort(port, target, "udp")
-    raise LocalError(f"{text[:40]!r} is not a valid service port; use 80, 80:8080 (backends listen on 8080), "
-                     "53/udp, or a range without a target port, such as 10000-20000/udp")
+    raise LocalError(
+        f"{text[:40]!r} is not a valid service port; use 80, 80:8080 (backends listen on 8080), "
+        "53/udp, or a range without a target port, such as 10000-20000/udp"
+    )
 
 
 def parse_external_ips(words: Iterable[str]) -> tuple[str, ...]:
@@ -255,8 +265,10 @@ def parse_check(text: str, ports: Sequence[ServicePort]) -> HealthCheck:
         return HealthCheck("none")
     found = _CHECK.fullmatch(text or "tcp")
     if found is None or len(text) > MAX_PATH_CHARACTERS:
-        raise LocalError(f"{text[:80]!r} is not a valid health check; use tcp, tcp:9000, http:/health, "
-                         "http:9000/health, https:/health or none")
+        raise LocalError(
+            f"{text[:80]!r} is not a valid health check; use tcp, tcp:9000, http:/health, "
+            "http:9000/health, https:/health or none"
+        )
     port = int(found[2] or found[4] or first)
     if not 1 <= port <= MAX_PORT:
         raise LocalError(f"the health check {text!r} needs a TCP port, as in tcp:9000 or http:9000/health")
@@ -267,9 +279,12 @@ def parse_check(text: str, ports: Sequence[ServicePort]) -> HealthCheck:
 
 def with_options(check: HealthCheck, host: str | None, interval_s: int | None, timeout_s: int | None) -> HealthCheck:
     """Return a copy of a health check with this Host header, interval and timeout. None selects the default."""
-    return replace(check, host=(host or "").strip().lower().removesuffix("."),
-                   interval_s=CHECK_INTERVAL_S if interval_s is None else interval_s,
-                   timeout_s=CHECK_TIMEOUT_S if timeout_s is None else timeout_s)
+    return replace(
+        check,
+        host=(host or "").strip().lower().removesuffix("."),
+        interval_s=CHECK_INTERVAL_S if interval_s is None else interval_s,
+        timeout_s=CHECK_TIMEOUT_S if timeout_s is None else timeout_s,
+    )
 
 
 def parse_seconds(text: str | None, option: str) -> int | None:
@@ -305,8 +320,9 @@ def find_port(service: ServiceReport, protocol: str, port: int) -> ServicePort:
     protocol, number = (protocol, port) if port else DEFAULT_PORT
     matching = [found for each in ports if each.protocol == protocol and (found := each.select(number))]
     if port and not matching:
-        raise NotFound(f"the service {service['Name']} has no port {protocol}/{port}; it has "
-                       f"{', '.join(map(str, ports))}")
+        raise NotFound(
+            f"the service {service['Name']} has no port {protocol}/{port}; it has {', '.join(map(str, ports))}"
+        )
     return (matching or ports)[0]
 
 
@@ -321,20 +337,38 @@ def parse_label(text: str) -> ServiceSpec:
     ports = [parse_port(word) for word in rest if word[0].isdigit()]
     options = {word for word in rest if word in ("sticky", "near")}
     external = [word for word in rest if word.startswith(_EXTERNAL_IP_OPTIONS)]
-    checks = [word for word in rest if not word[0].isdigit() and word not in {*options, *external}
-              and not word.startswith(_CHECK_OPTIONS + _OWNER_OPTIONS)]
+    checks = [
+        word
+        for word in rest
+        if not word[0].isdigit()
+        and word not in {*options, *external}
+        and not word.startswith(_CHECK_OPTIONS + _OWNER_OPTIONS)
+    ]
     if len(checks) > 1:
-        raise LocalError(f"the label {LABEL} has two health checks, {checks[0]!r} and {checks[1]!r}; use one, as in "
-                         "\"shop 80:8080 http:/health\"")
+        raise LocalError(
+            f"the label {LABEL} has two health checks, {checks[0]!r} and {checks[1]!r}; use one, as in "
+            '"shop 80:8080 http:/health"'
+        )
     values = {key: value for key, _, value in (word.partition("=") for word in rest)}
-    check = with_options(parse_check("".join(checks), ports), values.get("check-host"),
-                         parse_seconds(values.get("check-interval"), "check-interval"),
-                         parse_seconds(values.get("check-timeout"), "check-timeout"))
-    preferred, excluded = ([word.removeprefix(option) for word in rest if word.startswith(option)]
-                           for option in _OWNER_OPTIONS)
-    return ServiceSpec(check_name(name), tuple(ports), labelled_members(name), check, "sticky" in options,
-                       "near" in options, parse_external_ips(word.partition("=")[2] for word in external),
-                       parse_owner_policy(preferred, excluded))
+    check = with_options(
+        parse_check("".join(checks), ports),
+        values.get("check-host"),
+        parse_seconds(values.get("check-interval"), "check-interval"),
+        parse_seconds(values.get("check-timeout"), "check-timeout"),
+    )
+    preferred, excluded = (
+        [word.removeprefix(option) for word in rest if word.startswith(option)] for option in _OWNER_OPTIONS
+    )
+    return ServiceSpec(
+        check_name(name),
+        tuple(ports),
+        labelled_members(name),
+        check,
+        "sticky" in options,
+        "near" in options,
+        parse_external_ips(word.partition("=")[2] for word in external),
+        parse_owner_policy(preferred, excluded),
+    )
 
 
 def render_services(services: Sequence[ServiceReport]) -> str:
@@ -342,10 +376,20 @@ def render_services(services: Sequence[ServiceReport]) -> str:
     if not services:
         return "no services; `weave service add --help` shows how to add one\n"
     rows = [("SERVICE", "ADDRESS", "PORTS", "OF", "CHECK", "OPTIONS", "UP"), *map(_row, services)]
-    backends = [("SERVICE", "CONTAINER", "ADDRESS", "HOST", "STATE"), *(
-        (service["Name"], short_id(item["ContainerID"]) or "-", item["Address"], item["NickName"],
-         _state(item, has_external_ip=bool(service["Outside"])))
-        for service in services for item in service["Backends"])]
+    backends = [
+        ("SERVICE", "CONTAINER", "ADDRESS", "HOST", "STATE"),
+        *(
+            (
+                service["Name"],
+                short_id(item["ContainerID"]) or "-",
+                item["Address"],
+                item["NickName"],
+                _state(item, has_external_ip=bool(service["Outside"])),
+            )
+            for service in services
+            for item in service["Backends"]
+        ),
+    ]
     lines = [*aligned(rows), "", *(aligned(backends) if len(backends) > 1 else ["no containers belong to them yet"])]
     vips = [row for service in services for row in vip_rows(service["Name"], service["Outside"])]
     lines += ["", *aligned([("SERVICE", "OUTSIDE", "HOST", "STATE"), *vips])] if vips else []
@@ -355,17 +399,27 @@ def render_services(services: Sequence[ServiceReport]) -> str:
 
 def conflict_lines(services: Sequence[ServiceReport]) -> list[str]:
     """Return a warning for each service that was created on both sides of a network partition."""
-    return [f"the service {service['Name']} was created twice during a network partition: {service['Addresses'][0]} "
-            f"works, {', '.join(service['Conflicts'])} does not; to keep {service['Addresses'][0]}, run "
-            "`weave service add` again"
-            for service in services if service["Conflicts"]]
+    return [
+        f"the service {service['Name']} was created twice during a network partition: {service['Addresses'][0]} "
+        f"works, {', '.join(service['Conflicts'])} does not; to keep {service['Addresses'][0]}, run "
+        "`weave service add` again"
+        for service in services
+        if service["Conflicts"]
+    ]
 
 
 def _row(service: ServiceReport) -> tuple[str, ...]:
     options = [word for word, is_set in (("sticky", service["Sticky"]), ("near", service["Near"])) if is_set]
     up = sum(item["State"] == "up" for item in service["Backends"])
-    return (service["Name"], ",".join(service["Addresses"]), ",".join(service["Ports"]), service["Of"],
-            service["Check"], ",".join(options) or "-", f"{up} of {len(service['Backends'])}")
+    return (
+        service["Name"],
+        ",".join(service["Addresses"]),
+        ",".join(service["Ports"]),
+        service["Of"],
+        service["Check"],
+        ",".join(options) or "-",
+        f"{up} of {len(service['Backends'])}",
+    )
 
 
 def _state(backend: BackendReport, *, has_external_ip: bool) -> str:

@@ -70,8 +70,9 @@ class TraceReport(TypedDict):
     Legs: list[DirectionReport]
 
 
-def step(name: str, state: State, cause: str, remedy: str = "", command: str = "", *, seen: str = "",
-         safe: bool = False) -> StepReport:
+def step(
+    name: str, state: State, cause: str, remedy: str = "", command: str = "", *, seen: str = "", safe: bool = False
+) -> StepReport:
     """Build the result of one check in a trace.
 
     Without `remedy` and `command`, the result has only the keys `Step`, `State` and `Text`.
@@ -90,9 +91,14 @@ def sentence(cause: str, remedy: str, command: str) -> str:
 
 def broken(trace: TraceReport) -> list[str]:
     """Return the host and name of each broken step."""
-    return list(dict.fromkeys(f"{direction['NickName']}, {step['Step']}" for direction in trace[DIRECTIONS]
-                              for step in direction["Steps"]
-                              if step["State"] == BROKEN))
+    return list(
+        dict.fromkeys(
+            f"{direction['NickName']}, {step['Step']}"
+            for direction in trace[DIRECTIONS]
+            for step in direction["Steps"]
+            if step["State"] == BROKEN
+        )
+    )
 
 
 def render_trace(trace: TraceReport) -> str:
@@ -121,8 +127,11 @@ def _verdict(trace: TraceReport) -> str:
     if found:
         return f"Broken: {'; '.join(found)}."
     steps = [step for direction in trace[DIRECTIONS] for step in direction["Steps"]]
-    compared = ", ".join(dict.fromkeys(step["Step"] for step in steps
-                                       if step["State"] == "ok" and step["Step"] != REPAIRED))
+    compared = ", ".join(
+        dict.fromkeys(step["Step"] for step in steps if step["State"] == "ok" and step["Step"] != REPAIRED)
+    )
     warnings = " Steps marked ? are warnings." if any(step["State"] == WARNING for step in steps) else ""
-    return (f"Compared and correct: {compared or 'nothing'}.{warnings}\nNo packet was sent; to send probes, run `weave "
-            f"check {trace['From']['Word']} {trace['To']['Word']}`.")
+    return (
+        f"Compared and correct: {compared or 'nothing'}.{warnings}\nNo packet was sent; to send probes, run `weave "
+        f"check {trace['From']['Word']} {trace['To']['Word']}`."
+    )

@@ -76,8 +76,9 @@ def _nicknames(words: Iterable[str], option: str) -> tuple[str, ...]:
         raise LocalError(f"{option} lists {len(names)} hosts; the limit is {MAX_NAMED_HOSTS}")
     for name in names:
         if not (name and name.isprintable() and len(name) <= MAX_NICKNAME_CHARACTERS):
-            raise LocalError(f"{option} {name[:80]!r} is not a valid nickname; to list the hosts, run "
-                             "`weave status peers`")
+            raise LocalError(
+                f"{option} {name[:80]!r} is not a valid nickname; to list the hosts, run `weave status peers`"
+            )
     return tuple(names)
 
 
@@ -95,8 +96,10 @@ def check_vip(address: IPAddress) -> IPAddress:
 
 def invalid_vip(address: IPAddress) -> LocalError:
     """Return the error for a special-purpose IP address, which cannot be a VIP."""
-    return LocalError(f"{address} is a special-purpose address and cannot be an external IP or egress IP; choose an "
-                      "unused unicast address of the hosts' LAN")
+    return LocalError(
+        f"{address} is a special-purpose address and cannot be an external IP or egress IP; choose an "
+        "unused unicast address of the hosts' LAN"
+    )
 
 
 def host_reasons(report: VipReport) -> str:
@@ -109,8 +112,11 @@ def host_reasons(report: VipReport) -> str:
 
 def ownerless_warnings(vips: Iterable[VipReport]) -> list[str]:
     """Return a warning for each VIP that no host can own or advertise, with the reason of each host."""
-    return [f"no host is eligible to own the VIP {vip['Address']}{_why_ownerless(vip)}" for vip in vips
-            if all(host["State"] in ("cannot", "unreachable") for host in vip["Hosts"])]
+    return [
+        f"no host is eligible to own the VIP {vip['Address']}{_why_ownerless(vip)}"
+        for vip in vips
+        if all(host["State"] in ("cannot", "unreachable") for host in vip["Hosts"])
+    ]
 
 
 def _why_ownerless(vip: VipReport) -> str:
@@ -126,9 +132,12 @@ def _why_ownerless(vip: VipReport) -> str:
 
 def request_warnings(vips: Sequence[VipReport]) -> list[str]:
     """Return warnings for VIPs that no host can own, and for unknown nicknames among preferred or excluded hosts."""
-    unknown = [f"no reachable host has the nickname {name}; to list the hosts, run `weave status peers`"
-               for vip in vips for name in (*vip.get("PreferredHosts", ()), *vip.get("ExcludedHosts", ()))
-               if all(host["NickName"].lower() != name for host in vip["Hosts"])]
+    unknown = [
+        f"no reachable host has the nickname {name}; to list the hosts, run `weave status peers`"
+        for vip in vips
+        for name in (*vip.get("PreferredHosts", ()), *vip.get("ExcludedHosts", ()))
+        if all(host["NickName"].lower() != name for host in vip["Hosts"])
+    ]
     return [*ownerless_warnings(vips), *dict.fromkeys(unknown)]
 
 

@@ -39,8 +39,15 @@ class VirtualServer:
 
     def untested_ports(self) -> list[StepReport]:
         """Return a warning for each port range, because probing `ports` tests only the first port of a range."""
-        return [step("probe", WARNING, f"only the first port of {protocol}/{ports[0]}-{ports[-1]} was tested",
-                     "to test another port, specify it") for protocol, ports in self.ranges]
+        return [
+            step(
+                "probe",
+                WARNING,
+                f"only the first port of {protocol}/{ports[0]}-{ports[-1]} was tested",
+                "to test another port, specify it",
+            )
+            for protocol, ports in self.ranges
+        ]
 
     def backends_for(self, client: IPAddress, subnet: IPNetwork | None) -> list[IPAddress]:
         """Return the backends that a client in `subnet` can probe directly. The client itself is omitted."""

@@ -53,8 +53,15 @@ def _compose_service(names: Sequence[str], labels: Labels) -> tuple[str, str] | 
     if labels.get(_COMPOSE_PROJECT) and labels.get(_COMPOSE_SERVICE):
         return labels[_COMPOSE_PROJECT], labels[_COMPOSE_SERVICE]
     stems, known = [stem for name in names if (stem := _NUMBER.sub("", name)) != name], set(names)
-    return next(((stem[:found.start()], stem[found.end():]) for stem in stems for found in _SEPARATOR.finditer(stem)
-                 if stem[found.end():] in known), None)
+    return next(
+        (
+            (stem[: found.start()], stem[found.end() :])
+            for stem in stems
+            for found in _SEPARATOR.finditer(stem)
+            if stem[found.end() :] in known
+        ),
+        None,
+    )
 
 
 def _without_suffix(name: str) -> str:
@@ -101,18 +108,28 @@ def by_workload(report: FlowsReport, workloads: Mapping[str, str]) -> FlowsRepor
     """Merge the flows that have the same client workload, server workload, port and verdict. Keep their order."""
     groups: dict[tuple[object, ...], list[FlowReport]] = {}
     for flow in report["Flows"]:
-        key = (workload_at(flow["From"], workloads), workload_at(flow["To"], workloads), flow["Protocol"], flow["Port"],
-               flow["Verdict"], flow["Policy"])
+        key = (
+            workload_at(flow["From"], workloads),
+            workload_at(flow["To"], workloads),
+            flow["Protocol"],
+            flow["Port"],
+            flow["Verdict"],
+            flow["Policy"],
+        )
         groups.setdefault(key, []).append(flow)
     return {**report, "Flows": [_merged(flows, workloads) for flows in groups.values()]}
 
 
 def _merged(flows: Sequence[FlowReport], workloads: Mapping[str, str]) -> FlowReport:
     counted = [flow["Bytes"] for flow in flows if flow["Bytes"] is not None]
-    return {**flows[0], "From": _merged_end([flow["From"] for flow in flows], workloads),
-            "To": _merged_end([flow["To"] for flow in flows], workloads),
-            "Connections": sum(flow["Connections"] for flow in flows), "Bytes": sum(counted) if counted else None,
-            "SecondsAgo": min(flow["SecondsAgo"] for flow in flows)}
+    return {
+        **flows[0],
+        "From": _merged_end([flow["From"] for flow in flows], workloads),
+        "To": _merged_end([flow["To"] for flow in flows], workloads),
+        "Connections": sum(flow["Connections"] for flow in flows),
+        "Bytes": sum(counted) if counted else None,
+        "SecondsAgo": min(flow["SecondsAgo"] for flow in flows),
+    }
 
 
 def _merged_end(ends: Sequence[FlowEndReport], workloads: Mapping[str, str]) -> FlowEndReport:

@@ -56,5 +56,7 @@ def _reason(ipam: "IpamReport") -> str:
         return next(address_problems(ipam), "" if ipam["Status"] in ("ready", "idle") else ipam["Status"])
     if paxos["KnownNodes"] >= paxos["Quorum"]:
         return "the initial hosts are dividing the range"
-    return (f"{paxos['Quorum']} of the {paxos['Expected']} initial hosts must be connected, {paxos['KnownNodes']} "
-            f"{'is' if paxos['KnownNodes'] == 1 else 'are'}")
+    return (
+        f"{paxos['Quorum']} of the {paxos['Expected']} initial hosts must be connected, {paxos['KnownNodes']} "
+        f"{'is' if paxos['KnownNodes'] == 1 else 'are'}"
+    )

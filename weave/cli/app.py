@@ -91,8 +91,9 @@ class LazyGroup(CommandGroup):
             raise _OneLine(advice)
         return super().parse_args(ctx, strip_arguments(args))
 
-    def resolve_command(self, ctx: click.Context,
-                        args: list[str]) -> tuple[str | None, click.Command | None, list[str]]:
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
         """Look up the subcommand. For a Weave Net command that no longer exists, exit and name its replacement."""
         advice = None if args[0] in COMMANDS else advice_for_command(args[0])
         if advice is None or ctx.resilient_parsing:
@@ -114,11 +115,19 @@ class LazyGroup(CommandGroup):
             raise _OneLine(" ".join(str(exc).split())) from exc
 
 
-@click.group(cls=LazyGroup, name="weave", epilog="Example: weave launch 192.0.2.1 && weave status",
-             context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(
+    cls=LazyGroup,
+    name="weave",
+    epilog="Example: weave launch 192.0.2.1 && weave status",
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
 @click.version_option(__version__, message="weave %(version)s")
-@click.option("--socket", metavar="PATH", envvar="WEAVE_SOCKET",
-              help="Path of the router's API socket (WEAVE_SOCKET; /run/weave/weave.sock).")
+@click.option(
+    "--socket",
+    metavar="PATH",
+    envvar="WEAVE_SOCKET",
+    help="Path of the router's API socket (WEAVE_SOCKET; /run/weave/weave.sock).",
+)
 @click.pass_context
 def weave(ctx: click.Context, socket: str | None) -> None:
     """Connect containers on all hosts to one network, with IPAM and DNS."""

@@ -36,8 +36,10 @@ def invite(as_json: bool) -> None:
     if as_json:
         print_json(found)
     else:
-        click.echo(f"On a host of the other cluster, run `weave cluster join {found['host']} --name NAME` and enter "
-                   f"this token (ID {found['id']}) within {found['valid_s'] // 60} minutes: {found['token']}")
+        click.echo(
+            f"On a host of the other cluster, run `weave cluster join {found['host']} --name NAME` and enter "
+            f"this token (ID {found['id']}) within {found['valid_s'] // 60} minutes: {found['token']}"
+        )
     if not found["has_password"]:
         click.echo("weave: this network has no password: any machine that can connect to a host can join", err=True)
 
@@ -45,12 +47,22 @@ def invite(as_json: bool) -> None:
 @cluster.command(epilog="Example: weave cluster join 203.0.113.7 --name east")
 @click.argument("hosts", nargs=-1, required=True, metavar="HOST...")
 @click.option("--name", metavar="NAME", help="Name of this cluster, unless its router already has a --cluster-name.")
-@click.option("--ipalloc-range", "ranges", metavar="CIDR[,CIDR]",
-              help="Range of a new cluster, whose router is not running yet.")
-@click.option("--save-password", type=click.Path(dir_okay=False, path_type=Path), metavar="FILE",
-              help="Do not change the service: write the network's password to FILE, and print the router's options.")
-@click.option("--root", type=click.Path(file_okay=False, exists=True, path_type=Path), default="/", metavar="DIR",
-              help="Change the files below DIR (/).")
+@click.option(
+    "--ipalloc-range", "ranges", metavar="CIDR[,CIDR]", help="Range of a new cluster, whose router is not running yet."
+)
+@click.option(
+    "--save-password",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Do not change the service: write the network's password to FILE, and print the router's options.",
+)
+@click.option(
+    "--root",
+    type=click.Path(file_okay=False, exists=True, path_type=Path),
+    default="/",
+    metavar="DIR",
+    help="Change the files below DIR (/).",
+)
 def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_password: Path | None, root: Path) -> None:
     """Join this cluster to the network of HOST, and restart the service. Run this on one host of the cluster.
 
@@ -71,8 +83,10 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
     else:
         _print_options(request, network, options, save_password.absolute())
     if not network.password:
-        click.echo(f"weave: the network of {hosts[0]} has no password: any machine that can connect to a host can join",
-                   err=True)
+        click.echo(
+            f"weave: the network of {hosts[0]} has no password: any machine that can connect to a host can join",
+            err=True,
+        )
 
 
 def _running_router() -> "Report | None":
@@ -93,12 +107,15 @@ def _check_destination(password_file: Path | None, root: Path, *, is_running: bo
         if os.path.lexists(password_file):
             raise LocalError(f"cannot create {password_file}: the file exists; specify a new file")
         if not os.access(password_file.absolute().parent, os.W_OK):
-            raise LocalError(f"cannot create {password_file}: its directory is missing or not writable; specify "
-                             "another directory")
+            raise LocalError(
+                f"cannot create {password_file}: its directory is missing or not writable; specify another directory"
+            )
     elif not files.can_change_service(root, is_running=is_running):
-        raise LocalError("cannot change the options of this router: it does not use the options and password files of "
-                         "`weave install`, or these files are not writable; run as root, or add --save-password FILE "
-                         "to print the new options instead")
+        raise LocalError(
+            "cannot change the options of this router: it does not use the options and password files of "
+            "`weave install`, or these files are not writable; run as root, or add --save-password FILE "
+            "to print the new options instead"
+        )
     elif root == Path("/"):
         files.check_host(files.installed_package())
 
@@ -129,9 +146,15 @@ def _print_options(request: "JoinRequest", network: "JoinSettings", options: dic
         clusters.save_password(path, network.password)
         options = {**options, "--password-file": str(path)}
     click.echo(" ".join(f"{name}={value}" for name, value in options.items()))
-    click.echo("weave: restart every router of this cluster with these options" + (
-        "; until all have restarted, also pass the current password with --accept-password-file"
-        if request.has_password else ""), err=True)
+    click.echo(
+        "weave: restart every router of this cluster with these options"
+        + (
+            "; until all have restarted, also pass the current password with --accept-password-file"
+            if request.has_password
+            else ""
+        ),
+        err=True,
+    )
     for warning in clusters.option_warnings({}, network):
         click.echo(f"weave: {warning}", err=True)
 
@@ -167,6 +190,9 @@ def leave(name: str | None) -> None:
     found = client().value("POST", "clusters", "leave", body={} if name is None else {"name": name})
     assert isinstance(found, dict)
     if found["unreachable"]:
-        click.echo(f"weave: these clusters are unreachable and have not been notified of the removal yet: "
-                   f"{', '.join(found['unreachable'])}; keep the cluster options of this router until they have "
-                   "reconnected", err=True)
+        click.echo(
+            f"weave: these clusters are unreachable and have not been notified of the removal yet: "
+            f"{', '.join(found['unreachable'])}; keep the cluster options of this router until they have "
+            "reconnected",
+            err=True,
+        )

@@ -50,8 +50,7 @@ def optional_list(path: str) -> list[Any]:
 def printing(function: Callable[..., None]) -> Callable[..., None]:
     """Add the options `-o json` and `--json` to a command; pass the choice as the argument `as_json`."""
 
-    @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text",
-                  help="Output format (text).")
+    @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Output format (text).")
     @click.option("--json", "is_json", is_flag=True, help="Same as -o json.")
     @wraps(function)
     def command(*args: object, output: str, is_json: bool, **options: object) -> None:
@@ -83,7 +82,7 @@ def strip_arguments(words: Sequence[str]) -> list[str]:
     stripped: list[str] = []
     for word in words:
         if stripped[-1:] == ["--"] or (stripped[-2:-1] == ["exec"] and "lab" in stripped):
-            return [*stripped, *words[len(stripped):]]
+            return [*stripped, *words[len(stripped) :]]
         name, equals, value = word.partition("=")
         if stripped[-1:] == ["--password"]:
             stripped.append(word)
@@ -97,8 +96,9 @@ def strip_arguments(words: Sequence[str]) -> list[str]:
 class CommandGroup(click.Group):
     """A group of commands with suggestions for mistyped names."""
 
-    def resolve_command(self, ctx: click.Context,
-                        args: list[str]) -> tuple[str | None, click.Command | None, list[str]]:
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
         """Return the command that the first argument names; exit with status 2 if it is unknown."""
         if not ctx.resilient_parsing and not args[0].startswith("-") and self.get_command(ctx, args[0]) is None:
             ctx.fail(f"there is no command `{args[0]}`{suggestion(args[0], self.list_commands(ctx))}")
@@ -110,8 +110,12 @@ class CommandGroup(click.Group):
 class Word(click.Choice[str]):
     """A click choice parameter that suggests the closest valid value after a typo."""
 
-    def convert(self, value: str, param: click.Parameter | None,  # noqa: ARG002 - click's signature
-                ctx: click.Context | None) -> str:
+    def convert(
+        self,
+        value: str,
+        param: click.Parameter | None,  # noqa: ARG002 - click's signature
+        ctx: click.Context | None,
+    ) -> str:
         """Return the argument if it is one of the choices; otherwise exit with status 2."""
         if value not in self.choices:
             known = ", ".join(self.choices)

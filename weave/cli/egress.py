@@ -18,14 +18,31 @@ def egress() -> None:
 
 @egress.command(epilog="Example: weave egress add 192.168.1.60 --from label:app=bank")
 @click.argument("addresses", nargs=-1, required=True, metavar="ADDRESS...")
-@click.option("--from", "members", multiple=True, required=True, metavar="WORD",
-              help="Select containers on all hosts: label:app=bank, or a subnet such as 10.32.2.0/24. Repeatable.")
-@click.option("--prefer-host", "prefer_hosts", multiple=True, metavar="NICKNAME",
-              help="Make this host the owner of the egress IP while the host is eligible. Repeatable.")
-@click.option("--exclude-host", "exclude_hosts", multiple=True, metavar="NICKNAME",
-              help="Never make this host the owner of the egress IP. Repeatable.")
-def add(addresses: Sequence[str], members: Sequence[str], prefer_hosts: Sequence[str],
-        exclude_hosts: Sequence[str]) -> None:
+@click.option(
+    "--from",
+    "members",
+    multiple=True,
+    required=True,
+    metavar="WORD",
+    help="Select containers on all hosts: label:app=bank, or a subnet such as 10.32.2.0/24. Repeatable.",
+)
+@click.option(
+    "--prefer-host",
+    "prefer_hosts",
+    multiple=True,
+    metavar="NICKNAME",
+    help="Make this host the owner of the egress IP while the host is eligible. Repeatable.",
+)
+@click.option(
+    "--exclude-host",
+    "exclude_hosts",
+    multiple=True,
+    metavar="NICKNAME",
+    help="Never make this host the owner of the egress IP. Repeatable.",
+)
+def add(
+    addresses: Sequence[str], members: Sequence[str], prefer_hosts: Sequence[str], exclude_hosts: Sequence[str]
+) -> None:
     """Add or change a rule that SNATs containers to an egress IP.
 
     ADDRESS is an unused IP of the hosts' LAN. One host owns the IP; if that host fails, another takes over. For

@@ -18,8 +18,14 @@ if TYPE_CHECKING:
 
 
 @click.group(cls=CommandGroup)
-@click.option("--lab", "name", default="lab", show_default=True, metavar="NAME",
-              help="Name of the lab. Several labs can run at the same time.")
+@click.option(
+    "--lab",
+    "name",
+    default="lab",
+    show_default=True,
+    metavar="NAME",
+    help="Name of the lab. Several labs can run at the same time.",
+)
 @click.pass_context
 def lab(context: click.Context, name: str) -> None:
     """Run hosts in network namespaces on this machine, each with a real router.
@@ -73,10 +79,17 @@ _host_argument = click.argument("host", shell_complete=_completion(hosts=True))
 @lab.command(context_settings={"ignore_unknown_options": True})
 @click.argument("hosts", type=int, default=3)
 @click.argument("options", nargs=-1, type=click.UNPROCESSED)
-@click.option("--policy-dir", type=click.Path(path_type=Path), metavar="DIR",
-              help="Start a policy controller on every host, which enforces the manifests in DIR.")
-@click.option("--example", is_flag=True,
-              help="Start an example application with traffic, services and a connection that policy denies.")
+@click.option(
+    "--policy-dir",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="Start a policy controller on every host, which enforces the manifests in DIR.",
+)
+@click.option(
+    "--example",
+    is_flag=True,
+    help="Start an example application with traffic, services and a connection that policy denies.",
+)
 def up(hosts: int, options: tuple[str, ...], policy_dir: Path | None, example: bool) -> None:
     """Add hosts until the lab has HOSTS of them. OPTIONS are passed to the routers of the new hosts."""
     from weave.lab.lab import encryption_warning
@@ -98,8 +111,10 @@ def up(hosts: int, options: tuple[str, ...], policy_dir: Path | None, example: b
 
         started = start_example(selected)
         click.echo(f"example started: {' '.join(started)}" if started else "the example is running already")
-        click.echo(f"to open the web UI, run: {selected.cli_prefix} ui\n"
-                   f"to list the connections, run: {selected.cli_prefix} exec h1 -- weave flows")
+        click.echo(
+            f"to open the web UI, run: {selected.cli_prefix} ui\n"
+            f"to list the connections, run: {selected.cli_prefix} exec h1 -- weave flows"
+        )
 
 
 @lab.command()
@@ -127,25 +142,46 @@ def exec_(place: str, words: tuple[str, ...]) -> None:
 @_host_argument
 @click.argument("name")
 @click.argument("addresses", nargs=-1, metavar="[ADDRESS]...")
-@click.option("--label", "labels", multiple=True, metavar="KEY=VALUE",
-              help="Label for network policies, services and egress rules. Repeatable.")
-@click.option("-h", "--name", "--fqdn", "names", multiple=True, metavar="NAME",
-              help="Additional DNS name, which several containers may share. Repeatable.")
+@click.option(
+    "--label",
+    "labels",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Label for network policies, services and egress rules. Repeatable.",
+)
+@click.option(
+    "-h",
+    "--name",
+    "--fqdn",
+    "names",
+    multiple=True,
+    metavar="NAME",
+    help="Additional DNS name, which several containers may share. Repeatable.",
+)
 @click.option("--without-dns", is_flag=True, help="Register no DNS name.")
 @click.option("--interface", metavar="NAME", help="Name of the interface in the container (ethwe).")
 @click.option("--mac", metavar="ADDRESS", help="MAC address of the interface.")
 @click.option("--mtu", metavar="BYTES", help="MTU of the interface.")
 @click.option("--default-route", is_flag=True, help="Add a default route through the host.")
 @click.option("--no-multicast-route", is_flag=True, help="Do not add a route for multicast.")
-def run(host: str, name: str, addresses: Sequence[str], labels: Sequence[str], names: Sequence[str],
-        **options: str | bool | None) -> None:
+def run(
+    host: str,
+    name: str,
+    addresses: Sequence[str],
+    labels: Sequence[str],
+    names: Sequence[str],
+    **options: str | bool | None,
+) -> None:
     """Create the container NAME on HOST, attach it with weave DNS as its resolver, and print its addresses.
 
     ADDRESS and the options are passed to `weave attach`.
     """
     arguments = [*addresses, *(f"--label={label}" for label in labels), *(f"--fqdn={fqdn}" for fqdn in names)]
-    arguments += [f"--{option.replace('_', '-')}" + ("" if value is True else f"={value}")
-                  for option, value in options.items() if value]
+    arguments += [
+        f"--{option.replace('_', '-')}" + ("" if value is True else f"={value}")
+        for option, value in options.items()
+        if value
+    ]
     click.echo(" ".join(_enter().run(host, name, arguments=arguments)))
 
 

@@ -41,7 +41,7 @@ _PROXY_OPTION = "omit it: there is no Docker API proxy"
 _AUTOMATIC = "omit it: the router detects this automatically"
 OPTIONS = {
     "--no-restart": "omit it: nothing restarts a router from `weave launch`; `weave install` creates a "
-                    "service, which systemd restarts",
+    "service, which systemd restarts",
     "--init-peer-count": "write --ipalloc-init consensus=N",
     "--initpeercount": "write --ipalloc-init consensus=N",
     "--iprange": "write --ipalloc-range CIDR",

@@ -20,29 +20,70 @@ def service() -> None:
 @service.command(epilog="Example: weave service add shop 80:8080 --of web --check http:/health")
 @click.argument("name")
 @click.argument("ports", nargs=-1, required=True, metavar="PORT[:PORT][/udp]...")
-@click.option("--of", "members", metavar="WORD", shell_complete=completion.known("names"),
-              help="Select the backends on all hosts: by container name (default: NAME), or by label:app=web.")
-@click.option("--check", metavar="CHECK",
-              help="The health check: tcp (default), http:/health, https:/health or none. To check another port: "
-              "tcp:9000, http:9000/health.")
+@click.option(
+    "--of",
+    "members",
+    metavar="WORD",
+    shell_complete=completion.known("names"),
+    help="Select the backends on all hosts: by container name (default: NAME), or by label:app=web.",
+)
+@click.option(
+    "--check",
+    metavar="CHECK",
+    help="The health check: tcp (default), http:/health, https:/health or none. To check another port: "
+    "tcp:9000, http:9000/health.",
+)
 @click.option("--check-host", metavar="NAME", help="The Host header and TLS server name of the health check.")
 @click.option("--check-interval", metavar="SECONDS", help="The time between two health checks (2).")
 @click.option("--check-timeout", metavar="SECONDS", help="The timeout of one health check (1).")
 @click.option("--sticky", is_flag=True, help="Keep each client on the same backend while that backend is up.")
 @click.option("--near", is_flag=True, help="Prefer backends on the client's host.")
-@click.option("--address", "addresses", multiple=True, metavar="ADDRESS",
-              help="The service IP, such as 10.32.0.200/12 or net:10.2.0.0/16. The default is a free IP.")
-@click.option("--external-ip", "--outside", "external_ips", multiple=True, metavar="ADDRESS",
-              help="Expose the service on the hosts' LAN at this IP. `any` allocates one from the router's "
-              "--external-range.")
-@click.option("--prefer-host", "prefer_hosts", multiple=True, metavar="NICKNAME",
-              help="Make this host the owner of the external IP while the host is eligible. Repeatable.")
-@click.option("--exclude-host", "exclude_hosts", multiple=True, metavar="NICKNAME",
-              help="Never make this host the owner of the external IP. Repeatable.")
+@click.option(
+    "--address",
+    "addresses",
+    multiple=True,
+    metavar="ADDRESS",
+    help="The service IP, such as 10.32.0.200/12 or net:10.2.0.0/16. The default is a free IP.",
+)
+@click.option(
+    "--external-ip",
+    "--outside",
+    "external_ips",
+    multiple=True,
+    metavar="ADDRESS",
+    help="Expose the service on the hosts' LAN at this IP. `any` allocates one from the router's --external-range.",
+)
+@click.option(
+    "--prefer-host",
+    "prefer_hosts",
+    multiple=True,
+    metavar="NICKNAME",
+    help="Make this host the owner of the external IP while the host is eligible. Repeatable.",
+)
+@click.option(
+    "--exclude-host",
+    "exclude_hosts",
+    multiple=True,
+    metavar="NICKNAME",
+    help="Never make this host the owner of the external IP. Repeatable.",
+)
 @printing
-def add(name: str, ports: Sequence[str], members: str | None, check: str | None, check_host: str | None,
-        check_interval: str | None, check_timeout: str | None, sticky: bool, near: bool, addresses: Sequence[str],
-        external_ips: Sequence[str], prefer_hosts: Sequence[str], exclude_hosts: Sequence[str], as_json: bool) -> None:
+def add(
+    name: str,
+    ports: Sequence[str],
+    members: str | None,
+    check: str | None,
+    check_host: str | None,
+    check_interval: str | None,
+    check_timeout: str | None,
+    sticky: bool,
+    near: bool,
+    addresses: Sequence[str],
+    external_ips: Sequence[str],
+    prefer_hosts: Sequence[str],
+    exclude_hosts: Sequence[str],
+    as_json: bool,
+) -> None:
     """Add or change a service, and print its IPs.
 
     Clients connect to PORT. With 80:8080, clients connect to port 80 and the backends listen on port 8080. A port
@@ -54,15 +95,31 @@ def add(name: str, ports: Sequence[str], members: str | None, check: str | None,
     from weave.api.services import parse_seconds
     from weave.api.vip import request_warnings
 
-    seconds = {"check_interval": parse_seconds(check_interval, "--check-interval"),
-               "check_timeout": parse_seconds(check_timeout, "--check-timeout")}
-    body = {"ports": list(ports), "of": members, "check": check, "check_host": check_host, "sticky": sticky,
-            "near": near, "addresses": list(addresses),
-            "prefer_hosts": list(prefer_hosts), "exclude_hosts": list(exclude_hosts),
-            "outside": list(external_ips)}  # older routers know only this field name
-    reply = client().value("PUT", "service", name, body={
-        **{key: value for key, value in body.items() if value},
-        **{key: value for key, value in seconds.items() if value is not None}})
+    seconds = {
+        "check_interval": parse_seconds(check_interval, "--check-interval"),
+        "check_timeout": parse_seconds(check_timeout, "--check-timeout"),
+    }
+    body = {
+        "ports": list(ports),
+        "of": members,
+        "check": check,
+        "check_host": check_host,
+        "sticky": sticky,
+        "near": near,
+        "addresses": list(addresses),
+        "prefer_hosts": list(prefer_hosts),
+        "exclude_hosts": list(exclude_hosts),
+        "outside": list(external_ips),
+    }  # older routers know only this field name
+    reply = client().value(
+        "PUT",
+        "service",
+        name,
+        body={
+            **{key: value for key, value in body.items() if value},
+            **{key: value for key, value in seconds.items() if value is not None},
+        },
+    )
     report = cast("ServiceReport", reply)
     if "Changes" in report:
         for change in report["Changes"] or ["no settings changed"]:
@@ -102,11 +159,15 @@ def drain(name: str, container: str, undo: bool) -> None:
     Open connections continue. CONTAINER is the backend's ID, name or IP address, on any host. The drain lasts until
     --undo, also across restarts of the container and of weave.
     """
-    report = cast("ServiceReport", client().value("POST", "service", name, "drain",
-                                                  body={"container": container, "undo": undo}))
+    report = cast(
+        "ServiceReport", client().value("POST", "service", name, "drain", body={"container": container, "undo": undo})
+    )
     if not undo and all(backend["State"] != "up" for backend in report["Backends"]):
-        click.echo(f"warning: the service {name} has no other backend that is up, so it refuses new connections; to "
-                   f"undo the drain, run `weave service drain --undo {name} {container}`", err=True)
+        click.echo(
+            f"warning: the service {name} has no other backend that is up, so it refuses new connections; to "
+            f"undo the drain, run `weave service drain --undo {name} {container}`",
+            err=True,
+        )
 
 
 @service.command(epilog="Example: weave service rm shop")

@@ -11,9 +11,15 @@ from weave.api.vip import VipReport
 from weave.cli.tables import Cell, Screen
 
 _BACKEND_COLOURS = {"up": "ok", "starting": "warning", "draining": "warning"}
-_VIP_STATES = {"holds": Cell("owner", "ok"), "takes it": Cell("taking over", "warning"), "next": Cell("standby", ""),
-               "ready": Cell("eligible", ""), "cannot": Cell("ineligible", "warning"),
-               "unreachable": Cell("unreachable", "bad"), "by BGP": Cell("routed by BGP", "ok")}
+_VIP_STATES = {
+    "holds": Cell("owner", "ok"),
+    "takes it": Cell("taking over", "warning"),
+    "next": Cell("standby", ""),
+    "ready": Cell("eligible", ""),
+    "cannot": Cell("ineligible", "warning"),
+    "unreachable": Cell("unreachable", "bad"),
+    "by BGP": Cell("routed by BGP", "ok"),
+}
 """The term and the colour for each state in a VIP's report."""
 
 
@@ -33,9 +39,20 @@ def service_tables(services: Sequence[ServiceReport], vips: Sequence[VipReport],
 
 
 def _services(services: Sequence[ServiceReport], screen: Screen) -> Iterator[str]:
-    yield from screen.table(("SERVICE", "SERVICE IP", "PORTS", "SELECTOR", "HEALTH CHECK", "UP"), [
-        (row["Name"], ",".join(row["Addresses"]), ",".join(row["Ports"]), row["Of"], row["Check"],
-         f"{sum(item['State'] == 'up' for item in row['Backends'])} of {len(row['Backends'])}") for row in services])
+    yield from screen.table(
+        ("SERVICE", "SERVICE IP", "PORTS", "SELECTOR", "HEALTH CHECK", "UP"),
+        [
+            (
+                row["Name"],
+                ",".join(row["Addresses"]),
+                ",".join(row["Ports"]),
+                row["Of"],
+                row["Check"],
+                f"{sum(item['State'] == 'up' for item in row['Backends'])} of {len(row['Backends'])}",
+            )
+            for row in services
+        ],
+    )
     for row in services:
         if options := _options(row):
             yield from screen.paragraph(f"options of {row['Name']}: {' '.join(options)}", "  ")
@@ -43,26 +60,42 @@ def _services(services: Sequence[ServiceReport], screen: Screen) -> Iterator[str
 
 def _options(service: ServiceReport) -> list[str]:
     """Return the non-default options of `weave service add` that are not shown in a table column."""
-    values = (("host", service.get("CheckHost", ""), ""),
-              ("interval", service.get("CheckIntervalSeconds", CHECK_INTERVAL_S), CHECK_INTERVAL_S),
-              ("timeout", service.get("CheckTimeoutSeconds", CHECK_TIMEOUT_S), CHECK_TIMEOUT_S))
-    return [*(option for option, is_set in (("--sticky", service["Sticky"]), ("--near", service["Near"])) if is_set),
-            *(f"--check-{name} {value}" for name, value, default in values if value != default)]
+    values = (
+        ("host", service.get("CheckHost", ""), ""),
+        ("interval", service.get("CheckIntervalSeconds", CHECK_INTERVAL_S), CHECK_INTERVAL_S),
+        ("timeout", service.get("CheckTimeoutSeconds", CHECK_TIMEOUT_S), CHECK_TIMEOUT_S),
+    )
+    return [
+        *(option for option, is_set in (("--sticky", service["Sticky"]), ("--near", service["Near"])) if is_set),
+        *(f"--check-{name} {value}" for name, value, default in values if value != default),
+    ]
 
 
 def _backends(services: Sequence[ServiceReport], screen: Screen) -> list[str]:
-    rows = [(row["Name"], short_id(item["ContainerID"]) or "-", item["Address"], item["NickName"],
-             Cell(item["State"], _BACKEND_COLOURS.get(item["State"], "bad")),
-             item["Reason"] or ("external clients are SNATed" if row["Outside"] and not item["SeesClients"] else ""))
-            for row in services for item in row["Backends"]]
+    rows = [
+        (
+            row["Name"],
+            short_id(item["ContainerID"]) or "-",
+            item["Address"],
+            item["NickName"],
+            Cell(item["State"], _BACKEND_COLOURS.get(item["State"], "bad")),
+            item["Reason"] or ("external clients are SNATed" if row["Outside"] and not item["SeesClients"] else ""),
+        )
+        for row in services
+        for item in row["Backends"]
+    ]
     return screen.table(("SERVICE", "BACKEND", "ADDRESS", "HOST", "STATE", "NOTE"), rows) if rows else ["no backends"]
 
 
 def _vips(vips: Sequence[VipReport], screen: Screen) -> Iterator[str]:
     rows = [(vip, host) for vip in vips for host in sorted(vip["Hosts"], key=lambda item: item["State"] != "holds")]
-    yield from screen.table(("EXTERNAL IP", "USED BY", "HOST", "STATE"), [
-        (vip["Address"], ", ".join(vip["For"]), host["NickName"], _VIP_STATES.get(host["State"], host["State"]))
-        for vip, host in rows])
+    yield from screen.table(
+        ("EXTERNAL IP", "USED BY", "HOST", "STATE"),
+        [
+            (vip["Address"], ", ".join(vip["For"]), host["NickName"], _VIP_STATES.get(host["State"], host["State"]))
+            for vip, host in rows
+        ],
+    )
     for vip, host in rows:
         if host["Reason"]:  # a reason includes its fix, so it must not be cut to the width of a column
             yield from screen.paragraph(f"{vip['Address']} on {host['NickName']}: {host['Reason']}", "  ")

@@ -68,7 +68,7 @@ def _text(cell: Value) -> str:
 
 
 def _cut(text: str, width: int) -> str:
-    return text if len(text) <= width else text[:width - 1] + CUT
+    return text if len(text) <= width else text[: width - 1] + CUT
 
 
 def _line(cells: Sequence[str], widths: Sequence[int]) -> str:

@@ -36,8 +36,12 @@ class Chain:
     def value(self) -> dict[str, object]:
         """Serialise the chain as a CNI network configuration list (conflist)."""
         version = {"cniVersion": self.version} if self.version else {}
-        return {**version, "name": self.name, "plugins": list(self.plugins),
-                **({} if self.is_checked else {"disableCheck": True})}
+        return {
+            **version,
+            "name": self.name,
+            "plugins": list(self.plugins),
+            **({} if self.is_checked else {"disableCheck": True}),
+        }
 
     def takes(self, capability: str) -> bool:
         """Return whether a plugin declares a capability."""
@@ -61,8 +65,12 @@ def read_chain(top: Fields, default_name: str = "") -> Chain:
         check_plugin_name(plugin.text("type"), plugin.name("type"))
         plugin.fields("capabilities")
         plugin.fields("args").fields("cni")
-    return Chain(network_name(top.text("name") or default_name), version, tuple(plugin.values for plugin in listed),
-                 is_checked=not top.flag("disableCheck"))
+    return Chain(
+        network_name(top.text("name") or default_name),
+        version,
+        tuple(plugin.values for plugin in listed),
+        is_checked=not top.flag("disableCheck"),
+    )
 
 
 def input_for(chain: Chain, plugin: Values, capabilities: Values, args: Values, previous: Values | None) -> bytes:

@@ -53,9 +53,14 @@ class ExtraInterface:
     @property
     def value(self) -> dict[str, object]:
         """Serialise this request for a secondary interface as a JSON object; the inverse of `read_extra`."""
-        return {"interface": self.interface, "network": self.network, "configuration": self.chain.value,
-                "capabilities": dict(self.capabilities), "args": dict(self.args),
-                "gateways": [str(gateway) for gateway in self.gateways]}
+        return {
+            "interface": self.interface,
+            "network": self.network,
+            "configuration": self.chain.value,
+            "capabilities": dict(self.capabilities),
+            "args": dict(self.args),
+            "gateways": [str(gateway) for gateway in self.gateways],
+        }
 
 
 def read_extra(top: Fields) -> ExtraInterface:
@@ -63,8 +68,14 @@ def read_extra(top: Fields) -> ExtraInterface:
     interface = top.text("interface")
     check_interface_name(interface)
     chain = read_chain(Fields(top.fields("configuration").values), top.text("network"))
-    return ExtraInterface(interface, top.text("network") or chain.name, chain, top.fields("capabilities").values,
-                          top.fields("args").values, read_gateways(top.texts("gateways")))
+    return ExtraInterface(
+        interface,
+        top.text("network") or chain.name,
+        chain,
+        top.fields("capabilities").values,
+        top.fields("args").values,
+        read_gateways(top.texts("gateways")),
+    )
 
 
 def read_gateways(texts: tuple[str, ...]) -> tuple[IPAddress, ...]:

@@ -62,19 +62,25 @@ def read_network(network: Fields, host: CniSettings) -> PodmanNetwork:
     """Parse a Podman network definition; raise `CniError` if weave does not support its settings."""
     options = network.fields("options")
     if unknown := sorted(options.values.keys() - {MTU, NO_DEFAULT_ROUTE, NAMES}):
-        raise invalid(f"the driver weave has no option {unknown[0][:80]!r}; its options are {MTU}, {NAMES} and "
-                      f"{NO_DEFAULT_ROUTE}; to isolate a network, use --subnet")
+        raise invalid(
+            f"the driver weave has no option {unknown[0][:80]!r}; its options are {MTU}, {NAMES} and "
+            f"{NO_DEFAULT_ROUTE}; to isolate a network, use --subnet"
+        )
     mtu = options.text(MTU).strip() or "0"
     if not (mtu.isascii() and mtu.isdecimal() and int(mtu) <= MAX_MTU):
         raise invalid(f"the option {MTU}={mtu} should be a number of bytes")
     is_internal, subnets = network.flag("internal") is True, _read_subnets(network, host)
     return PodmanNetwork(
-        name=network_name(network.text("name")), subnets=subnets,
+        name=network_name(network.text("name")),
+        subnets=subnets,
         is_isolated=any(not any(is_within(default, subnet) for default in host.default_subnets) for subnet in subnets),
-        routes=tuple(_read_routes(network)), is_internal=is_internal,
+        routes=tuple(_read_routes(network)),
+        is_internal=is_internal,
         has_default_route=_choice(options, NO_DEFAULT_ROUTE, ("false", "0", "true", "1")) in ("false", "0")
         and not is_internal,
-        has_scoped_names=_choice(options, NAMES, (GLOBAL, SCOPED)) == SCOPED, mtu=int(mtu) or None)
+        has_scoped_names=_choice(options, NAMES, (GLOBAL, SCOPED)) == SCOPED,
+        mtu=int(mtu) or None,
+    )
 
 
 def _choice(options: Fields, key: str, choices: Sequence[str]) -> str:
@@ -90,8 +96,10 @@ def _read_subnets(network: Fields, host: CniSettings) -> tuple[IPNetwork, ...]:
     for subnet in subnets:
         if not any(is_within(subnet, range_) for range_ in host.ranges):
             ranges = ", ".join(map(str, host.ranges)) or "none"
-            raise invalid(f"the subnet {subnet} is not part of weave's range ({ranges}); choose a subnet within the "
-                          "range, or omit --subnet")
+            raise invalid(
+                f"the subnet {subnet} is not part of weave's range ({ranges}); choose a subnet within the "
+                "range, or omit --subnet"
+            )
     if len({subnet.version for subnet in subnets}) < len(subnets):
         raise invalid("a weave network can have only one subnet of each address family")
     return subnets
@@ -117,12 +125,23 @@ def created_network(network: Fields, host: CniSettings) -> dict[str, object]:
     options = dict(network.fields("options").values)
     if COMPOSE_LABELS & network.fields("labels").values.keys():  # netavark passes no labels to `setup`
         options.setdefault(NAMES, SCOPED)
-    subnets = [*parsed.subnets, *(subnet for subnet in host.default_subnets
-                                  if parsed.subnets and network.flag("ipv6_enabled")
-                                  and subnet.version not in {given.version for given in parsed.subnets})]
+    subnets = [
+        *parsed.subnets,
+        *(
+            subnet
+            for subnet in host.default_subnets
+            if parsed.subnets
+            and network.flag("ipv6_enabled")
+            and subnet.version not in {given.version for given in parsed.subnets}
+        ),
+    ]
     # Podman's own IPAM would allocate the same addresses on every host.
-    return {**network.values, "options": options, "ipam_options": {"driver": "none"},
-            "subnets": [{"subnet": str(subnet)} for subnet in subnets]}
+    return {
+        **network.values,
+        "options": options,
+        "ipam_options": {"driver": "none"},
+        "subnets": [{"subnet": str(subnet)} for subnet in subnets],
+    }
 
 
 def netconf_of(request: Fields, network: PodmanNetwork, host: CniSettings, dns_server: IPAddress | None) -> NetConf:
@@ -131,8 +150,10 @@ def netconf_of(request: Fields, network: PodmanNetwork, host: CniSettings, dns_s
     static = [parse_address(text) for text in options.texts("static_ips")]
     for address in static:
         if not any(address in subnet for subnet in subnets):
-            raise invalid(f"the static IP {address} is outside the network {network.name}; choose an address in "
-                          f"{' or '.join(map(str, subnets))}")
+            raise invalid(
+                f"the static IP {address} is outside the network {network.name}; choose an address in "
+                f"{' or '.join(map(str, subnets))}"
+            )
     versions = sorted({item.version for item in static or subnets})
     routes = list(network.routes)
     if not network.has_default_route and dns_server is not None and dns_server.version in versions:
@@ -140,10 +161,16 @@ def netconf_of(request: Fields, network: PodmanNetwork, host: CniSettings, dns_s
     if network.has_default_route and routes:
         routes += [ResultRoute(EVERYWHERE[version]) for version in versions]
     return NetConf(
-        version=NEWEST, name=NETWORK_PREFIX + network.name, mtu=network.mtu, mac=options.text("static_mac"),
-        is_default_gateway=network.has_default_route, ip_masq=not network.is_internal, weave_dns=True,
+        version=NEWEST,
+        name=NETWORK_PREFIX + network.name,
+        mtu=network.mtu,
+        mac=options.text("static_mac"),
+        is_default_gateway=network.has_default_route,
+        ip_masq=not network.is_internal,
+        weave_dns=True,
         ipam=Ipam(subnets=network.subnets, routes=tuple(routes) or None),
-        addresses=tuple(map(RequestedAddress, static)))
+        addresses=tuple(map(RequestedAddress, static)),
+    )
 
 
 def names_of(request: Fields, network: PodmanNetwork) -> list[str]:
@@ -162,8 +189,10 @@ def read_port_mappings(request: Fields) -> tuple[PortMapping, ...]:
         host_port, port = item.number("host_port", MAX_PORT) or 0, item.number("container_port", MAX_PORT) or 0
         count, protocols = item.number("range", MAX_PORT) or 1, (item.text("protocol") or "tcp").split(",")
         if not host_port or not port or max(host_port, port) + count - 1 > MAX_PORT or set(protocols) - {*PROTOCOLS}:
-            raise invalid(f"cannot publish port {host_port}:{port}/{','.join(protocols)}: use ports from 1 to "
-                          f"{MAX_PORT}, and one of {', '.join(PROTOCOLS)}")
+            raise invalid(
+                f"cannot publish port {host_port}:{port}/{','.join(protocols)}: use ports from 1 to "
+                f"{MAX_PORT}, and one of {', '.join(PROTOCOLS)}"
+            )
         found += [PortMapping(protocol, item.address("host_ip"), host_port, port, count) for protocol in protocols]
     if sum(mapping.count for mapping in found) > len(PROTOCOLS) * MAX_PORT:
         raise invalid(f"a container can publish at most {len(PROTOCOLS) * MAX_PORT} ports")
@@ -173,8 +202,13 @@ def read_port_mappings(request: Fields) -> tuple[PortMapping, ...]:
 def status_block(result: Result, network: PodmanNetwork) -> dict[str, object]:
     """Translate the result of a CNI ADD into the response to a netavark `setup` request."""
     interface, search = result.interfaces[-1], list(result.dns.search)
-    subnets = [{"ipnet": str(item.interface), **({"gateway": str(item.gateway)} if item.gateway else {})}
-               for item in result.addresses]
+    subnets = [
+        {"ipnet": str(item.interface), **({"gateway": str(item.gateway)} if item.gateway else {})}
+        for item in result.addresses
+    ]
     scoped = [f"{network.name}.{domain}" for domain in search if network.has_scoped_names or network.is_isolated]
-    return {"dns_server_ips": list(result.dns.nameservers), "dns_search_domains": [*scoped, *search],
-            "interfaces": {interface.name: {"mac_address": interface.mac, "subnets": subnets}}}
+    return {
+        "dns_server_ips": list(result.dns.nameservers),
+        "dns_search_domains": [*scoped, *search],
+        "interfaces": {interface.name: {"mac_address": interface.mac, "subnets": subnets}},
+    }

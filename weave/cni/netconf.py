@@ -136,8 +136,11 @@ def read_deletion(data: bytes) -> NetConf:
         return NetConf(read_version(data), "")
     name, ipam = top.values.get("name"), top.values.get("ipam")
     plugin = ipam.get("type") if isinstance(ipam, dict) else None
-    return NetConf(read_version(data), name if isinstance(name, str) else "",
-                   ipam=Ipam(plugin if isinstance(plugin, str) and _is_plugin_name(plugin) else ""))
+    return NetConf(
+        read_version(data),
+        name if isinstance(name, str) else "",
+        ipam=Ipam(plugin if isinstance(plugin, str) and _is_plugin_name(plugin) else ""),
+    )
 
 
 @lru_cache(_KEPT)
@@ -173,8 +176,10 @@ def network_name(name: str) -> str:
     if not name:
         raise invalid("name is missing: a network configuration needs the name of the network")
     if not _NAME.fullmatch(name):
-        raise invalid(f"{name[:80]!r} is not a valid network name: use letters, digits, '_', '.' and '-', beginning "
-                      "with a letter or digit")
+        raise invalid(
+            f"{name[:80]!r} is not a valid network name: use letters, digits, '_', '.' and '-', beginning "
+            "with a letter or digit"
+        )
     return name
 
 
@@ -237,8 +242,9 @@ def _read_rate(fields: Fields, direction: str) -> Rate:
     rate = fields.number(f"{direction}Rate", MAX_RATE_BITS) or 0
     burst = fields.number(f"{direction}Burst", MAX_RATE_BITS) or 0
     if bool(rate) != bool(burst):
-        raise invalid(f"{fields.name(f'{direction}Rate')} and {fields.name(f'{direction}Burst')} should be given "
-                      "together")
+        raise invalid(
+            f"{fields.name(f'{direction}Rate')} and {fields.name(f'{direction}Burst')} should be given together"
+        )
     return Rate(rate, burst)
 
 

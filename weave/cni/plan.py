@@ -17,11 +17,7 @@ from weave.cni.request import CniCall
 from weave.cni.result import Result, ResultRoute, has_default_route
 from weave.labels import POD_NAME, POD_NAMESPACE, POD_UID
 
-POD_LABELS = {
-    "K8S_POD_NAMESPACE": POD_NAMESPACE,
-    "K8S_POD_NAME": POD_NAME,
-    "K8S_POD_UID": POD_UID,
-}
+POD_LABELS = {"K8S_POD_NAMESPACE": POD_NAMESPACE, "K8S_POD_NAME": POD_NAME, "K8S_POD_UID": POD_UID}
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,11 +43,16 @@ def address_requests_of(call: CniCall, host: CniSettings) -> tuple[AddressReques
     chosen = call.conf.addresses or _chosen_by_args(call.args)
     subnets = call.conf.ipam.subnets or host.default_subnets
     if chosen:
-        return tuple(SpecificAddress(wanted.interface or _completed(wanted.address, (*subnets, *host.default_subnets)))
-                     for wanted in chosen)
+        return tuple(
+            SpecificAddress(wanted.interface or _completed(wanted.address, (*subnets, *host.default_subnets)))
+            for wanted in chosen
+        )
     if not subnets:
-        raise CniError(Code.INVALID_CONFIG, "this router has no IPAM (--ipalloc-range none); specify an address "
-                       "with the 'ips' capability, or an IPAM plugin in ipam.type")
+        raise CniError(
+            Code.INVALID_CONFIG,
+            "this router has no IPAM (--ipalloc-range none); specify an address "
+            "with the 'ips' capability, or an IPAM plugin in ipam.type",
+        )
     return tuple(AnyInSubnet(subnet) for subnet in subnets)
 
 
@@ -121,10 +122,15 @@ def gateway_subnets(conf: NetConf, addresses: Sequence[AddressRequest], host: Cn
         return ()
     if conf.ipam.routes is None and conf.is_default_gateway is False:
         return ()
-    subnets = [request.subnet if isinstance(request, AnyInSubnet) else request.interface.network
-               for request in addresses]
-    in_range = [subnet for subnet in subnets if subnet is not None and any(
-        subnet.version == range_.version and subnet.overlaps(range_) for range_ in host.ranges)]
+    subnets = [
+        request.subnet if isinstance(request, AnyInSubnet) else request.interface.network for request in addresses
+    ]
+    in_range = [
+        subnet
+        for subnet in subnets
+        if subnet is not None
+        and any(subnet.version == range_.version and subnet.overlaps(range_) for range_ in host.ranges)
+    ]
     return tuple(dict.fromkeys(subnet for subnet in in_range if subnet.version not in given))
 
 
@@ -135,18 +141,24 @@ def routes_of(conf: NetConf, gateways: Mapping[int, IPAddress], previous: Result
     if conf.is_default_gateway is False:
         return ()
     before = () if previous is None else previous.routes
-    return tuple(ResultRoute(EVERYWHERE[family], gateways[family]) for family in sorted(gateways)
-                 if not has_default_route(before, family))
+    return tuple(
+        ResultRoute(EVERYWHERE[family], gateways[family])
+        for family in sorted(gateways)
+        if not has_default_route(before, family)
+    )
 
 
 def beyond_the_link(routes: Sequence[ResultRoute], addresses: Sequence[AddressRequest]) -> tuple[ResultRoute, ...]:
     """Filter out the connected routes of the container's subnets, because the kernel adds these routes."""
-    subnets = [request.subnet if isinstance(request, AnyInSubnet) else request.interface.network
-               for request in addresses]
+    subnets = [
+        request.subnet if isinstance(request, AnyInSubnet) else request.interface.network for request in addresses
+    ]
     return tuple(route for route in routes if route.destination not in subnets or route.options)
 
 
 def completed(routes: Sequence[ResultRoute], gateways: Mapping[int, IPAddress]) -> tuple[ResultRoute, ...]:
     """Fill in each route's missing next hop with the gateway of the same address family, if any."""
-    return tuple(ResultRoute(route.destination, route.gateway or gateways.get(route.destination.version), route.options)
-                 for route in routes)
+    return tuple(
+        ResultRoute(route.destination, route.gateway or gateways.get(route.destination.version), route.options)
+        for route in routes
+    )

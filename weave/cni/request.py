@@ -117,20 +117,33 @@ def read_variables(request: Request, conf: NetConf) -> CniCall:
 def _call(verb: Verb, request: Request, conf: NetConf) -> CniCall:
     get = request.environment.get
     path = tuple(item for item in get("CNI_PATH", "").split(":") if item)
-    return CniCall(verb, get("CNI_CONTAINERID", ""), get("CNI_NETNS", ""), get("CNI_IFNAME", ""),
-                   parse_args(get("CNI_ARGS", "")), path, conf, request)
+    return CniCall(
+        verb,
+        get("CNI_CONTAINERID", ""),
+        get("CNI_NETNS", ""),
+        get("CNI_IFNAME", ""),
+        parse_args(get("CNI_ARGS", "")),
+        path,
+        conf,
+        request,
+    )
 
 
 def _read_verb(environment: Mapping[str, str]) -> Verb:
     word = environment.get("CNI_COMMAND", "")
     if not word:
-        raise CniError(Code.INVALID_ENVIRONMENT, "the environment lacks CNI_COMMAND",
-                       "container runtimes call this program; to attach a container by hand, use `weave attach`")
+        raise CniError(
+            Code.INVALID_ENVIRONMENT,
+            "the environment lacks CNI_COMMAND",
+            "container runtimes call this program; to attach a container by hand, use `weave attach`",
+        )
     try:
         return Verb(word)
     except ValueError:
-        raise CniError(Code.INVALID_ENVIRONMENT, f"CNI_COMMAND {word[:32]!r} is not supported; use one of "
-                       f"{', '.join(verb.value for verb in Verb)}") from None
+        raise CniError(
+            Code.INVALID_ENVIRONMENT,
+            f"CNI_COMMAND {word[:32]!r} is not supported; use one of {', '.join(verb.value for verb in Verb)}",
+        ) from None
 
 
 def _check_environment(verb: Verb, environment: Mapping[str, str]) -> None:
@@ -140,12 +153,18 @@ def _check_environment(verb: Verb, environment: Mapping[str, str]) -> None:
         raise CniError(Code.INVALID_ENVIRONMENT, f"the environment lacks {', '.join(missing)}")
     container, interface = environment.get("CNI_CONTAINERID", ""), environment.get("CNI_IFNAME", "")
     if "CNI_CONTAINERID" in _NEEDS[verb] and not (
-            _CONTAINER.fullmatch(container) and len(container) <= MAX_CONTAINER_CHARACTERS):
-        raise CniError(Code.INVALID_ENVIRONMENT, f"CNI_CONTAINERID {container[:80]!r} should begin with a "
-                       f"letter or digit, and have up to {MAX_CONTAINER_CHARACTERS} letters, digits, '_', '.' and '-'")
+        _CONTAINER.fullmatch(container) and len(container) <= MAX_CONTAINER_CHARACTERS
+    ):
+        raise CniError(
+            Code.INVALID_ENVIRONMENT,
+            f"CNI_CONTAINERID {container[:80]!r} should begin with a "
+            f"letter or digit, and have up to {MAX_CONTAINER_CHARACTERS} letters, digits, '_', '.' and '-'",
+        )
     if "CNI_IFNAME" in _NEEDS[verb] and not is_interface_name(interface):
-        raise CniError(Code.INVALID_ENVIRONMENT, f"CNI_IFNAME {interface[:32]!r} should be up to 15 characters "
-                       "with no space, '/' or ':'")
+        raise CniError(
+            Code.INVALID_ENVIRONMENT,
+            f"CNI_IFNAME {interface[:32]!r} should be up to 15 characters with no space, '/' or ':'",
+        )
 
 
 def is_interface_name(name: str) -> bool:

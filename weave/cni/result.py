@@ -1,9 +1,9 @@
 """Parse and encode the result of CNI ADD (interfaces, addresses, routes, DNS) for every CNI version.
 
-    0.1.0, 0.2.0    ip4, ip6: one address each, with its gateway and routes; dns
-    0.3.0 to 0.4.0  interfaces, ips with `version`, routes, dns
-    1.0.0           the same without `version`
-    1.1.0           interfaces with `mtu`, `socketPath`, `pciID`, routes with options
+0.1.0, 0.2.0    ip4, ip6: one address each, with its gateway and routes; dns
+0.3.0 to 0.4.0  interfaces, ips with `version`, routes, dns
+1.0.0           the same without `version`
+1.1.0           interfaces with `mtu`, `socketPath`, `pciID`, routes with options
 """
 
 from collections.abc import Mapping, Sequence
@@ -58,8 +58,12 @@ class Dns:
 
     def over(self, other: "Dns") -> "Dns":
         """Return these DNS settings, with empty fields filled in from `other`."""
-        return Dns(self.nameservers or other.nameservers, self.domain or other.domain, self.search or other.search,
-                   self.options or other.options)
+        return Dns(
+            self.nameservers or other.nameservers,
+            self.domain or other.domain,
+            self.search or other.search,
+            self.options or other.options,
+        )
 
 
 NO_DNS = Dns()
@@ -76,10 +80,16 @@ class Result:
 
     def followed_by(self, later: "Result") -> "Result":
         """Merge this result with the result of a later plugin in the chain."""
-        moved = tuple(item if item.index is None else replace(item, index=item.index + len(self.interfaces))
-                      for item in later.addresses)
-        return Result((*self.interfaces, *later.interfaces), (*self.addresses, *moved), (*self.routes, *later.routes),
-                      later.dns.over(self.dns))
+        moved = tuple(
+            item if item.index is None else replace(item, index=item.index + len(self.interfaces))
+            for item in later.addresses
+        )
+        return Result(
+            (*self.interfaces, *later.interfaces),
+            (*self.addresses, *moved),
+            (*self.routes, *later.routes),
+            later.dns.over(self.dns),
+        )
 
 
 # -- reading -----------------------------------------------------------------------------------------------------------
@@ -89,11 +99,21 @@ def read_result(fields: Fields) -> Result:
     """Parse a result of any CNI version; raise `CniError` if it is invalid."""
     if fields.has("ip4") or fields.has("ip6"):
         return _read_oldest(fields)
-    interfaces = tuple(Interface(
-        item.text("name"), item.text("mac"), item.number("mtu", MAX_NUMBER) or 0, item.text("sandbox"),
-        item.text("socketPath"), item.text("pciID")) for item in fields.objects("interfaces"))
-    addresses = tuple(ResultAddress(_needed(item, "address"), item.address("gateway"), _index(item, len(interfaces)))
-                      for item in fields.objects("ips"))
+    interfaces = tuple(
+        Interface(
+            item.text("name"),
+            item.text("mac"),
+            item.number("mtu", MAX_NUMBER) or 0,
+            item.text("sandbox"),
+            item.text("socketPath"),
+            item.text("pciID"),
+        )
+        for item in fields.objects("interfaces")
+    )
+    addresses = tuple(
+        ResultAddress(_needed(item, "address"), item.address("gateway"), _index(item, len(interfaces)))
+        for item in fields.objects("ips")
+    )
     return Result(interfaces, addresses, _read_routes(fields), read_dns(fields.fields("dns")))
 
 
@@ -165,16 +185,23 @@ def _oldest_value(result: Result) -> dict[str, object]:
             body[f"ip{family}"] = {
                 "ip": str(found[0].interface),
                 **({"gateway": str(found[0].gateway)} if found[0].gateway is not None else {}),
-                "routes": [_route_value(route, versions.OLDEST) for route in result.routes
-                           if route.destination.version == family],
+                "routes": [
+                    _route_value(route, versions.OLDEST)
+                    for route in result.routes
+                    if route.destination.version == family
+                ],
             }
     return body
 
 
 def _interface_value(item: Interface, version: str) -> dict[str, object]:
     details = {"mtu": item.mtu, "socketPath": item.socket_path, "pciID": item.pci_id}
-    return {"name": item.name, **_present({"mac": item.mac}),
-            **(_present(details) if versions.has_details(version) else {}), **_present({"sandbox": item.sandbox})}
+    return {
+        "name": item.name,
+        **_present({"mac": item.mac}),
+        **(_present(details) if versions.has_details(version) else {}),
+        **_present({"sandbox": item.sandbox}),
+    }
 
 
 def _address_value(item: ResultAddress, version: str) -> dict[str, object]:
@@ -191,8 +218,14 @@ def _route_value(route: ResultRoute, version: str) -> dict[str, object]:
 
 def dns_value(dns: Dns) -> dict[str, object]:
     """Encode DNS settings as a JSON object."""
-    return _present({"nameservers": list(dns.nameservers), "domain": dns.domain, "search": list(dns.search),
-                     "options": list(dns.options)})
+    return _present(
+        {
+            "nameservers": list(dns.nameservers),
+            "domain": dns.domain,
+            "search": list(dns.search),
+            "options": list(dns.options),
+        }
+    )
 
 
 def _present(values: Mapping[str, object]) -> dict[str, object]:

@@ -22,8 +22,14 @@ DEFAULT_NETWORK = "v1.multus-cni.io/default-network"
 MAIN_INTERFACE = "eth0"
 MAX_NETWORKS = 32
 """The maximum number of secondary networks per pod."""
-CAPABILITIES = {"ips": "ips", "mac": "mac", "portMappings": "portMappings", "bandwidth": "bandwidth",
-                "infiniband-guid": "infinibandGUID", "deviceID": "deviceID"}
+CAPABILITIES = {
+    "ips": "ips",
+    "mac": "mac",
+    "portMappings": "portMappings",
+    "bandwidth": "bandwidth",
+    "infiniband-guid": "infinibandGUID",
+    "deviceID": "deviceID",
+}
 """Keys of the annotation, and the corresponding capability names."""
 _MAC = re.compile(r"[0-9a-f]{2}([:-][0-9a-f]{2}){5}", re.IGNORECASE)
 _NAME = re.compile(r"[a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?")
@@ -54,8 +60,11 @@ class Selection:
 def read_selections(text: str, namespace: str) -> tuple[Selection, ...]:
     """Parse a network selection annotation. Unqualified network names default to `namespace`."""
     try:
-        found = _from_json(text, namespace) if any(sign in text for sign in '[{"') else tuple(
-            _from_word(word.strip(), namespace) for word in text.split(",") if word.strip())
+        found = (
+            _from_json(text, namespace)
+            if any(sign in text for sign in '[{"')
+            else tuple(_from_word(word.strip(), namespace) for word in text.split(",") if word.strip())
+        )
     except CniError as exc:
         raise BadSelection(str(exc)) from exc
     if len(found) > MAX_NETWORKS:
@@ -69,8 +78,10 @@ def interface_names(selections: Sequence[Selection]) -> list[str]:
     for number, selection in enumerate(selections, 1):
         name = selection.interface or f"net{number}"
         if name in (*names, MAIN_INTERFACE):
-            raise BadSelection(f"duplicate interface name {name}; give {selection.definition} another name, like "
-                               f"{selection.definition}@net{len(selections) + 1}")
+            raise BadSelection(
+                f"duplicate interface name {name}; give {selection.definition} another name, like "
+                f"{selection.definition}@net{len(selections) + 1}"
+            )
         names.append(name)
     return names
 
@@ -85,8 +96,9 @@ def _from_word(word: str, namespace: str) -> Selection:
 
 def _name(name: str, word: str) -> str:
     if not _NAME.fullmatch(name):
-        raise BadSelection(f"{word[:80]!r} is not a network; write NAME, NAMESPACE/NAME or NAMESPACE/NAME@INTERFACE, "
-                           "in lower case")
+        raise BadSelection(
+            f"{word[:80]!r} is not a network; write NAME, NAMESPACE/NAME or NAMESPACE/NAME@INTERFACE, in lower case"
+        )
     return name
 
 
@@ -96,7 +108,7 @@ def _from_json(text: str, namespace: str) -> tuple[Selection, ...]:
     except (ValueError, RecursionError) as exc:
         raise BadSelection(f"the value is not valid JSON: {exc}") from exc
     if not isinstance(value, list):
-        raise BadSelection("its JSON should be a list of networks, like [{\"name\": \"cameras\"}]")
+        raise BadSelection('its JSON should be a list of networks, like [{"name": "cameras"}]')
     return tuple(_from_fields(item, namespace) for item in Fields({"networks": value}).objects("networks"))
 
 
@@ -112,8 +124,14 @@ def _from_fields(item: Fields, namespace: str) -> Selection:
     read_gateways(gateways)
     capabilities = {capability: item.values[key] for key, capability in CAPABILITIES.items() if item.values.get(key)}
     given = item.text("namespace")
-    return Selection(_name(given, given) if given else namespace, _name(name, name), interface, capabilities,
-                     item.fields("cni-args").values, gateways)
+    return Selection(
+        _name(given, given) if given else namespace,
+        _name(name, name),
+        interface,
+        capabilities,
+        item.fields("cni-args").values,
+        gateways,
+    )
 
 
 def _check_addresses(item: Fields) -> None:

@@ -17,12 +17,16 @@ def is_known(version: str) -> bool:
 def require(version: str, verb: str) -> None:
     """Raise `CniError` if this CNI version does not support this operation."""
     if not is_known(version):
-        raise CniError(Code.INCOMPATIBLE_VERSION, f"cniVersion {version[:32]!r} is not supported",
-                       f"supported versions: {', '.join(VERSIONS)}")
+        raise CniError(
+            Code.INCOMPATIBLE_VERSION,
+            f"cniVersion {version[:32]!r} is not supported",
+            f"supported versions: {', '.join(VERSIONS)}",
+        )
     first = {"CHECK": _FIRST_WITH_CHECK, "GC": _FIRST_WITH_DETAILS, "STATUS": _FIRST_WITH_DETAILS}.get(verb, OLDEST)
     if not _at_least(version, first):
-        raise CniError(Code.INCOMPATIBLE_VERSION, f"{verb} needs cniVersion {first} or newer, but the "
-                       f"configuration has {version}")
+        raise CniError(
+            Code.INCOMPATIBLE_VERSION, f"{verb} needs cniVersion {first} or newer, but the configuration has {version}"
+        )
 
 
 def supports_check(version: str) -> bool:

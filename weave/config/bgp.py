@@ -39,8 +39,12 @@ def parse_router(text: str, read_password: Callable[[str], str]) -> ConfiguredRo
     password = read_password(values["password-file"]) if "password-file" in values else ""
     if len(password.encode()) > MAX_PASSWORD:
         raise LocalError(f"the password for {address} has more than {MAX_PASSWORD} bytes, the limit of TCP-MD5")
-    return ConfiguredRouter(parse_address(address), parse_asn(values["as"], "--bgp"),
-                            _number(values.get("port", str(PORT)), MAX_PORT, "port of --bgp"), password)
+    return ConfiguredRouter(
+        parse_address(address),
+        parse_asn(values["as"], "--bgp"),
+        _number(values.get("port", str(PORT)), MAX_PORT, "port of --bgp"),
+        password,
+    )
 
 
 def parse_asn(text: str, option: str) -> int:

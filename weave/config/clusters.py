@@ -21,13 +21,17 @@ def parse_cluster(name: str | None, ranges: Sequence[IPNetwork], network_ranges:
             raise LocalError("--network-range needs a --cluster-name")
         return None
     if not network_ranges:
-        raise LocalError("--cluster-name needs a --network-range that contains the --ipalloc-range of all clusters, "
-                         "such as 10.32.0.0/11")
+        raise LocalError(
+            "--cluster-name needs a --network-range that contains the --ipalloc-range of all clusters, "
+            "such as 10.32.0.0/11"
+        )
     for network in network_ranges:
         for range_ in ranges:
             if range_.version == network.version and (range_ == network or not is_within(range_, network)):
-                raise LocalError(f"--network-range {network} must contain --ipalloc-range {range_} and have room for "
-                                 f"other clusters; use a range such as {range_.supernet()}")
+                raise LocalError(
+                    f"--network-range {network} must contain --ipalloc-range {range_} and have room for "
+                    f"other clusters; use a range such as {range_.supernet()}"
+                )
     return Cluster(check_cluster_name(name), tuple(ranges)).within_families(network_ranges)
 
 

@@ -12,8 +12,11 @@ def open_ports(settings: Settings) -> tuple[OpenPort, ...]:
     """Return the ports and protocols that this host's firewall must accept from containers and other hosts."""
     names = [OpenPort(protocol, DNS_PORT, is_for_containers=True) for protocol in ("udp", "tcp") if not settings.no_dns]
     vxlan = [] if settings.no_vxlan else [OpenPort("udp", settings.vxlan_port)]
-    tunnels = ([OpenPort("udp", settings.vxlan_port + WIREGUARD_PORT_OFFSET), OpenPort("esp")]
-               if settings.passwords and not settings.no_vxlan else [])
+    tunnels = (
+        [OpenPort("udp", settings.vxlan_port + WIREGUARD_PORT_OFFSET), OpenPort("esp")]
+        if settings.passwords and not settings.no_vxlan
+        else []
+    )
     return *names, OpenPort("tcp", settings.port), OpenPort("udp", settings.port), *vxlan, *tunnels
 
 

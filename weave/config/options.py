@@ -13,8 +13,16 @@ DEFAULT_RANGE = "10.32.0.0/12"
 DEFAULT_DNS_DOMAIN = "weave.local."
 DEFAULT_STATE_DIR = "/var/lib/weave"
 DEFAULT_FLOW_CACHE = "on"
-SHARED_OPTIONS = ("--ipalloc-range", "--ipalloc-default-subnet", "--dns-domain", "--dns-address", "--vxlan-port",
-                  "--cluster-name", "--network-range", "--cluster-peer")
+SHARED_OPTIONS = (
+    "--ipalloc-range",
+    "--ipalloc-default-subnet",
+    "--dns-domain",
+    "--dns-address",
+    "--vxlan-port",
+    "--cluster-name",
+    "--network-range",
+    "--cluster-peer",
+)
 """The options that are the same on all hosts of a cluster."""
 DEFAULT_BGP_AS = 64513
 """The default local AS: the second private AS number (RFC 6996), because LAN routers often use the first."""
@@ -33,8 +41,13 @@ class _Parser(argparse.ArgumentParser):
 class _ExtendList(argparse.Action):
     """A comma-separated list option. Repeating the option extends the list."""
 
-    def __call__(self, _parser: argparse.ArgumentParser, namespace: argparse.Namespace, values: object,
-                 _option: str | None = None) -> None:
+    def __call__(
+        self,
+        _parser: argparse.ArgumentParser,
+        namespace: argparse.Namespace,
+        values: object,
+        _option: str | None = None,
+    ) -> None:
         before = getattr(namespace, self.dest)
         setattr(namespace, self.dest, f"{before},{values}" if before and before != values else values)
 
@@ -63,52 +76,106 @@ def _add_mesh_options(group: argparse._ArgumentGroup) -> None:
     add = group.add_argument
     add("--password", metavar="SECRET", help="password of the mesh (prefer --password-file or WEAVE_PASSWORD)")
     add("--password-file", metavar="FILE", help="file whose first line is the password")
-    add("--accept-password-file", metavar="FILE", action="append", default=[],
-        help="also accept peers that use this password (to change it without an outage); repeatable")
-    add("--trusted-subnets", action=_ExtendList, metavar="CIDR,...", default="",
-        help="underlay subnets over which container traffic may travel unencrypted though a password is set")
-    add("--direct-subnets", action=_ExtendList, metavar="CIDR,...", default="",
-        help="underlay subnets in which hosts exchange container traffic without VXLAN")
+    add(
+        "--accept-password-file",
+        metavar="FILE",
+        action="append",
+        default=[],
+        help="also accept peers that use this password (to change it without an outage); repeatable",
+    )
+    add(
+        "--trusted-subnets",
+        action=_ExtendList,
+        metavar="CIDR,...",
+        default="",
+        help="underlay subnets over which container traffic may travel unencrypted though a password is set",
+    )
+    add(
+        "--direct-subnets",
+        action=_ExtendList,
+        metavar="CIDR,...",
+        default="",
+        help="underlay subnets in which hosts exchange container traffic without VXLAN",
+    )
     add("--nickname", metavar="NAME", help="display name of this host (default: the host name)")
     add("--host", metavar="ADDRESS", help="underlay address to listen on (default: all)")
     add("--port", type=int, default=DEFAULT_CONTROL_PORT, help="TCP port of the mesh (default: %(default)s)")
-    add("--advertise-address", metavar="ADDRESS", action="append", default=[],
-        help="underlay address at which peers reach this host (default: detected); repeatable")
+    add(
+        "--advertise-address",
+        metavar="ADDRESS",
+        action="append",
+        default=[],
+        help="underlay address at which peers reach this host (default: detected); repeatable",
+    )
     add("--no-discovery", action="store_true", help="connect to the given peers only")
-    add("--conn-limit", type=int, default=DEFAULT_CONNECTION_LIMIT, metavar="N",
-        help="maximum number of connections that discovery opens (default: %(default)s)")
+    add(
+        "--conn-limit",
+        type=int,
+        default=DEFAULT_CONNECTION_LIMIT,
+        metavar="N",
+        help="maximum number of connections that discovery opens (default: %(default)s)",
+    )
 
 
 def _add_address_options(group: argparse._ArgumentGroup) -> None:
     add = group.add_argument
-    add("--ipalloc-range", action=_ExtendList, metavar="CIDR[,CIDR]",
+    add(
+        "--ipalloc-range",
+        action=_ExtendList,
+        metavar="CIDR[,CIDR]",
         help="addresses for containers, the same on all hosts; for both families an IPv4 and an IPv6 range "
-        f"(default: {DEFAULT_RANGE}; 'none' allocates none)")
-    add("--ipalloc-default-subnet", action=_ExtendList, metavar="CIDR[,CIDR]",
-        help="subnet of a range to allocate from by default (default: all of it)")
+        f"(default: {DEFAULT_RANGE}; 'none' allocates none)",
+    )
+    add(
+        "--ipalloc-default-subnet",
+        action=_ExtendList,
+        metavar="CIDR[,CIDR]",
+        help="subnet of a range to allocate from by default (default: all of it)",
+    )
     add("--ipalloc-init", metavar="MODE", help="consensus[=N] (default), seed=PEERNAME,... or observer")
 
 
 def _add_cluster_options(group: argparse._ArgumentGroup) -> None:
     add = group.add_argument
     add("--cluster-name", metavar="NAME", help="name of this host's cluster, so that it can join other clusters")
-    add("--network-range", action=_ExtendList, metavar="CIDR[,CIDR]",
-        help="range that contains the --ipalloc-range of all joined clusters, and no host address")
-    add("--cluster-peer", action=_ExtendList, metavar="PEER,...", default="",
-        help="hosts of other clusters to connect to: name or address, optionally :port")
+    add(
+        "--network-range",
+        action=_ExtendList,
+        metavar="CIDR[,CIDR]",
+        help="range that contains the --ipalloc-range of all joined clusters, and no host address",
+    )
+    add(
+        "--cluster-peer",
+        action=_ExtendList,
+        metavar="PEER,...",
+        default="",
+        help="hosts of other clusters to connect to: name or address, optionally :port",
+    )
 
 
 def _add_dns_options(group: argparse._ArgumentGroup) -> None:
     add = group.add_argument
     add("--no-dns", action="store_true", help="disable the DNS server")
     add("--dns-domain", metavar="DOMAIN", default=DEFAULT_DNS_DOMAIN, help="DNS domain (default: %(default)s)")
-    add("--dns-address", metavar="ADDRESS[,ADDRESS]", default="",
-        help="also serve DNS at this address, the same on all hosts; a second address is served by another host")
-    add("--dns-cluster-domain", metavar="DOMAIN", default="",
-        help="also serve the Kubernetes service names that `weave-kube agent` reports (cluster.local)")
+    add(
+        "--dns-address",
+        metavar="ADDRESS[,ADDRESS]",
+        default="",
+        help="also serve DNS at this address, the same on all hosts; a second address is served by another host",
+    )
+    add(
+        "--dns-cluster-domain",
+        metavar="DOMAIN",
+        default="",
+        help="also serve the Kubernetes service names that `weave-kube agent` reports (cluster.local)",
+    )
     add("--dns-ttl", type=int, default=1, metavar="SECONDS", help="TTL of DNS answers (default: %(default)s)")
-    add("--resolv-conf", metavar="FILE", default="/etc/resolv.conf",
-        help="file that lists the upstream resolvers (default: %(default)s)")
+    add(
+        "--resolv-conf",
+        metavar="FILE",
+        default="/etc/resolv.conf",
+        help="file that lists the upstream resolvers (default: %(default)s)",
+    )
 
 
 def _add_host_options(group: argparse._ArgumentGroup) -> None:
@@ -116,41 +183,86 @@ def _add_host_options(group: argparse._ArgumentGroup) -> None:
     add("--bridge", metavar="NAME", default="weave", help="bridge of the containers (default: %(default)s)")
     add("--mtu", type=int, metavar="BYTES", help="MTU of the overlay (default: underlay MTU minus VXLAN overhead)")
     add("--vxlan-port", type=int, default=DEFAULT_VXLAN_PORT, help="UDP port of VXLAN (default: %(default)s)")
-    add("--route-subnets", action="store_true",
-        help="route between the container subnets in which this host is exposed")
-    add("--no-source-guard", action="store_true",
-        help="let containers send from any MAC and address, not only from their own")
-    add("--no-vxlan", action="store_true",
-        help="send all container traffic through the encrypted sleeve, never through VXLAN")
-    add("--sleeve-apart", action="store_true",
-        help="do not start the sleeve; a separate `weave-sleeve` process runs it and outlives router restarts")
-    add("--no-host-firewall", action="store_true",
-        help="add no rules to the firewall of this host; `weave launch` prints the rules to add manually")
+    add(
+        "--route-subnets", action="store_true", help="route between the container subnets in which this host is exposed"
+    )
+    add(
+        "--no-source-guard",
+        action="store_true",
+        help="let containers send from any MAC and address, not only from their own",
+    )
+    add(
+        "--no-vxlan",
+        action="store_true",
+        help="send all container traffic through the encrypted sleeve, never through VXLAN",
+    )
+    add(
+        "--sleeve-apart",
+        action="store_true",
+        help="do not start the sleeve; a separate `weave-sleeve` process runs it and outlives router restarts",
+    )
+    add(
+        "--no-host-firewall",
+        action="store_true",
+        help="add no rules to the firewall of this host; `weave launch` prints the rules to add manually",
+    )
     add("--no-flows", action="store_true", help="do not record connections for `weave flows`")
-    add("--flow-cache", action="store_true", default=None,
+    add(
+        "--flow-cache",
+        action="store_true",
+        default=None,
         help="let busy flows between containers bypass the bridge and nftables, if the kernel supports it "
-        f"(WEAVE_FLOW_CACHE; {DEFAULT_FLOW_CACHE})")
-    add("--no-flow-cache", action="store_false", dest="flow_cache", default=None,
-        help="send every packet through the bridge and nftables")
-    add("--expect-agent", action="store_true",
-        help="start a Kubernetes pod only after `weave-kube agent` has reported its annotations")
-    add("--plugin-mount-namespace", metavar="PATH",
-        help="run other CNI plugins in this mount namespace, such as /proc/1/ns/mnt (default: the router's)")
-    add("--expect-npc", action="store_true",
-        help="refuse CNI ADD until `weave-npc` has loaded its rules")
+        f"(WEAVE_FLOW_CACHE; {DEFAULT_FLOW_CACHE})",
+    )
+    add(
+        "--no-flow-cache",
+        action="store_false",
+        dest="flow_cache",
+        default=None,
+        help="send every packet through the bridge and nftables",
+    )
+    add(
+        "--expect-agent",
+        action="store_true",
+        help="start a Kubernetes pod only after `weave-kube agent` has reported its annotations",
+    )
+    add(
+        "--plugin-mount-namespace",
+        metavar="PATH",
+        help="run other CNI plugins in this mount namespace, such as /proc/1/ns/mnt (default: the router's)",
+    )
+    add("--expect-npc", action="store_true", help="refuse CNI ADD until `weave-npc` has loaded its rules")
     add("--no-multicast-route", action="store_true", help="do not send containers' multicast over this network")
-    add("--no-masq-local", action="store_true",
-        help="do not masquerade external clients, so that local containers see their source addresses")
-    add("--docker", metavar="auto|off|SOCKET", default="auto",
-        help="serve Docker's network driver `weave` where there is a Docker daemon (default: %(default)s)")
+    add(
+        "--no-masq-local",
+        action="store_true",
+        help="do not masquerade external clients, so that local containers see their source addresses",
+    )
+    add(
+        "--docker",
+        metavar="auto|off|SOCKET",
+        default="auto",
+        help="serve Docker's network driver `weave` where there is a Docker daemon (default: %(default)s)",
+    )
     add("--state-dir", metavar="DIR", help=f"where the state is kept (WEAVE_STATE_DIR; {DEFAULT_STATE_DIR})")
     add("--socket", metavar="PATH", help=f"where the control API listens (WEAVE_SOCKET; {DEFAULT_SOCKET})")
-    add("--metrics-addr", metavar="ADDRESS:PORT", default=DEFAULT_METRICS_ADDRESS,
-        help="where status and metrics are served read-only (default: %(default)s; 'off' disables it)")
-    add("--prometheus-addr", metavar="ADDRESS:PORT", default="off",
-        help="address that serves only metrics, for a remote Prometheus (default: off)")
-    add("--ui-token-file", metavar="FILE",
-        help="serve the web page on a non-loopback --metrics-addr to clients that present the token in this file")
+    add(
+        "--metrics-addr",
+        metavar="ADDRESS:PORT",
+        default=DEFAULT_METRICS_ADDRESS,
+        help="where status and metrics are served read-only (default: %(default)s; 'off' disables it)",
+    )
+    add(
+        "--prometheus-addr",
+        metavar="ADDRESS:PORT",
+        default="off",
+        help="address that serves only metrics, for a remote Prometheus (default: off)",
+    )
+    add(
+        "--ui-token-file",
+        metavar="FILE",
+        help="serve the web page on a non-loopback --metrics-addr to clients that present the token in this file",
+    )
     add("--log-level", metavar="LEVEL", help=f"{', '.join(LOG_LEVELS)} (WEAVE_LOG_LEVEL; info)")
     add("--wipe", action="store_true", help=argparse.SUPPRESS)
     add("--log-format", choices=("text", "json"), default="text", help="log format (default: %(default)s)")
@@ -158,10 +270,21 @@ def _add_host_options(group: argparse._ArgumentGroup) -> None:
 
 def _add_outside_options(group: argparse._ArgumentGroup) -> None:
     add = group.add_argument
-    add("--bgp", metavar="ADDRESS,as=N", action="append", default=[],
+    add(
+        "--bgp",
+        metavar="ADDRESS,as=N",
+        action="append",
+        default=[],
         help="announce the containers of this host to a BGP router with this AS number; also port=N, "
-        "password-file=FILE; repeatable")
-    add("--external-range", "--outside-range", action=_ExtendList, metavar="RANGE", default="",
+        "password-file=FILE; repeatable",
+    )
+    add(
+        "--external-range",
+        "--outside-range",
+        action=_ExtendList,
+        metavar="RANGE",
+        default="",
         help="pool of unused LAN addresses for `weave service add --external-ip any` (alias: --outside any), such as "
-        "192.168.1.50-192.168.1.60")
+        "192.168.1.50-192.168.1.60",
+    )
     add("--bgp-as", metavar="N", default=str(DEFAULT_BGP_AS), help="local AS number for BGP (default: %(default)s)")

@@ -43,11 +43,19 @@ MAX_NICKNAME = 64
 MIN_TOKEN = 16
 MAX_TTL_S = (1 << 31) - 1
 """The maximum DNS TTL: 31 bits (RFC 2181, 8)."""
-NOT_FOR_CONTAINERS = tuple((parse_network(text), words) for text, words in (
-    ("0.0.0.0/8", "this host itself"), ("127.0.0.0/8", "loopback"), ("224.0.0.0/4", "multicast"),
-    ("255.255.255.255", "broadcast"), ("::/127", "this host itself"), ("::ffff:0:0/96", "IPv4 in IPv6"),
-    ("fe80::/10", "the link alone"), ("ff00::/8", "multicast"),
-))
+NOT_FOR_CONTAINERS = tuple(
+    (parse_network(text), words)
+    for text, words in (
+        ("0.0.0.0/8", "this host itself"),
+        ("127.0.0.0/8", "loopback"),
+        ("224.0.0.0/4", "multicast"),
+        ("255.255.255.255", "broadcast"),
+        ("::/127", "this host itself"),
+        ("::ffff:0:0/96", "IPv4 in IPv6"),
+        ("fe80::/10", "the link alone"),
+        ("ff00::/8", "multicast"),
+    )
+)
 """Special-purpose networks that cannot carry unicast traffic between hosts, and their purpose."""
 T = TypeVar("T")
 PLACEHOLDER_PEER = PeerName("02:00:00:00:00:00")
@@ -181,7 +189,8 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         ipalloc_range=ranges,
         range_is_chosen=given.ipalloc_range is not None,
         ipalloc_default_subnet=_default_subnets(given.ipalloc_default_subnet or "", ranges),
-        cluster=cluster, network_range=network,
+        cluster=cluster,
+        network_range=network,
         cluster_peer=parse_cluster_peers(given.cluster_peer, cluster, given.port),
         no_dns=given.no_dns,
         dns_domain=given.dns_domain if given.dns_domain.endswith(".") else given.dns_domain + ".",
@@ -198,8 +207,10 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         no_vxlan=given.no_vxlan,
         sleeve_apart=given.sleeve_apart,
         no_host_firewall=given.no_host_firewall,
-        no_flows=given.no_flows, flow_cache=_flow_cache(given.flow_cache, environ),
-        expect_agent=given.expect_agent, expect_npc=given.expect_npc,
+        no_flows=given.no_flows,
+        flow_cache=_flow_cache(given.flow_cache, environ),
+        expect_agent=given.expect_agent,
+        expect_npc=given.expect_npc,
         plugin_mount_namespace=Path(given.plugin_mount_namespace) if given.plugin_mount_namespace else None,
         docker=_docker(given.docker, environ),
         state_dir=Path(given.state_dir or environ.get("WEAVE_STATE_DIR") or DEFAULT_STATE_DIR),
@@ -221,8 +232,10 @@ def _cluster_domain(given: argparse.Namespace) -> str:
     if domain == ".":
         return ""
     if not is_registrable(domain) or f".{domain}".endswith(f".{base}") or f".{base}".endswith(f".{domain}"):
-        raise LocalError(f"--dns-cluster-domain {given.dns_cluster_domain} should be a domain that does not overlap "
-                         f"{base}, such as cluster.local")
+        raise LocalError(
+            f"--dns-cluster-domain {given.dns_cluster_domain} should be a domain that does not overlap "
+            f"{base}, such as cluster.local"
+        )
     return domain
 
 
@@ -230,20 +243,25 @@ def _dns_addresses(given: argparse.Namespace, ranges: Sequence[IPNetwork]) -> tu
     words = [word.strip() for word in given.dns_address.split(",") if word.strip()]
     addresses = tuple(_unicast(word, "--dns-address") for word in words)
     if len(addresses) != len(set(addresses)) or len(addresses) > 2 or len({ip.version for ip in addresses}) > 1:
-        raise LocalError(f"--dns-address {given.dns_address} should be one address, or two different addresses of "
-                         "one family (both IPv4 or both IPv6)")
+        raise LocalError(
+            f"--dns-address {given.dns_address} should be one address, or two different addresses of "
+            "one family (both IPv4 or both IPv6)"
+        )
     for address in addresses:
         if any(address in range_ for range_ in ranges):
-            raise LocalError(f"--dns-address {address} is in the container range; choose an address outside it, "
-                             "such as 169.254.253.53")
+            raise LocalError(
+                f"--dns-address {address} is in the container range; choose an address outside it, "
+                "such as 169.254.253.53"
+            )
     return addresses if not given.no_dns else ()
 
 
 def _direct_subnets(text: str, ranges: Sequence[IPNetwork]) -> tuple[IPNetwork, ...]:
     subnets = _at_most(_networks(text), "--direct-subnets")
     if subnets and not ranges:
-        raise LocalError("--direct-subnets needs an --ipalloc-range: direct routing applies only to traffic "
-                         "within that range")
+        raise LocalError(
+            "--direct-subnets needs an --ipalloc-range: direct routing applies only to traffic within that range"
+        )
     return subnets
 
 
@@ -319,8 +337,10 @@ def _password_from(path: str, what: str = "password") -> str:
 def _ui_token(path: str | None) -> str:
     token = "" if path is None else _password_from(path, "token")
     if path is not None and not (token.isascii() and len(token) >= MIN_TOKEN):
-        raise LocalError(f"the token in {path} should have at least {MIN_TOKEN} ASCII characters: it protects "
-                         "the web UI; create a token with `openssl rand -hex 32`")
+        raise LocalError(
+            f"the token in {path} should have at least {MIN_TOKEN} ASCII characters: it protects "
+            "the web UI; create a token with `openssl rand -hex 32`"
+        )
     return token
 
 
@@ -336,8 +356,10 @@ def _ipalloc_init(text: str | None, targets: int) -> InitMode:
             return Consensus(targets + 1)
         if argument.isdecimal() and 0 < int(argument) <= MAX_OWNERS:
             return Consensus(int(argument))
-    raise LocalError(f"--ipalloc-init {text!r} should be consensus, consensus=N (up to {MAX_OWNERS} hosts), "
-                     "seed=PEERNAME,... or observer")
+    raise LocalError(
+        f"--ipalloc-init {text!r} should be consensus, consensus=N (up to {MAX_OWNERS} hosts), "
+        "seed=PEERNAME,... or observer"
+    )
 
 
 def _bgp_routers(texts: Sequence[str]) -> tuple[ConfiguredRouter, ...]:
@@ -361,11 +383,14 @@ def _ranges(text: str, option: str = "--ipalloc-range") -> tuple[IPNetwork, ...]
             raise LocalError(f"{option} {range_} is too small: the minimum size is {MIN_RANGE_ADDRESSES}")
         for network, purpose in NOT_FOR_CONTAINERS:
             if network.overlaps(range_):  # networks of two families do not
-                raise LocalError(f"{option} {range_} has addresses that no container can have: {network} is for "
-                                 f"{purpose}; choose a range like {DEFAULT_RANGE} or fd00:32::/64")
+                raise LocalError(
+                    f"{option} {range_} has addresses that no container can have: {network} is for "
+                    f"{purpose}; choose a range like {DEFAULT_RANGE} or fd00:32::/64"
+                )
     if len({range_.version for range_ in ranges}) != len(ranges):
-        raise LocalError(f"{option} {text} has two ranges of one family; specify at most one IPv4 range and one "
-                         "IPv6 range")
+        raise LocalError(
+            f"{option} {text} has two ranges of one family; specify at most one IPv4 range and one IPv6 range"
+        )
     return tuple(sorted(ranges, key=lambda range_: range_.version))
 
 
@@ -375,8 +400,10 @@ def _default_subnets(text: str, ranges: Sequence[IPNetwork]) -> tuple[IPNetwork,
     for subnet in _networks(text):
         range_ = chosen.get(subnet.version)
         if range_ is None or not subnet.subnet_of(range_):  # type: ignore[arg-type]
-            raise LocalError(f"--ipalloc-default-subnet {subnet} does not lie in --ipalloc-range "
-                             f"{range_ or '(none is set for that IP version)'}")
+            raise LocalError(
+                f"--ipalloc-default-subnet {subnet} does not lie in --ipalloc-range "
+                f"{range_ or '(none is set for that IP version)'}"
+            )
         chosen[subnet.version] = subnet
     return tuple(chosen.values())
 
@@ -391,8 +418,10 @@ def _vxlan_port(number: int, control: int) -> int:
     """Validate `--vxlan-port`. Raise `LocalError` if `--port` collides with the VXLAN, WireGuard or probe port."""
     last = _port(number, "--vxlan-port", MAX_PORT - PROBE_PORT_OFFSET) + PROBE_PORT_OFFSET
     if number <= control <= last:
-        raise LocalError(f"--port {control} is one of the UDP ports {number} to {last} that --vxlan-port {number} "
-                         "uses; change --port or --vxlan-port")
+        raise LocalError(
+            f"--port {control} is one of the UDP ports {number} to {last} that --vxlan-port {number} "
+            "uses; change --port or --vxlan-port"
+        )
     return number
 
 
@@ -403,8 +432,9 @@ def _bridge(name: str, vxlan_port: int) -> str:
     except LocalError as exc:
         raise LocalError(f"--bridge {exc}".replace("try eth0 or ethwe", "try weave")) from exc
     if not is_quotable(name):
-        raise LocalError(f"--bridge {name!r} has a quote, backslash or asterisk, which nftables cannot match; "
-                         "choose another name")
+        raise LocalError(
+            f"--bridge {name!r} has a quote, backslash or asterisk, which nftables cannot match; choose another name"
+        )
     others = set(DatapathConfig(PLACEHOLDER_PEER, bridge="", port=vxlan_port).devices)
     if name in others or name.startswith(HOST_PREFIX):
         raise LocalError(f"--bridge {name!r} is the name of another weave device; choose another name")

@@ -29,8 +29,9 @@ class Persister:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._queue: dict[tuple[str, bytes], Change] = {}
-        self.reconciler = Reconciler("persister", self._flush, impact="gossip entries are not stored",
-                                     max_backoff_s=MAX_BACKOFF_S)
+        self.reconciler = Reconciler(
+            "persister", self._flush, impact="gossip entries are not stored", max_backoff_s=MAX_BACKOFF_S
+        )
 
     def enqueue(self, changes: Sequence[Change]) -> None:
         """Queue rows for the next background write to the state file."""

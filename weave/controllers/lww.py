@@ -116,8 +116,11 @@ class LwwMap(PeerTable[K, Versioned[V]]):
     def conflicts(self, key: K) -> dict[PeerName, V]:
         """Return, by peer, the values that lost a concurrent write and conflict with the winning value."""
         winner = self.get(key)
-        return {peer: value for peer, value in self.latest(key).items()
-                if winner is not None and value is not None and self._is_conflict(winner, value)}
+        return {
+            peer: value
+            for peer, value in self.latest(key).items()
+            if winner is not None and value is not None and self._is_conflict(winner, value)
+        }
 
     def is_obsolete(self, key: K, peer: PeerName) -> bool:
         """Return whether a peer's entry is superseded or is an unneeded tombstone, and so can be deleted."""
@@ -135,5 +138,9 @@ class LwwMap(PeerTable[K, Versioned[V]]):
         for egress rules: they let the deletion win.
         """
         winner = self.winner(key)
-        return (winner is not None and winner[0] == peer and winner[1].value is not None
-                and any(value is None for value in self.latest(key).values()))
+        return (
+            winner is not None
+            and winner[0] == peer
+            and winner[1].value is not None
+            and any(value is None for value in self.latest(key).values())
+        )

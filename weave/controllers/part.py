@@ -146,8 +146,11 @@ class Parts:
         fqdn = f"{name.lower().rstrip('.')}.".removesuffix(f".{dns['Domain']}").rstrip(".") + f".{dns['Domain']}"
         if any(row["Hostname"] == fqdn for row in dns["Entries"]):
             return report
-        rows = [NameReport(Hostname=fqdn, Origin="", ContainerID="", Address=str(address), Reachable=True)
-                for part in self.parts for address in part.resolve(fqdn)]
+        rows = [
+            NameReport(Hostname=fqdn, Origin="", ContainerID="", Address=str(address), Reachable=True)
+            for part in self.parts
+            for address in part.resolve(fqdn)
+        ]
         return {**report, "DNS": {**dns, "Entries": [*dns["Entries"], *rows]}}
 
     def refused(self) -> Counter[str]:
@@ -159,9 +162,24 @@ def _reconciler_metrics() -> Iterator[Sample]:
     """Yield the metrics of the reconcile loops, labelled by name. The counts of loops with the same name are summed."""
     for name, group in groupby(sorted(running_reconcilers(), key=attrgetter("name")), key=attrgetter("name")):
         reconcilers, labels = list(group), (("reconciler", name),)
-        yield Sample("weave_reconcile_passes_total", "Reconcile passes.", SampleKind.COUNTER,
-                     sum(each.passes for each in reconcilers), labels)
-        yield Sample("weave_reconcile_failures_total", "Reconcile passes that failed.", SampleKind.COUNTER,
-                     sum(each.failures for each in reconcilers), labels)
-        yield Sample("weave_reconcile_failing", "1 if the last reconcile pass failed, otherwise 0.", SampleKind.GAUGE,
-                     int(any(each.error is not None for each in reconcilers)), labels)
+        yield Sample(
+            "weave_reconcile_passes_total",
+            "Reconcile passes.",
+            SampleKind.COUNTER,
+            sum(each.passes for each in reconcilers),
+            labels,
+        )
+        yield Sample(
+            "weave_reconcile_failures_total",
+            "Reconcile passes that failed.",
+            SampleKind.COUNTER,
+            sum(each.failures for each in reconcilers),
+            labels,
+        )
+        yield Sample(
+            "weave_reconcile_failing",
+            "1 if the last reconcile pass failed, otherwise 0.",
+            SampleKind.GAUGE,
+            int(any(each.error is not None for each in reconcilers)),
+            labels,
+        )

@@ -30,8 +30,14 @@ class GossipTable(Generic[K, V]):
     _IS_DURABLE: ClassVar[bool] = False
     """Whether the entries that the previous router process published are still valid."""
 
-    def __init__(self, mesh: MeshService, me: PeerName, codec: Codec[K, V], table: PeerTable[K, V],
-                 on_changed: Callable[[Sequence[K]], None]) -> None:
+    def __init__(
+        self,
+        mesh: MeshService,
+        me: PeerName,
+        codec: Codec[K, V],
+        table: PeerTable[K, V],
+        on_changed: Callable[[Sequence[K]], None],
+    ) -> None:
         """`on_changed` is called with the keys whose entries changed, after local and after remote changes."""
         self.refused = 0
         """The number of invalid entries received."""
@@ -88,8 +94,15 @@ class ReplicatedMap(GossipTable[K, Versioned[V]]):
 
     _IS_DURABLE = True
 
-    def __init__(self, mesh: MeshService, me: PeerName, store: Store, codec: Codec[K, Versioned[V]],
-                 values: LwwMap[K, V], on_changed: Callable[[Sequence[K]], None]) -> None:
+    def __init__(
+        self,
+        mesh: MeshService,
+        me: PeerName,
+        store: Store,
+        codec: Codec[K, Versioned[V]],
+        values: LwwMap[K, V],
+        on_changed: Callable[[Sequence[K]], None],
+    ) -> None:
         super().__init__(mesh, me, codec, values, on_changed)
         self._store, self._values = store, values
         self._lock = trio.Lock()

@@ -41,8 +41,9 @@ Handler = Callable[[Body], Awaitable[Mapping[str, Plain]]]
 T = TypeVar("T")
 
 
-async def call_all(hosts: Mapping[str, PeerName], call: Callable[[PeerName, str], Awaitable[T]],
-                   timeout_s: float) -> tuple[dict[str, T], dict[str, str]]:
+async def call_all(
+    hosts: Mapping[str, PeerName], call: Callable[[PeerName, str], Awaitable[T]], timeout_s: float
+) -> tuple[dict[str, T], dict[str, str]]:
     """Call all hosts concurrently. Return their responses, and the error for each host that did not respond.
 
     `call` may raise `trio.TooSlowError` before the timeout.
@@ -68,8 +69,9 @@ async def call_all(hosts: Mapping[str, PeerName], call: Callable[[PeerName, str]
 class RpcChannel:
     """Sends RPC requests to other routers and handles their requests. Each channel has its own message type."""
 
-    def __init__(self, mesh: MeshService | LinkedPeers, kind: str, handler: Handler,
-                 concurrency: int = MAX_CONCURRENT) -> None:
+    def __init__(
+        self, mesh: MeshService | LinkedPeers, kind: str, handler: Handler, concurrency: int = MAX_CONCURRENT
+    ) -> None:
         self.refused: Counter[str] = Counter()
         self._mesh = mesh
         self._kind = kind

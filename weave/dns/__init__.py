@@ -12,7 +12,13 @@ if TYPE_CHECKING:
     from weave.dns.server import DnsConfig, DnsServer
 
 __all__ = [
-    "Catalogue", "CatalogueEntry", "DnsConfig", "DnsServer", "NameEntry", "decode_name_entry", "encode_name_entry",
+    "Catalogue",
+    "CatalogueEntry",
+    "DnsConfig",
+    "DnsServer",
+    "NameEntry",
+    "decode_name_entry",
+    "encode_name_entry",
 ]
 
 _HOMES = {

@@ -42,8 +42,9 @@ class Alias:
     def question(self) -> Query:
         """Return the query for the CNAME target."""
         tail = self.query.qtype.to_bytes(2) + self.query.qclass.to_bytes(2)
-        return replace(self.query, name=_labels(self.target), question=self.target + tail, edns=None,
-                       flags=self.query.flags | RD)
+        return replace(
+            self.query, name=_labels(self.target), question=self.target + tail, edns=None, flags=self.query.flags | RD
+        )
 
     def joined(self, reply: bytes) -> bytes:
         """Build the client's reply: the CNAME chain, followed by the answer for the CNAME target."""

@@ -42,8 +42,7 @@ _WORD_BYTES = 8
 class Bursts:
     """Receives and sends the datagrams of one socket in batches of up to `UDP_BURST`."""
 
-    __slots__ = ("_address", "_family", "_names", "_names_at", "_prebuilt", "_queries", "_replies", "_sock",
-                 "_waiting")
+    __slots__ = ("_address", "_family", "_names", "_names_at", "_prebuilt", "_queries", "_replies", "_sock", "_waiting")
 
     def __init__(self, sock: socket.socket, prebuilt: PrebuiltTable | None = None) -> None:
         self._sock = sock
@@ -77,14 +76,14 @@ class Bursts:
         for place in places:
             length = queries.lengths[place]
             at, name_at = place * _QUERY_ROOM, place * NAME_BYTES
-            name = names[name_at:name_at + NAME_BYTES]
-            yield place, bytes(data[at:at + length]), socket.inet_ntop(family, name[address])
+            name = names[name_at : name_at + NAME_BYTES]
+            yield place, bytes(data[at : at + length]), socket.inet_ntop(family, name[address])
 
     def reply(self, place: int, reply: bytes) -> None:
         """Queue a reply to the datagram at index `place` of the received batch. `send` transmits the queued replies."""
         replies, index = self._replies, self._waiting
         at, length = index * EDNS_UDP_BYTES, len(reply)
-        replies.data[at:at + length] = reply
+        replies.data[at : at + length] = reply
         replies.rooms[index] = length
         replies.names[index] = self._names_at + place * NAME_BYTES
         self._waiting = index + 1
@@ -103,7 +102,7 @@ class Bursts:
 
     def source(self, place: int) -> Source:
         """Return the source address and port of the datagram at index `place` of the received batch."""
-        name = self._names[place * NAME_BYTES:(place + 1) * NAME_BYTES]
+        name = self._names[place * NAME_BYTES : (place + 1) * NAME_BYTES]
         if self._family == socket.AF_INET:
             port, address = _IPV4.unpack_from(name)
             return socket.inet_ntop(self._family, address), port
@@ -126,10 +125,11 @@ class _Messages:
         for index in range(UDP_BURST):
             places[index], self.rooms[index] = data_at + index * size, size
             headers[index].message = Msghdr(
-                names_at + index * NAME_BYTES, name_bytes, vectors_at + index * IOVEC_BYTES, 1, None, 0, 0)
+                names_at + index * NAME_BYTES, name_bytes, vectors_at + index * IOVEC_BYTES, 1, None, 0, 0
+            )
         self.at = ctypes.addressof(headers)
         words = memoryview(headers).cast("B")
-        self.lengths = words.cast("I")[LENGTH_WORD::MMSGHDR_BYTES // 4]
+        self.lengths = words.cast("I")[LENGTH_WORD :: MMSGHDR_BYTES // 4]
         """The received length of each message, in bytes."""
-        self.names = words.cast("Q")[::MMSGHDR_BYTES // _WORD_BYTES]
+        self.names = words.cast("Q")[:: MMSGHDR_BYTES // _WORD_BYTES]
         """The pointer to each message's socket address (`msg_name`)."""

@@ -82,8 +82,15 @@ class Found:
 class Catalogue:
     """Stores the DNS records of all peers."""
 
-    def __init__(self, *, me: PeerName, domain: str = "weave.local.", ranges: Sequence[IPNetwork] = (), ttl: int = 1,
-                 cluster_name: str = ""):
+    def __init__(
+        self,
+        *,
+        me: PeerName,
+        domain: str = "weave.local.",
+        ranges: Sequence[IPNetwork] = (),
+        ttl: int = 1,
+        cluster_name: str = "",
+    ):
         """Create an empty DNS record store; raise `LocalError` if `domain` is not a valid domain."""
         self.domain = domain.lower().rstrip(".") + "."
         if not is_registrable(self.domain):
@@ -176,8 +183,12 @@ class Catalogue:
             for address in old:
                 if not self._service_addresses[address]:
                     del self._service_addresses[address]
-            self.entries_changed([*((self._me, old[address][0], None) for address in old if address not in new),
-                                  *((self._me, *new[address]) for address in new if address not in old)])
+            self.entries_changed(
+                [
+                    *((self._me, old[address][0], None) for address in old if address not in new),
+                    *((self._me, *new[address]) for address in new if address not in old),
+                ]
+            )
 
     def _add_entry(self, entry_key: _EntryKey, value: bytes) -> None:
         try:
@@ -230,8 +241,12 @@ class Catalogue:
         """Return the keys of the local entries that match all given arguments, sorted. The caller deletes them."""
         name = None if fqdn is None else registered_name(fqdn, self.domain)
         containers = self._own.keys() if container is None else self._own.keys() & {container}
-        return sorted(key for each in containers - {SERVICE} for key, entry in self._own[each].items()
-                      if name in (None, entry.fqdn) and address in (None, entry.address))
+        return sorted(
+            key
+            for each in containers - {SERVICE}
+            for key, entry in self._own[each].items()
+            if name in (None, entry.fqdn) and address in (None, entry.address)
+        )
 
     # --- look-ups ---------------------------------------------------------------------------------------------
 
@@ -278,7 +293,8 @@ class Catalogue:
         except LocalError:
             return []
         live = {address for _, address in self._preferred(self._live(name))} or {
-            found.address for found in self.in_networks(name, (COMMON,))}
+            found.address for found in self.in_networks(name, (COMMON,))
+        }
         return sorted(live, key=lambda a: (a.version, a))
 
     def in_networks(self, name: Labels, networks: Collection[str], named: Collection[str] | None = None) -> list[Found]:
@@ -290,12 +306,16 @@ class Catalogue:
         containers that are not in an isolated Docker network.
         """
         found = self._preferred(
-            [(owner, address) for owner, address in self._live(name) if self.network_of(address) in networks])
+            [(owner, address) for owner, address in self._live(name) if self.network_of(address) in networks]
+        )
         inner = len(name) - len(self.apex)
         for end in range(1, 0 if found else inner):
             network = b".".join(name[end:inner]).decode(errors="replace")
-            found = [(owner, address) for owner, address in self._live(name[:end] + self.apex)
-                     if (full := self.network_of(address)).lower() == network and (named is None or full in named)]
+            found = [
+                (owner, address)
+                for owner, address in self._live(name[:end] + self.apex)
+                if (full := self.network_of(address)).lower() == network and (named is None or full in named)
+            ]
             if found:
                 break
         if not found and named is None and COMMON in networks and not self._has_node(name):
@@ -365,8 +385,12 @@ class Catalogue:
             qtype = next((rtype for rtype, rdatas in sets.items() if rdatas), qtype)  # one is enough (RFC 8482)
         if sets.get(qtype):
             return LookupResult(LookupOutcome.RECORDS, zone, qtype, sets[qtype])
-        exists = name == zone or bool(sets) or self.joined.exists(name) or any(
-            self._has_node(each) or each in self._below for each in (name, self._unqualified(name)) if each)
+        exists = (
+            name == zone
+            or bool(sets)
+            or self.joined.exists(name)
+            or any(self._has_node(each) or each in self._below for each in (name, self._unqualified(name)) if each)
+        )
         return LookupResult(LookupOutcome.NODATA if exists else LookupOutcome.NXDOMAIN, zone)
 
     def _has_node(self, name: Labels) -> bool:

@@ -40,10 +40,10 @@ class ContainerView:
         if name[-1] == ARPA:
             return self._reverse(query, name)
         clusterset = self._catalogue.clusterset
-        if clusterset is not None and COMMON in networks and name[-len(clusterset.apex):] == clusterset.apex:
+        if clusterset is not None and COMMON in networks and name[-len(clusterset.apex) :] == clusterset.apex:
             return self._exported(query, self._catalogue.lookup(name, query.qtype))
         apex = self._catalogue.apex
-        is_weave = name[-len(apex):] == apex
+        is_weave = name[-len(apex) :] == apex
         found = self._catalogue.in_networks(name if is_weave else name + apex, networks, None if is_weave else networks)
         here = {item.address for item in found if item.is_here}
         addresses = sorted(here or {item.address for item in found}, key=lambda a: (a.version, a))
@@ -81,8 +81,10 @@ class ContainerView:
         return self._encode(query, self._records(found)) if found.outcome is LookupOutcome.RECORDS else None
 
     def _records(self, found: LookupResult) -> Reply:
-        return Reply(is_authoritative=True, answers=[
-            record(OWNER_IS_QUESTION, found.rtype, self._catalogue.ttl, rdata) for rdata in found.rdatas])
+        return Reply(
+            is_authoritative=True,
+            answers=[record(OWNER_IS_QUESTION, found.rtype, self._catalogue.ttl, rdata) for rdata in found.rdatas],
+        )
 
     def _nothing(self, outcome: LookupOutcome = LookupOutcome.NODATA, zone: Labels = ()) -> Reply:
         if outcome is LookupOutcome.SERVFAIL:

@@ -77,10 +77,12 @@ class JoinedNames:
         """Resolve `db.weave.local` or `db.east.weave.local` to (peer, address) pairs. Prefer reachable peers."""
         entries = [(owner, entry) for (owner, _), entry in self._nodes.get(name, {}).items()]
         found = [item for item in entries if item[0] in self.reachable] or [
-            item for item in entries if item[0] in self.recently_reachable]
+            item for item in entries if item[0] in self.recently_reachable
+        ]
         services = {entry.fqdn for _, entry in found if entry.container == SERVICE}
-        return [(owner, entry.address) for owner, entry in found
-                if entry.container == SERVICE or entry.fqdn not in services]
+        return [
+            (owner, entry.address) for owner, entry in found if entry.container == SERVICE or entry.fqdn not in services
+        ]
 
     def registered(self, fqdn: str) -> list[IPAddress]:
         """Return the addresses of a plain or qualified name, including those on unreachable hosts."""

@@ -66,8 +66,9 @@ def _check_host_label(part: str, text: str) -> None:
     if len(part) > MAX_LABEL_BYTES:
         raise LocalError(f"{part[:40]}... in {text[:80]!r} is longer than {MAX_LABEL_BYTES} characters")
     if not _HOST_LABEL.fullmatch(part):
-        raise LocalError(f"{text!r} is not a valid host name; use letters, digits, - and _, with no - at either "
-                         "end of a label")
+        raise LocalError(
+            f"{text!r} is not a valid host name; use letters, digits, - and _, with no - at either end of a label"
+        )
 
 
 def reverse_of(address: IPAddress) -> Labels:

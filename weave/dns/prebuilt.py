@@ -31,8 +31,12 @@ FORWARDED: Kind = ("forwarded", "")
 class _Head(ctypes.Structure):
     """The leading fields of `struct table` in `prebuilt.c`."""
 
-    _fields_ = [("hits", ctypes.c_uint64 * KINDS), ("lost", ctypes.c_uint32), ("other_count", ctypes.c_uint32),
-                ("others", ctypes.c_uint32 * UDP_BURST)]
+    _fields_ = [
+        ("hits", ctypes.c_uint64 * KINDS),
+        ("lost", ctypes.c_uint32),
+        ("other_count", ctypes.c_uint32),
+        ("others", ctypes.c_uint32 * UDP_BURST),
+    ]
 
 
 class PrebuiltTable:
@@ -85,7 +89,7 @@ class PrebuiltTable:
         left in the buffer at `replies_at`, and the caller must send them.
         """
         count = self._library.serve(self._at, descriptor, queries_at, replies_at, now)
-        return count, self._head.others[:self._head.other_count] if count > 0 else []
+        return count, self._head.others[: self._head.other_count] if count > 0 else []
 
     def take_lost(self) -> int:
         """Return how many replies could not be sent since the last call."""
@@ -105,10 +109,11 @@ def _load() -> ctypes.CDLL | None:
     try:
         library = ctypes.CDLL(str(LIBRARY), use_errno=True)
         for name, result, *arguments in (
-                ("admit", None, pointer, data, number),
-                ("forget", None, pointer),
-                ("keep", None, pointer, data, number, number, data, pointer, number, number, ctypes.c_double),
-                ("serve", ctypes.c_int, pointer, ctypes.c_int, pointer, pointer, ctypes.c_double)):
+            ("admit", None, pointer, data, number),
+            ("forget", None, pointer),
+            ("keep", None, pointer, data, number, number, data, pointer, number, number, ctypes.c_double),
+            ("serve", ctypes.c_int, pointer, ctypes.c_int, pointer, pointer, ctypes.c_double),
+        ):
             function = getattr(library, name)
             function.restype, function.argtypes = result, arguments
     except (OSError, AttributeError):  # missing, or built from older sources

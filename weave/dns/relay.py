@@ -143,8 +143,14 @@ class _Reader:
             raise BadReply("cut off")
         rcode = flags & RCODE | self._extended_rcode << 4
         data = self._data if self._opt_at is None else self._data[: self._opt_at]
-        return UpstreamReply(data, rcode, question_bytes, tuple(ends), tuple(self._ttls),
-                             self._lifetime_s(rcode, self._rtypes[: len(ends[0])]))
+        return UpstreamReply(
+            data,
+            rcode,
+            question_bytes,
+            tuple(ends),
+            tuple(self._ttls),
+            self._lifetime_s(rcode, self._rtypes[: len(ends[0])]),
+        )
 
     def _record(self) -> int:
         """Parse one resource record and return its end offset. Discard the OPT record and any later records."""

@@ -1,5 +1,4 @@
-"""The upstream servers that a resolv.conf lists, and the order in which to query them. Performs no I/O.
-"""
+"""The upstream servers that a resolv.conf lists, and the order in which to query them. Performs no I/O."""
 
 from collections.abc import Collection, Sequence
 

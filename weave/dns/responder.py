@@ -76,8 +76,9 @@ class Prebuilt:
 class Responder:
     """Decides whether to answer, refuse or forward each DNS query. All sockets of a server share one responder."""
 
-    def __init__(self, catalogue: Catalogue, *, clients: Sequence[IPNetwork] = (),
-                 table: PrebuiltTable | None = None) -> None:
+    def __init__(
+        self, catalogue: Catalogue, *, clients: Sequence[IPNetwork] = (), table: PrebuiltTable | None = None
+    ) -> None:
         self.table = table
         """The native reply cache, which answers repeated UDP queries before the responder. Call `refresh` first."""
         self._catalogue = catalogue
@@ -283,4 +284,3 @@ class Responder:
         if self.table is not None:
             self.table.forget()
         self._generation = self._catalogue.generation
-

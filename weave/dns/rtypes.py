@@ -25,10 +25,27 @@ NOTIMP = 4
 REFUSED = 5
 BADVERS = 16
 
-_TYPES = {A: "A", NS: "NS", SOA: "SOA", PTR: "PTR", AAAA: "AAAA", 15: "MX", TXT: "TXT", SRV: "SRV", 65: "HTTPS",
-          ANY: "ANY"}
-_RCODES = {NOERROR: "NOERROR", FORMERR: "FORMERR", SERVFAIL: "SERVFAIL", NXDOMAIN: "NXDOMAIN", NOTIMP: "NOTIMP",
-           REFUSED: "REFUSED", BADVERS: "BADVERS"}
+_TYPES = {
+    A: "A",
+    NS: "NS",
+    SOA: "SOA",
+    PTR: "PTR",
+    AAAA: "AAAA",
+    15: "MX",
+    TXT: "TXT",
+    SRV: "SRV",
+    65: "HTTPS",
+    ANY: "ANY",
+}
+_RCODES = {
+    NOERROR: "NOERROR",
+    FORMERR: "FORMERR",
+    SERVFAIL: "SERVFAIL",
+    NXDOMAIN: "NXDOMAIN",
+    NOTIMP: "NOTIMP",
+    REFUSED: "REFUSED",
+    BADVERS: "BADVERS",
+}
 
 
 def type_name(rtype: int) -> str:

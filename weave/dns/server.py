@@ -148,8 +148,13 @@ class DnsServer:
         self._listen_at(nursery, self._served, self._wanted, self._config.listen_port or self._config.port)
         self._listen_at(nursery, self._fallbacks, () if self._is_rewritten else self._wanted, self._config.port)
 
-    def _listen_at(self, nursery: trio.Nursery, listeners: dict[IPAddress, ListenAddress],
-                   addresses: Sequence[IPAddress], port: int) -> None:
+    def _listen_at(
+        self,
+        nursery: trio.Nursery,
+        listeners: dict[IPAddress, ListenAddress],
+        addresses: Sequence[IPAddress],
+        port: int,
+    ) -> None:
         for address in sorted(set(listeners) - set(addresses), key=str):
             listeners.pop(address).stop()
         for address in addresses:

@@ -154,7 +154,12 @@ class Upstream:
                     self._servers.failed(server, trio.current_time())
 
     async def _attempt(
-        self, server: str, outgoing: UpstreamQuery, pending: _Pending, refusing: set[str], over: trio.Event,
+        self,
+        server: str,
+        outgoing: UpstreamQuery,
+        pending: _Pending,
+        refusing: set[str],
+        over: trio.Event,
         race: trio.CancelScope,
     ) -> None:
         try:

@@ -18,12 +18,21 @@ from weave.mesh.handshake.reasons import Reason
 from weave.mesh.invitations import JOINING_PEER, JoinSettings
 from weave.system.text_files import replace_file
 
-__all__ = ["JoinRequest", "JoinSettings", "cluster_options", "join_request", "option_warnings", "redeem",
-           "save_password"]
+__all__ = [
+    "JoinRequest",
+    "JoinSettings",
+    "cluster_options",
+    "join_request",
+    "option_warnings",
+    "redeem",
+    "save_password",
+]
 
 _PASSWORD_COMMENT = "# Made by `weave cluster join`. The first line is the password."  # noqa: S105 - no secret
-_SAME_IN_ALL_CLUSTERS = {"--dns-domain": (DEFAULT_DNS_DOMAIN, "names do not resolve between the clusters"),
-                         "--vxlan-port": (str(DEFAULT_VXLAN_PORT), "traffic between the clusters uses the sleeve")}
+_SAME_IN_ALL_CLUSTERS = {
+    "--dns-domain": (DEFAULT_DNS_DOMAIN, "names do not resolve between the clusters"),
+    "--vxlan-port": (str(DEFAULT_VXLAN_PORT), "traffic between the clusters uses the sleeve"),
+}
 """For each option: its default, and the consequence of different values."""
 
 
@@ -54,18 +63,28 @@ def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, rep
     name = name if local is None else local["Name"]
     if name is None:
         raise LocalError("this cluster has no name yet; choose one with --name")
-    used = given if report is None else tuple(
-        parse_network(ring["Range"]) for ring in (report["IPAM"], report["IPAM6"]) if ring is not None)
+    used = (
+        given
+        if report is None
+        else tuple(parse_network(ring["Range"]) for ring in (report["IPAM"], report["IPAM6"]) if ring is not None)
+    )
     if used is None:
-        raise LocalError("the router is not running; start it, or specify the range of a new cluster with "
-                         "--ipalloc-range")
+        raise LocalError(
+            "the router is not running; start it, or specify the range of a new cluster with --ipalloc-range"
+        )
     if given not in (None, used):
-        raise LocalError(f"this cluster uses the range {','.join(map(str, used)) or 'none'}; to change the range, run "
-                         "`weave reset` on all its hosts, which detaches their containers")
+        raise LocalError(
+            f"this cluster uses the range {','.join(map(str, used)) or 'none'}; to change the range, run "
+            "`weave reset` on all its hosts, which detaches their containers"
+        )
     cluster = Cluster(check_cluster_name(name), used)
-    return JoinRequest(cluster, parse_cluster_peers(",".join(hosts), cluster, DEFAULT_CONTROL_PORT),
-                       0 if local is None else local["Version"], report is not None and report["Router"]["Encryption"],
-                       "" if report is None else report["Router"]["Name"])
+    return JoinRequest(
+        cluster,
+        parse_cluster_peers(",".join(hosts), cluster, DEFAULT_CONTROL_PORT),
+        0 if local is None else local["Version"],
+        report is not None and report["Router"]["Encryption"],
+        "" if report is None else report["Router"]["Name"],
+    )
 
 
 def redeem(request: JoinRequest, token: str) -> JoinSettings:
@@ -73,12 +92,18 @@ def redeem(request: JoinRequest, token: str) -> JoinSettings:
 
     If either host refuses the handshake, the token stays valid.
     """
-    network = joining.fetch_settings(request.hosts[0], token, {
-        CLUSTER: str(request.cluster), JOIN_VERSION: request.version, JOINING_PEER: request.peer}, _require_cluster)
+    network = joining.fetch_settings(
+        request.hosts[0],
+        token,
+        {CLUSTER: str(request.cluster), JOIN_VERSION: request.version, JOINING_PEER: request.peer},
+        _require_cluster,
+    )
     if request.has_password and not network.password:
-        raise LocalError(f"the network of {request.hosts[0]} has no password, so joining would turn off this cluster's "
-                         f"encryption; set a password there, run `weave cluster leave {request.cluster.name}` there, "
-                         "and join again")
+        raise LocalError(
+            f"the network of {request.hosts[0]} has no password, so joining would turn off this cluster's "
+            f"encryption; set a password there, run `weave cluster leave {request.cluster.name}` there, "
+            "and join again"
+        )
     return network
 
 
@@ -93,15 +118,20 @@ def cluster_options(request: JoinRequest, network: JoinSettings) -> dict[str, st
     """
     if "--network-range" not in network.options:
         raise LocalError(f"{request.hosts[0]} sent no --network-range; restart its router with that option")
-    return {"--cluster-name": request.cluster.name, "--network-range": network.options["--network-range"],
-            "--cluster-peer": ",".join(request.hosts)}
+    return {
+        "--cluster-name": request.cluster.name,
+        "--network-range": network.options["--network-range"],
+        "--cluster-peer": ",".join(request.hosts),
+    }
 
 
 def option_warnings(own: Mapping[str, str], network: JoinSettings) -> list[str]:
     """Return a warning for each option that should be the same in all clusters, but differs in the inviting one."""
-    return [f"the other cluster uses {name} {wanted}; unless this cluster does too, {consequence}"
-            for name, (default, consequence) in _SAME_IN_ALL_CLUSTERS.items()
-            if (wanted := network.options.get(name, default)).rstrip(".") != own.get(name, default).rstrip(".")]
+    return [
+        f"the other cluster uses {name} {wanted}; unless this cluster does too, {consequence}"
+        for name, (default, consequence) in _SAME_IN_ALL_CLUSTERS.items()
+        if (wanted := network.options.get(name, default)).rstrip(".") != own.get(name, default).rstrip(".")
+    ]
 
 
 def save_password(path: Path, password: str) -> None:

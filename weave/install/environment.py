@@ -40,7 +40,7 @@ def with_words(text: str, name: str, words: Sequence[str]) -> str:
     if found is None:
         return "\n".join([*lines, line, ""])
     _words(lines[found], found, name)
-    return "\n".join([*lines[:found], line, *lines[found + 1:], ""])
+    return "\n".join([*lines[:found], line, *lines[found + 1 :], ""])
 
 
 def with_peers(text: str, peers: Iterable[str]) -> str:
@@ -63,8 +63,10 @@ def _words(line: str, index: int, name: str) -> list[str]:
     except ValueError:  # a quote that is closed on a later line, or a line that is continued
         plain = "\\"
     if _SPECIAL.search(plain) or value.endswith("\\"):
-        raise LocalError(f"line {index + 1} of {ENVIRONMENT} has quotes or a line continuation, so this command "
-                         f"cannot change it; edit {name} in that file manually")
+        raise LocalError(
+            f"line {index + 1} of {ENVIRONMENT} has quotes or a line continuation, so this command "
+            f"cannot change it; edit {name} in that file manually"
+        )
     return plain.split()
 
 
@@ -93,8 +95,9 @@ def option_values(text: str, names: Container[str]) -> dict[str, str]:
         name, has_value, value = word.partition("=")
         if name in names:
             found.setdefault(name, []).append(value if has_value else next(words, ""))
-    return {name: ",".join(dict.fromkeys(values)) if name in LIST_OPTIONS else values[-1]
-            for name, values in found.items()}
+    return {
+        name: ",".join(dict.fromkeys(values)) if name in LIST_OPTIONS else values[-1] for name, values in found.items()
+    }
 
 
 def _without(words: Iterable[str], names: Container[str]) -> Iterator[str]:
@@ -123,8 +126,11 @@ def is_unedited(text: str, template: str) -> bool:
 
 def _user_settings(text: str) -> tuple[list[str], list[str]]:
     try:
-        options = [word for word in _without(words_of(text, OPTIONS), {*SHARED_OPTIONS, "--password-file"})
-                   if word != PREVIOUS_PASSWORD_OPTION]
+        options = [
+            word
+            for word in _without(words_of(text, OPTIONS), {*SHARED_OPTIONS, "--password-file"})
+            if word != PREVIOUS_PASSWORD_OPTION
+        ]
     except LocalError:
         options = [text]
     return options, [line for line in text.splitlines() if not line.startswith((f"{PEERS}=", f"{OPTIONS}="))]

@@ -53,8 +53,14 @@ def installed_package() -> Package:
     return Package(Path(sysconfig.get_path("scripts")), Path(sysconfig.get_path("data")) / "share")
 
 
-def install(package: Package, root: Path, peers: Sequence[str], network: "JoinSettings | None" = None, *,
-            keep_peers: bool = True) -> Iterator[str]:
+def install(
+    package: Package,
+    root: Path,
+    peers: Sequence[str],
+    network: "JoinSettings | None" = None,
+    *,
+    keep_peers: bool = True,
+) -> Iterator[str]:
     """Install the files of weave's systemd service under the directory `root`; yield a status line for each file.
 
     `network` has the settings of the network that the host joins. If `peers` are given without `network`, no password
@@ -100,8 +106,10 @@ def can_change_service(root: Path, *, is_running: bool) -> bool:
 
 def check_host(package: Package) -> None:
     """Raise `EnvironmentFailure` if the service could not start on this host."""
-    check_selinux((package.programs / "weave", Path(sys.executable).resolve()),
-                has_selinux=SELINUX.exists() and SELINUX.read_text(encoding="ascii").strip() == "1")
+    check_selinux(
+        (package.programs / "weave", Path(sys.executable).resolve()),
+        has_selinux=SELINUX.exists() and SELINUX.read_text(encoding="ascii").strip() == "1",
+    )
 
 
 def router_words(root: Path) -> list[str]:
@@ -140,8 +148,13 @@ def undo(package: Package, root: Path) -> Iterator[str]:
             path = _below(root, place)
             if path.exists():
                 text = path.read_text(encoding="utf-8")
-                yield _remove(place, path, is_unmodified=GENERATED_MARKER in text if place != ENVIRONMENT else
-                              environment.is_unedited(text, _source("weave.env")))
+                yield _remove(
+                    place,
+                    path,
+                    is_unmodified=GENERATED_MARKER in text
+                    if place != ENVIRONMENT
+                    else environment.is_unedited(text, _source("weave.env")),
+                )
         if not (_below(root, STATE) / "weave.db").exists():
             (_below(root, STATE) / "router.log").unlink(missing_ok=True)
         for directory in (POLICY, CONFIGURATION, STATE, RUNTIME):

@@ -38,8 +38,9 @@ def check_host(host: str) -> None:
     dial_key(host, DEFAULT_CONTROL_PORT)
 
 
-def fetch_settings(host: str, token: str, features: Mapping[str, Plain] | None = None,
-                   check: Check | None = None) -> JoinSettings:
+def fetch_settings(
+    host: str, token: str, features: Mapping[str, Plain] | None = None, check: Check | None = None
+) -> JoinSettings:
     """Fetch the mesh's settings from the inviting router at `host`; raise `LocalError` if the request fails.
 
     If the local host was in the mesh before, the returned peers omit the local host's address. `features` are sent in
@@ -48,8 +49,9 @@ def fetch_settings(host: str, token: str, features: Mapping[str, Plain] | None =
     return trio.run(_fetch, host, token, features, check)
 
 
-async def _fetch(host: str, token: str, features: Mapping[str, Plain] | None = None,
-                 check: Check | None = None) -> JoinSettings:
+async def _fetch(
+    host: str, token: str, features: Mapping[str, Plain] | None = None, check: Check | None = None
+) -> JoinSettings:
     invite = "weave cluster invite" if JOIN_VERSION in (features or {}) else "weave invite"
     key = dial_key(host, DEFAULT_CONTROL_PORT)
     try:
@@ -58,27 +60,46 @@ async def _fetch(host: str, token: str, features: Mapping[str, Plain] | None = N
             message = await _receive(stream, established)
             own = host_of(join_host_port(*stream.socket.getsockname()[:2]))
         settings = JoinSettings.decode(message)
-        return replace(settings, peers=tuple(peer for peer in settings.peers if host_of(peer) != own),
-                       inviter=established.hello.identity.name)
+        return replace(
+            settings,
+            peers=tuple(peer for peer in settings.peers if host_of(peer) != own),
+            inviter=established.hello.identity.name,
+        )
     except HandshakeRefused as exc:
         if exc.reason in _UNKNOWN_TOKEN:
-            raise LocalError(f"{host} does not accept this token: the token is mistyped, used or expired; run "
-                             f"`{invite}` on that host again") from exc
+            raise LocalError(
+                f"{host} does not accept this token: the token is mistyped, used or expired; run "
+                f"`{invite}` on that host again"
+            ) from exc
         raise LocalError(f"cannot join through {host}: {exc}") from exc
     except (LinkClosed, RemoteError) as exc:
-        raise LocalError(f"cannot join through {host}: {exc}; check that its router is running and reachable, and "
-                         f"that firewalls allow TCP port {split_key(key)[1]} to {split_key(key)[0]}") from exc
+        raise LocalError(
+            f"cannot join through {host}: {exc}; check that its router is running and reachable, and "
+            f"that firewalls allow TCP port {split_key(key)[1]} to {split_key(key)[0]}"
+        ) from exc
 
 
 def _handshake(token: str, features: Mapping[str, Plain], check: Check | None) -> Handshake:
     """Return a handshake with ephemeral keys, because the host has no identity key until its router first starts."""
     identity = Identity.from_seed(secrets.token_bytes(SEED_BYTES))
-    hello = Hello(identity=identity.public, nickname=socket.gethostname()[:MAX_NICKNAME_CHARACTERS],
-                  uid=secrets.randbits(63), protocol_min=PROTOCOL_MIN, protocol_max=PROTOCOL_MAX, control_port=0,
-                  trusts_remote=False, features=features)
-    return Handshake(identity=identity, hello=hello, psks=[token_psk(token)], initiator=True,
-                     ephemeral=secrets.token_bytes(32),
-                     authorize=lambda remote, _psk: check(remote) if check else None)
+    hello = Hello(
+        identity=identity.public,
+        nickname=socket.gethostname()[:MAX_NICKNAME_CHARACTERS],
+        uid=secrets.randbits(63),
+        protocol_min=PROTOCOL_MIN,
+        protocol_max=PROTOCOL_MAX,
+        control_port=0,
+        trusts_remote=False,
+        features=features,
+    )
+    return Handshake(
+        identity=identity,
+        hello=hello,
+        psks=[token_psk(token)],
+        initiator=True,
+        ephemeral=secrets.token_bytes(32),
+        authorize=lambda remote, _psk: check(remote) if check else None,
+    )
 
 
 async def _receive(stream: trio.SocketStream, established: Established) -> bytes:

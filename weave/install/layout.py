@@ -1,9 +1,9 @@
 """Define the paths and contents of the files that `weave install` creates. No I/O; the module `files` does the I/O.
 
-    /etc/weave/weave.env, password      owned by the operator: changed only to add peers or to join a network
-    /etc/systemd/system/weave*.service  owned by weave: rewritten after each upgrade
-    /usr/local/bin/weave                a symlink into the package, like the man pages and shell completions
-    /usr/local/lib/netavark/weave       owned by weave: runs the package's plugin for Podman
+/etc/weave/weave.env, password      owned by the operator: changed only to add peers or to join a network
+/etc/systemd/system/weave*.service  owned by weave: rewritten after each upgrade
+/usr/local/bin/weave                a symlink into the package, like the man pages and shell completions
+/usr/local/lib/netavark/weave       owned by weave: runs the package's plugin for Podman
 """
 
 import shlex
@@ -30,8 +30,13 @@ UNITS = ("weave.service", "weave-npc.service")
 BUILT_FOR = "/opt/weave/bin/"
 """The directory of the programs in the unit templates."""
 GENERATED_MARKER = "# Made by `weave install`. The first line is the password, the same on all hosts."
-SHARED = ("man/man1/weave.1", "man/man1/weave-router.1", "bash-completion/completions/weave",
-          "zsh/site-functions/_weave", "fish/vendor_completions.d/weave.fish")
+SHARED = (
+    "man/man1/weave.1",
+    "man/man1/weave-router.1",
+    "bash-completion/completions/weave",
+    "zsh/site-functions/_weave",
+    "fish/vendor_completions.d/weave.fish",
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,8 +11,10 @@ from weave.errors import LocalError
 from weave.ipam.encoding.rows import table_names
 from weave.mesh.gossip import rows
 
-_FIX = ("run `weave reset` first (with --force if the router is stopped), which detaches this host's containers; then "
-        "join with a new token")
+_FIX = (
+    "run `weave reset` first (with --force if the router is stopped), which detaches this host's containers; then "
+    "join with a new token"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,8 +29,10 @@ class Membership:
     def require_peer(self, peer: str, host: str) -> None:
         """Raise `LocalError` unless `peer`, the router at the address `host`, belongs to this host's network."""
         if peer not in self.peers:
-            raise LocalError(f"this host belongs to another network than {host}, so nothing was changed; to leave "
-                             f"the current network, {_FIX}")
+            raise LocalError(
+                f"this host belongs to another network than {host}, so nothing was changed; to leave "
+                f"the current network, {_FIX}"
+            )
 
 
 def find_membership(router: Client | None, database: Path) -> Membership | None:
@@ -48,8 +52,10 @@ def find_membership(router: Client | None, database: Path) -> Membership | None:
     if len(peers) > 1:
         return Membership(frozenset(peers | owners), report["Router"]["Name"])
     if owners:
-        raise LocalError("cannot join: this host has already allocated addresses on its own, which may conflict with "
-                         f"those of other hosts; {_FIX}")
+        raise LocalError(
+            "cannot join: this host has already allocated addresses on its own, which may conflict with "
+            f"those of other hosts; {_FIX}"
+        )
     return None
 
 

@@ -17,9 +17,27 @@ if TYPE_CHECKING:
     from weave.ipam.views import IpamView, OwnerView, PaxosView, RangeView
 
 __all__ = [
-    "AddressNotHeld", "AddressTaken", "Allocators", "Answer", "Consensus", "Effect", "InitMode", "IpamCore",
-    "IpamService", "IpamView", "Observer", "Outcome", "OwnerView", "PaxosView", "Persist", "Publish", "RangeView",
-    "Released", "Reservation", "Seed", "SendTo",
+    "AddressNotHeld",
+    "AddressTaken",
+    "Allocators",
+    "Answer",
+    "Consensus",
+    "Effect",
+    "InitMode",
+    "IpamCore",
+    "IpamService",
+    "IpamView",
+    "Observer",
+    "Outcome",
+    "OwnerView",
+    "PaxosView",
+    "Persist",
+    "Publish",
+    "RangeView",
+    "Released",
+    "Reservation",
+    "Seed",
+    "SendTo",
 ]
 
 _HOMES = {

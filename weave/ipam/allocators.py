@@ -30,13 +30,35 @@ class Allocators:
         self._before_request = before_request
 
     @classmethod
-    def for_ranges(cls, default_subnets: Mapping[IPNetwork, IPNetwork], *, me: PeerName, init: InitMode, store: Store,
-                   publish: Callable[[bytes, bytes | None], None], send: Callable[[PeerName, bytes], None],
-                   is_copied: bool, before_request: Callable[[], None]) -> "Allocators":
+    def for_ranges(
+        cls,
+        default_subnets: Mapping[IPNetwork, IPNetwork],
+        *,
+        me: PeerName,
+        init: InitMode,
+        store: Store,
+        publish: Callable[[bytes, bytes | None], None],
+        send: Callable[[PeerName, bytes], None],
+        is_copied: bool,
+        before_request: Callable[[], None],
+    ) -> "Allocators":
         """Build an allocator for each pair of IP range and default subnet."""
-        return cls({range_.version: IpamService(me=me, range_=range_, default_subnet=subnet, init=init, store=store,
-                                                publish=publish, send=send, is_copied=is_copied)
-                    for range_, subnet in default_subnets.items()}, before_request)
+        return cls(
+            {
+                range_.version: IpamService(
+                    me=me,
+                    range_=range_,
+                    default_subnet=subnet,
+                    init=init,
+                    store=store,
+                    publish=publish,
+                    send=send,
+                    is_copied=is_copied,
+                )
+                for range_, subnet in default_subnets.items()
+            },
+            before_request,
+        )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run all allocators until cancelled; signal readiness once every allocator has loaded its stored state."""
@@ -83,8 +105,9 @@ class Allocators:
 
     async def takeover(self, peer: PeerName) -> int:
         """Take over the IPv4 and IPv6 address ranges of a dead peer; return the number of addresses."""
-        owning = [service for service in self._services.values()
-                  if any(owner.peer == peer for owner in service.view().owners)]
+        owning = [
+            service for service in self._services.values() if any(owner.peer == peer for owner in service.view().owners)
+        ]
         return sum([await service.takeover(peer) for service in owning or [self._first]])
 
     async def hand_over(self) -> int:
@@ -106,8 +129,12 @@ class Allocators:
 
     def own_blocks(self) -> list[IPNetwork]:
         """Return the CIDR blocks that this peer owns, in all address families."""
-        return [block for service in self._services.values() if service.core is not None
-                for block in service.core.own_blocks()]
+        return [
+            block
+            for service in self._services.values()
+            if service.core is not None
+            for block in service.core.own_blocks()
+        ]
 
     def views(self) -> list[IpamView]:
         """Return a snapshot of each allocator for status reports."""

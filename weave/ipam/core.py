@@ -68,9 +68,13 @@ class IpamCore(IpamStatus):
             space.reserve(address, peer)
         self._outbox = PendingEffects(address_range)
         super().__init__(
-            me, address_range, space,
+            me,
+            address_range,
+            space,
             AddressRequests(address_range, default_subnet or range_, space, self._outbox),
-            Bootstrap(me, address_range, init, state.vote, rng, self._outbox), StartupSync(rng))
+            Bootstrap(me, address_range, init, state.vote, rng, self._outbox),
+            StartupSync(rng),
+        )
         self._rng = rng
         self._init = init
         self._keys = EntryKeys(address_range)
@@ -290,9 +294,7 @@ class IpamCore(IpamStatus):
             self._member.compare_rings()
         return self._finish(now)
 
-    def entries_changed(
-        self, changes: Sequence[tuple[PeerName, bytes, bytes | None]], now: float
-    ) -> list[Effect]:
+    def entries_changed(self, changes: Sequence[tuple[PeerName, bytes, bytes | None]], now: float) -> list[Effect]:
         """Process changed gossip entries. Entries with this peer's name come from a previous router process."""
         ranges: list[tuple[PeerName, RangeEntry]] = []
         is_about_rings = False

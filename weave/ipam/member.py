@@ -67,7 +67,8 @@ class RingMember:
         self._outbox = outbox
         self._space_grants = SpaceGrants(core.me, self.ownership, lambda: core.reachable)
         self._advertisement = RingAdvertisement(
-            initial, EntryKeys(core.address_range), core.bootstrap, core.space, outbox)
+            initial, EntryKeys(core.address_range), core.bootstrap, core.space, outbox
+        )
 
     def start(self, now: float) -> None:
         """Resume after a restart: quarantine the ranges taken over from dead peers, and gossip this peer's ranges."""
@@ -86,8 +87,12 @@ class RingMember:
 
     def deadline(self) -> float:
         """Return the time at which `step` must next be called."""
-        deadline = min(self._core.space.deadline(), self.takeovers.deadline(), self.handover.deadline(),
-                       self._advertisement.deadline())
+        deadline = min(
+            self._core.space.deadline(),
+            self.takeovers.deadline(),
+            self.handover.deadline(),
+            self._advertisement.deadline(),
+        )
         return min(deadline, self.space_requests.deadline()) if self.is_active() else deadline
 
     def step(self, now: float) -> None:
@@ -123,7 +128,8 @@ class RingMember:
         bootstrap.publish_joining(initial)
         other = bootstrap.competing_ring(initial)
         self._core.is_superseded = other is not None and (
-            bootstrap.precedence(other[1]) > bootstrap.precedence(initial, is_local=True))
+            bootstrap.precedence(other[1]) > bootstrap.precedence(initial, is_local=True)
+        )
         self.has_changed |= not self._core.is_superseded and bool(self._core.address_requests.pending)
 
     # --- gossip ------------------------------------------------------------------------------------------------------
@@ -131,7 +137,8 @@ class RingMember:
     def ranges_changed(self, entries: Sequence[tuple[PeerName, RangeEntry]], now: float) -> None:
         """Merge the ring records that peers gossip. Ignore records with a different ring id."""
         local = [
-            (owner, entry.block, entry.range) for owner, entry in entries
+            (owner, entry.block, entry.range)
+            for owner, entry in entries
             if entry.range is None or entry.ring_id == self.ownership.initial.ring_id
         ]
         self._merge([range_ for _, _, range_ in local if range_ is not None], now)
@@ -184,11 +191,13 @@ class RingMember:
             self._send(source, DenySpace(request.nonce, Denial.LATER))
 
     def _on_deny(self, source: PeerName, deny: DenySpace, now: float) -> None:
-        bounds = self.space_requests.answered(source, deny.nonce, granted=False,
-                                              is_postponed=deny.reason is Denial.LATER)
+        bounds = self.space_requests.answered(
+            source, deny.nonce, granted=False, is_postponed=deny.reason is Denial.LATER
+        )
         if bounds is None:
-            was_expected = (self.takeovers.denied(source, deny.nonce)
-                            or self.handover.answered(source, deny.nonce, stays=False))
+            was_expected = self.takeovers.denied(source, deny.nonce) or self.handover.answered(
+                source, deny.nonce, stays=False
+            )
             self._core.refused[UNSOLICITED] += not was_expected
             return
         self._merge(deny.ranges, now)
@@ -198,8 +207,9 @@ class RingMember:
             self._core.contested[bounds[0]] = f"{deny.ident} on {self._core.name(source)}"
         for request, spec in list(self._core.address_requests.pending.items()):
             if spec.claimed is not None and spec.bounds == bounds:
-                self._core.address_requests.end(request, AddressTaken(
-                    f"{spec.claimed.ip} is in use by {deny.ident} on {self._core.name(source)}"))
+                self._core.address_requests.end(
+                    request, AddressTaken(f"{spec.claimed.ip} is in use by {deny.ident} on {self._core.name(source)}")
+                )
 
     def _on_view(self, source: PeerName, view: View, now: float) -> None:
         if self._startup_sync.is_answer(view.nonce):
@@ -236,8 +246,11 @@ class RingMember:
         for address in contested.keys() - space.unowned:
             del contested[address]
         runs = Intervals((address, address + 1) for address in self._core.address_range.only(space.unowned))
-        parts = [(at, min(at + limits.MAX_RECLAIM, end)) for start, end in runs
-                 for at in range(start, end, limits.MAX_RECLAIM)]
+        parts = [
+            (at, min(at + limits.MAX_RECLAIM, end))
+            for start, end in runs
+            for at in range(start, end, limits.MAX_RECLAIM)
+        ]
         return sorted(parts, key=lambda part: (part[0] in contested, part))[: limits.MAX_CONCURRENT_RECLAIMS]
 
     def _weights(self, bounds: tuple[int, int]) -> Weights:

@@ -20,8 +20,14 @@ from weave.names import PeerName
 class Ownership:
     """Tracks the IPAM ring and the address space that this peer owns."""
 
-    def __init__(self, me: PeerName, address_range: AddressRange, initial: InitialAllocation, space: Space,
-                 outbox: PendingEffects) -> None:
+    def __init__(
+        self,
+        me: PeerName,
+        address_range: AddressRange,
+        initial: InitialAllocation,
+        space: Space,
+        outbox: PendingEffects,
+    ) -> None:
         self.ring = Ring(address_range, initial)
         self.initial = initial
         self.space = space
@@ -58,8 +64,11 @@ class Ownership:
 
     def reserve_for(self, peer: PeerName) -> None:
         """Reserve locally owned addresses that another peer's containers still use."""
-        found = [address for address, peers in self.space.announced()
-                 if peer in peers and address in self.space.owned and self.space.allocation(address) is None]
+        found = [
+            address
+            for address, peers in self.space.announced()
+            if peer in peers and address in self.space.owned and self.space.allocation(address) is None
+        ]
         for address in found:
             self.space.reserve(address, peer)
         self._outbox.persist([self._rows.reserved(address, peer) for address in found])
@@ -117,7 +126,10 @@ class Ownership:
     def _publish(self, block: Block) -> None:
         """Gossip who owns an address block while this peer owns or transfers the block; else withdraw the entry."""
         held = self.ring.get(block)
-        is_due = held is not None and held.version > 0 and (
-            held.owner == self._me or (held.writer == self._me and not self.is_published_by_owner(held)))
+        is_due = (
+            held is not None
+            and held.version > 0
+            and (held.owner == self._me or (held.writer == self._me and not self.is_published_by_owner(held)))
+        )
         value = encode_range(self.initial.ring_id, held) if is_due and held is not None else None
         self._outbox.publish(self._keys.range(block), value)

@@ -82,8 +82,14 @@ class IpamService:
         self.core: IpamCore | None = None
         """The core; None until `run` has read the store."""
         self._make_core: Callable[[Mapping[str, Mapping[bytes, bytes]]], IpamCore] = lambda stored: IpamCore(
-            me=me, range_=range_, default_subnet=default_subnet, init=init, rng=rng or random.SystemRandom(),
-            stored=stored, is_copied=is_copied)
+            me=me,
+            range_=range_,
+            default_subnet=default_subnet,
+            init=init,
+            rng=rng or random.SystemRandom(),
+            stored=stored,
+            is_copied=is_copied,
+        )
         self._tables = table_names(range_.version)
         self._store = store
         self._publish = publish

@@ -143,8 +143,14 @@ class Space:
             return found
         held = [(until, address) for address, until in self._held_until.items() if low <= address < high]
         left = [(inf, address) for address in self.reserved if low <= address < high]
-        return next((address for _, address in sorted(held) + sorted(left)
-                     if address in self.owned and not self._is_claimed(address) and skip(address) is None), None)
+        return next(
+            (
+                address
+                for _, address in sorted(held) + sorted(left)
+                if address in self.owned and not self._is_claimed(address) and skip(address) is None
+            ),
+            None,
+        )
 
     def _choose(self, low: int, high: int, skip: Skip, *, from_top: bool) -> int | None:
         """Return the lowest or the highest free address of an interval."""
@@ -170,8 +176,11 @@ class Space:
         host is their previous owner, or has a copy of this peer's state file.
         """
         most = max(1, self.free.count(low, high) // 2)
-        free = [(segment, start, end) for segment in segments
-                for start, end in self.free.between(max(low, segment.start), min(high, segment.end))]
+        free = [
+            (segment, start, end)
+            for segment in segments
+            for start, end in self.free.between(max(low, segment.start), min(high, segment.end))
+        ]
         own = [(segment, *part) for segment, start, end in free for part in self._unshared(start, end)]
         return _largest_block(own, most) or _largest_block(free, most)
 

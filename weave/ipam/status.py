@@ -21,16 +21,23 @@ from weave.names import PeerName
 ALL_LOST = "all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead"
 WAITING = "waiting for IP(s) to become available"
 SYNCING = "asking the other peers whether this one still owns its addresses; continues within a minute in any case"
-CLONED = ("another machine runs with the key of this peer and owns the same addresses, so allocation is suspended on "
-          "both; stop the clone and delete its state directory, and allocation resumes on the original")
+CLONED = (
+    "another machine runs with the key of this peer and owns the same addresses, so allocation is suspended on "
+    "both; stop the clone and delete its state directory, and allocation resumes on the original"
+)
 
 
 class IpamStatus:
     """The state of an allocator, with read-only accessors."""
 
     def __init__(
-        self, me: PeerName, address_range: AddressRange, space: Space, address_requests: AddressRequests,
-        bootstrap: Bootstrap, startup_sync: StartupSync,
+        self,
+        me: PeerName,
+        address_range: AddressRange,
+        space: Space,
+        address_requests: AddressRequests,
+        bootstrap: Bootstrap,
+        startup_sync: StartupSync,
     ) -> None:
         self.me = me
         self.address_range = address_range
@@ -63,8 +70,11 @@ class IpamStatus:
     def own_blocks(self) -> list[IPNetwork]:
         """Return the address space that this peer owns, as CIDR blocks."""
         segments = () if self.ownership is None else self.ownership.segments
-        return [ip_network((self.address_range.address(block.start), self.address_range.prefix(block)))
-                for segment in segments for block in blocks_between(segment.start, segment.end)]
+        return [
+            ip_network((self.address_range.address(block.start), self.address_range.prefix(block)))
+            for segment in segments
+            for block in blocks_between(segment.start, segment.end)
+        ]
 
     def name(self, peer: PeerName) -> str:
         """Format a peer for messages: `nickname (name)`, or only the name if the nickname is unknown."""
@@ -97,8 +107,9 @@ class IpamStatus:
             ranges=() if self.ownership is None else tuple(self._ranges(self.ownership)),
             owners=() if self.ownership is None else tuple(self._owners(self.ownership)),
             pending_allocates=tuple(sorted(str(spec) for spec in pending if spec.claimed is None)),
-            pending_claims=tuple(sorted(
-                (spec.ident, str(spec.claimed)) for spec in pending if spec.claimed is not None)),
+            pending_claims=tuple(
+                sorted((spec.ident, str(spec.claimed)) for spec in pending if spec.claimed is not None)
+            ),
             conflicts=tuple(islice(self._conflicts(), MAX_CONFLICTS_SHOWN)),
             awaited=tuple(sorted(self.nicknames.get(peer) or peer for peer in self._awaited() & self.reachable)),
         )
@@ -125,8 +136,13 @@ class IpamStatus:
         for segment in ownership.ring.segments():
             owner = segment.range.owner
             yield RangeView(
-                self.address_range.address(segment.start), segment.size, owner, self.nicknames.get(owner, ""),
-                owner == self.me or owner in self.reachable, segment.range.version)
+                self.address_range.address(segment.start),
+                segment.size,
+                owner,
+                self.nicknames.get(owner, ""),
+                owner == self.me or owner in self.reachable,
+                segment.range.version,
+            )
 
     def _owners(self, ownership: Ownership) -> Iterator[OwnerView]:
         sizes: dict[PeerName, int] = {}
@@ -135,9 +151,13 @@ class IpamStatus:
         for owner in sorted(sizes, key=lambda peer: (peer != self.me, peer)):
             is_me = owner == self.me
             yield OwnerView(
-                owner, self.nicknames.get(owner, ""), sizes[owner],
+                owner,
+                self.nicknames.get(owner, ""),
+                sizes[owner],
                 100.0 * sizes[owner] / self.address_range.block.size,
-                self.space.active if is_me else None, is_me or owner in self.reachable)
+                self.space.active if is_me else None,
+                is_me or owner in self.reachable,
+            )
 
     def _conflict(self) -> str:
         """Describe the conflict that blocks new allocations; return an empty string if there is no conflict."""
@@ -149,21 +169,27 @@ class IpamStatus:
         if found is None:
             return ""
         peer, network = found
-        return (f"{self.name(peer)} uses the IP range {network}, but this peer is configured for "
-                f"{self.address_range.network}; start all peers with the same --ipalloc-range")
+        return (
+            f"{self.name(peer)} uses the IP range {network}, but this peer is configured for "
+            f"{self.address_range.network}; start all peers with the same --ipalloc-range"
+        )
 
     def _superseded(self, ownership: Ownership) -> str:
         found = self.bootstrap.competing_ring(ownership.initial)
         assert found is not None, "another ring supersedes the local ring"
         peer, other = found
         if other.network != ownership.initial.network:
-            return (f"{self.name(peer)} runs a ring of the range {other.network}, but this peer uses "
-                    f"{ownership.initial.network}; allocation is suspended here: run `weave reset` on this side and "
-                    f"launch with --ipalloc-range {other.network}")
+            return (
+                f"{self.name(peer)} runs a ring of the range {other.network}, but this peer uses "
+                f"{ownership.initial.network}; allocation is suspended here: run `weave reset` on this side and "
+                f"launch with --ipalloc-range {other.network}"
+            )
         remote, local = (len(self.bootstrap.ring_peers(ring.ring_id)) for ring in (other, ownership.initial))
-        return (f"{self.name(peer)} runs another ring (connected hosts: {remote} in that ring, {local + 1} in the "
-                "local ring); allocation is suspended here: run `weave reset` on this side and launch again, or reset "
-                "the other side to keep the local ring")
+        return (
+            f"{self.name(peer)} runs another ring (connected hosts: {remote} in that ring, {local + 1} in the "
+            "local ring); allocation is suspended here: run `weave reset` on this side and launch again, or reset "
+            "the other side to keep the local ring"
+        )
 
     def _conflicts(self) -> Iterator[str]:
         ownership = self.ownership
@@ -178,8 +204,10 @@ class IpamStatus:
         for block, loser in sorted(ownership.disputed.items()):
             held = ownership.ring.get(block)
             if held is not None:
-                yield (f"{self.address_range.text(block)} was given to {self.name(held.owner)} and to "
-                       f"{self.name(loser.owner)} concurrently; {self.name(held.owner)} owns it now")
+                yield (
+                    f"{self.address_range.text(block)} was given to {self.name(held.owner)} and to "
+                    f"{self.name(loser.owner)} concurrently; {self.name(held.owner)} owns it now"
+                )
         for address in self.address_range.only(self.space.unowned):
             yield self._unowned(address, ownership.ring.at(address).owner)
 
@@ -189,7 +217,11 @@ class IpamStatus:
         assert allocation is not None, "only allocated addresses are listed as unowned"
         what = f"{self.address_range.address(address)} of {allocation.ident}"
         if address in self.contested:
-            return (f"{what} is also in use by {self.contested[address]}; detach one of the two and attach it again to "
-                    "get another address")
-        return (f"{what} lies in a range that belongs to {self.name(owner)} now; this host reclaims it"
-                f"{'' if owner in self.reachable else ' once that peer is reachable'}")
+            return (
+                f"{what} is also in use by {self.contested[address]}; detach one of the two and attach it again to "
+                "get another address"
+            )
+        return (
+            f"{what} lies in a range that belongs to {self.name(owner)} now; this host reclaims it"
+            f"{'' if owner in self.reachable else ' once that peer is reachable'}"
+        )

@@ -145,11 +145,17 @@ class KubeClient:
         return await self._json("GET", resource.path(), query=query)
 
     @asynccontextmanager
-    async def watch(self, resource: Resource, request: WatchRequest,
-                    selection: Query) -> AsyncIterator[AsyncIterator[bytes]]:
+    async def watch(
+        self, resource: Resource, request: WatchRequest, selection: Query
+    ) -> AsyncIterator[AsyncIterator[bytes]]:
         """Open a watch, and yield the stream of event lines."""
-        query = {**selection, "watch": "true", "allowWatchBookmarks": "true", "resourceVersion": request.version,
-                 "timeoutSeconds": str(request.timeout_s)}
+        query = {
+            **selection,
+            "watch": "true",
+            "allowWatchBookmarks": "true",
+            "resourceVersion": request.version,
+            "timeoutSeconds": str(request.timeout_s),
+        }
         timeout = httpx2.Timeout(None, connect=limits.CONNECT_DEADLINE_S, read=request.deadline_s)
         async with (
             self._stream("GET", resource.path(), query=query, timeout=timeout) as response,
@@ -160,8 +166,9 @@ class KubeClient:
 
     # --- HTTP ----------------------------------------------------------------------------------------------------
 
-    async def _json(self, method: str, path: str, *, query: Query | None = None, content: bytes | None = None,
-                    kind: str = JSON) -> object:
+    async def _json(
+        self, method: str, path: str, *, query: Query | None = None, content: bytes | None = None, kind: str = JSON
+    ) -> object:
         async with self._stream(method, path, query=query, content=content, kind=kind) as response:
             body = await _body(response, limits.MAX_BODY_BYTES, f"{method} {path}")
         try:
@@ -170,15 +177,24 @@ class KubeClient:
             raise ApiFailure(f"{method} {path}", None, "the response is not JSON") from exc
 
     @asynccontextmanager
-    async def _stream(self, method: str, path: str, *, query: Query | None = None, content: bytes | None = None,
-                      kind: str = JSON, timeout: httpx2.Timeout = _NO_READ_TIMEOUT) -> AsyncIterator[httpx2.Response]:
+    async def _stream(
+        self,
+        method: str,
+        path: str,
+        *,
+        query: Query | None = None,
+        content: bytes | None = None,
+        kind: str = JSON,
+        timeout: httpx2.Timeout = _NO_READ_TIMEOUT,
+    ) -> AsyncIterator[httpx2.Response]:
         """Send a request and yield the streaming response; raise `ApiFailure` if the request fails."""
         headers = {**self._credentials.headers(), **({"Content-Type": kind} if content is not None else {})}
         extensions = {"sni_hostname": self._server_name} if self._server_name else {}
         what = f"{method} {path}"
         try:
-            async with self._http.stream(method, path, params=query, content=content, headers=headers,
-                                         extensions=extensions, timeout=timeout) as response:
+            async with self._http.stream(
+                method, path, params=query, content=content, headers=headers, extensions=extensions, timeout=timeout
+            ) as response:
                 if response.status_code >= 300:
                     raise await _error_response(response, what)
                 yield response

@@ -72,19 +72,29 @@ def from_kubeconfig(content: str, directory: Path, context: str | None = None) -
     if not server.startswith("https://"):
         raise LocalError(f"the kubeconfig's server {server!r} must start with https://")
     if cluster.get("insecure-skip-tls-verify"):
-        raise LocalError("the kubeconfig has insecure-skip-tls-verify, which is not supported; use "
-                         "certificate-authority instead")
+        raise LocalError(
+            "the kubeconfig has insecure-skip-tls-verify, which is not supported; use certificate-authority instead"
+        )
     if "exec" in user or "auth-provider" in user:
-        raise LocalError("the kubeconfig uses a credential plugin, which is not supported; use a kubeconfig with a "
-                         "token or a certificate")
+        raise LocalError(
+            "the kubeconfig uses a credential plugin, which is not supported; use a kubeconfig with a "
+            "token or a certificate"
+        )
     token_file = text(user.get("tokenFile"))
     certificate, key = (_material(user, name, directory) or "" for name in ("client-certificate", "client-key"))
     if bool(certificate) != bool(key):
         raise LocalError("the kubeconfig has a client certificate without a key, or a key without a certificate")
     authority = text(cluster.get("certificate-authority")) if not cluster.get("certificate-authority-data") else ""
-    return ApiConfig(server, _material(cluster, "certificate-authority", directory),
-                     directory / token_file if token_file else None, text(user.get("token")), certificate, key,
-                     text(cluster.get("tls-server-name")) or None, directory / authority if authority else None)
+    return ApiConfig(
+        server,
+        _material(cluster, "certificate-authority", directory),
+        directory / token_file if token_file else None,
+        text(user.get("token")),
+        certificate,
+        key,
+        text(cluster.get("tls-server-name")) or None,
+        directory / authority if authority else None,
+    )
 
 
 def _named(document: Mapping[str, object], section: str, kind: str, name: str) -> Mapping[str, object]:

@@ -37,8 +37,12 @@ class ConfigMapKey:
 
     async def write(self, content: str, version: str) -> bool:
         """Set the ConfigMap's only key to `content`; return False if the resource version is no longer `version`."""
-        value: dict[str, object] = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": self._meta,
-                                    "data": {self._key: content}}
+        value: dict[str, object] = {
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": self._meta,
+            "data": {self._key: content},
+        }
         try:
             if version:
                 value["metadata"] = {**self._meta, "resourceVersion": version}

@@ -61,8 +61,9 @@ class Credentials:
             try:
                 self._take(self._file.read_change())
             except OSError as exc:
-                raise ApiFailure("reading the service account token", None,
-                                 f"{self._file.path}: {exc.strerror}") from exc
+                raise ApiFailure(
+                    "reading the service account token", None, f"{self._file.path}: {exc.strerror}"
+                ) from exc
         return {"Authorization": f"Bearer {self._token}"} if self._token else {}
 
     def _take(self, content: str | None) -> None:
@@ -109,11 +110,12 @@ class Transport(httpx2.AsyncBaseTransport):
         try:
             connections = _connections(config)
         except LocalError as exc:
-            log.warning("cannot load the cluster's new CA certificate; keeping the previous one", extra=fields(
-                file=config.authority_file, reason=exc))
+            log.warning(
+                "cannot load the cluster's new CA certificate; keeping the previous one",
+                extra=fields(file=config.authority_file, reason=exc),
+            )
             return
-        log.info("the cluster's CA certificate changed; reconnecting", extra=fields(
-            file=config.authority_file))
+        log.info("the cluster's CA certificate changed; reconnecting", extra=fields(file=config.authority_file))
         outdated, self._former = self._former, self._current
         self._config, self._current = config, connections
         if outdated is not None:

@@ -15,8 +15,9 @@ DISCOVERY = "/apis/discovery.k8s.io"
 
 async def watch_slices(client: KubeClient, deliver: Deliver, rng: random.Random) -> None:
     """Watch EndpointSlices and pass all changes to the callback; never returns."""
-    resource = await retry_until_done("slice-discovery", partial(_served_version, client),
-                                      impact="cannot watch EndpointSlices")
+    resource = await retry_until_done(
+        "slice-discovery", partial(_served_version, client), impact="cannot watch EndpointSlices"
+    )
     await list_and_watch(client, resource, deliver, rng=rng)
 
 

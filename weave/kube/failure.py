@@ -14,7 +14,7 @@ TOO_LARGE = 413
 _ADVICE = {
     401: "the API server rejected the credentials; the service account or its token may have been deleted",
     403: "weave's service account lacks this RBAC permission; apply weave.yaml again, or "
-         "enable the feature in the Helm chart",
+    "enable the feature in the Helm chart",
     NOT_FOUND: "the object or its kind does not exist",
     CONFLICT: "another client modified the object",
     GONE: "the resource version is too old",
@@ -41,6 +41,9 @@ def failure_from(value: object, what: str) -> ApiFailure:
     status = mapping(value)
     code = status.get("code")
     seconds = mapping(status.get("details")).get("retryAfterSeconds")
-    return ApiFailure(what, code if isinstance(code, int) and not isinstance(code, bool) else 500,
-                      text(status.get("message"))[:200],
-                      float(seconds) if isinstance(seconds, int) and 0 < seconds < 1 << 31 else 0.0)
+    return ApiFailure(
+        what,
+        code if isinstance(code, int) and not isinstance(code, bool) else 500,
+        text(status.get("message"))[:200],
+        float(seconds) if isinstance(seconds, int) and 0 < seconds < 1 << 31 else 0.0,
+    )

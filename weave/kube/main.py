@@ -40,8 +40,13 @@ def _exec_router(options: NodeOptions) -> None:
     seed = trio.run(_register, options, strict_exception_groups=True)
     if seed:
         _block_new_pods(options)
-        arguments = [sys.executable, "-P", "-m", "weave.router",
-                 *options.router_arguments(seed, accepts_another=has_second_password(options))]
+        arguments = [
+            sys.executable,
+            "-P",
+            "-m",
+            "weave.router",
+            *options.router_arguments(seed, accepts_another=has_second_password(options)),
+        ]
         os.execv(sys.executable, arguments)  # noqa: S606 - weave's own module
 
 

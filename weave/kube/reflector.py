@@ -369,8 +369,12 @@ class Reflector:
         self._wait(now + self._backoff.after_absence())
         changes: list[Change] = [*deleted, *([] if self.is_synced and not deleted else [Synced()])]
         self.is_synced = True
-        return [*changes, *self._notify(State(
-            is_healthy=True, message=f"{self._kind} are not installed in this cluster", is_absent=True))]
+        return [
+            *changes,
+            *self._notify(
+                State(is_healthy=True, message=f"{self._kind} are not installed in this cluster", is_absent=True)
+            ),
+        ]
 
     def _restart(self, now: float) -> list[Change]:
         self._opened_at = None

@@ -54,8 +54,11 @@ async def list_and_watch(
     async def forward(changes: Sequence[Change]) -> None:
         for change in changes:
             if isinstance(change, State):
-                log.log(logging.INFO if change.is_healthy else logging.WARNING, "kubernetes",
-                        extra=fields(kind=resource.plural, state=change.message))
+                log.log(
+                    logging.INFO if change.is_healthy else logging.WARNING,
+                    "kubernetes",
+                    extra=fields(kind=resource.plural, state=change.message),
+                )
         if changes:
             await deliver(changes)
 
@@ -89,7 +92,11 @@ async def _list(
 
 
 async def _watch(
-    client: KubeClient, resource: Resource, action: WatchRequest, machine: Reflector, selection: Mapping[str, str],
+    client: KubeClient,
+    resource: Resource,
+    action: WatchRequest,
+    machine: Reflector,
+    selection: Mapping[str, str],
     forward: Deliver,
 ) -> None:
     try:

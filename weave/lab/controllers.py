@@ -34,8 +34,14 @@ def _start(lab: Lab, hosts: list[str], policy_dir: str) -> None:
             state.hosts[host].policy_dir = policy_dir
             command, environment = lab.command(host, [sys.executable, "-m", "weave.npc", "--policy-dir", policy_dir])
             with log_file(lab, host).open("ab") as output:
-                subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output,
-                                 start_new_session=True)
+                subprocess.Popen(
+                    command,
+                    env=environment,
+                    stdin=subprocess.DEVNULL,
+                    stdout=output,
+                    stderr=output,
+                    start_new_session=True,
+                )
     for host in hosts:
         _wait_ready(lab, host)
 
@@ -73,5 +79,6 @@ def _wait_ready(lab: Lab, host: str) -> None:
         if isinstance(source, dict) and not source.get("well"):
             break  # waiting does not make a file readable
         time.sleep(POLL_S)
-    raise EnvironmentFailure(f"the policy controller of {host} does not enforce policy: {reason}; see "
-                             f"{log_file(lab, host)}")
+    raise EnvironmentFailure(
+        f"the policy controller of {host} does not enforce policy: {reason}; see {log_file(lab, host)}"
+    )

@@ -67,8 +67,10 @@ StepFunction = Callable[[Scenario], Iterator[str]]
 def omissions() -> Iterator[str]:
     """Yield a message for each feature that the demo must skip on this machine."""
     if not has_tap():
-        yield (f"{DEVICE} is not accessible, so the demo leaves out sleeve, the encrypted tunnel in user space. "
-               "The hosts use plain VXLAN, without a fallback.")
+        yield (
+            f"{DEVICE} is not accessible, so the demo leaves out sleeve, the encrypted tunnel in user space. "
+            "The hosts use plain VXLAN, without a fallback."
+        )
 
 
 def run_demo(report: Callable[[Step, bool], None]) -> list[Step]:
@@ -110,7 +112,9 @@ def _join(scenario: Scenario) -> Iterator[str]:
         report = probes.wait_for(
             lambda host=host: scenario.report(host),  # type: ignore[misc]
             lambda seen: len(probes.established(seen)) == len(HOSTS) - 1,
-            f"{host} did not connect to both other hosts", SETTLE_DEADLINE_S)
+            f"{host} did not connect to both other hosts",
+            SETTLE_DEADLINE_S,
+        )
         router = probes.section(report, "Router")
         expect(router.get("Encryption") is True, f"{host} does not encrypt although a password is set")
         yield f"{host} is {router['Name']}, connected to {', '.join(sorted(probes.established(report)))}"
@@ -134,7 +138,8 @@ def _run_container(scenario: Scenario, host: str, name: str) -> None:
     scenario.addresses[name] = address.partition("/")[0]
     for script, port in ((probes.SERVER, WEB_PORT), (probes.ECHO, ECHO_PORT)):
         scenario.servers.enter_context(
-            probes.background(scenario.lab, name, sys.executable, "-ISc", script, str(port), name))
+            probes.background(scenario.lab, name, sys.executable, "-ISc", script, str(port), name)
+        )
 
 
 def _by_tcp(scenario: Scenario) -> Iterator[str]:
@@ -150,7 +155,8 @@ def _by_name(scenario: Scenario) -> Iterator[str]:
             reverse = probes.run(scenario.lab, client, "dig", "+short", "-x", address).split()
             expect(reverse == [fqdn], f"dig -x {address} in {client} gave {reverse}, not {fqdn}")
             resolved = probes.words_of(
-                probes.run(scenario.lab, client, sys.executable, "-ISc", probes.RESOLVE, name).splitlines())
+                probes.run(scenario.lab, client, sys.executable, "-ISc", probes.RESOLVE, name).splitlines()
+            )
             expect(resolved == {name: address}, f"getaddrinfo({name}) in {client} gave {resolved}")
     yield f"dig A, dig -x and getaddrinfo agree on {len(scenario.addresses)} names"
     yield _connect_all(scenario, scenario.addresses, lambda name: name, "name")
@@ -175,15 +181,17 @@ def _on_the_wire(scenario: Scenario) -> Iterator[str]:
     pair = "{ " + ", ".join(str(int(ip_address(scenario.addresses[name]))) for name in (source, target)) + " }"
     # bit offsets from the UDP header: the inner EtherType, IPv4 source and destination, ARP sender and target
     ipv4, arp = "udp dport 6784 @th,224,16 0x0800", "udp dport 6784 @th,224,16 0x0806"
-    matches = {"carried": [f'iifname {{ "h1", "h2" }} oifname {{ "h1", "h2" }} {ipv4} @th,336,32 {pair} '
-                           f"@th,368,32 {pair}"],
-               "flooded": [f'oifname "h3" {ipv4} @th,{offset},32 {pair}' for offset in (336, 368)],
-               "arp": [f"{arp} @th,{offset},32 {pair}" for offset in (352, 432)]}
+    matches = {
+        "carried": [f'iifname {{ "h1", "h2" }} oifname {{ "h1", "h2" }} {ipv4} @th,336,32 {pair} @th,368,32 {pair}'],
+        "flooded": [f'oifname "h3" {ipv4} @th,{offset},32 {pair}' for offset in (336, 368)],
+        "arp": [f"{arp} @th,{offset},32 {pair}" for offset in (352, 432)],
+    }
     with kernel.counting(namespace(scenario.lab.name, SWITCH), matches) as packets:
         # without neighbour entries, the container sends an ARP request, which must not leave the host
         probes.run(scenario.lab, source, "ip", "neigh", "flush", "all")
-        answer = probes.run(scenario.lab, source, sys.executable, "-ISc", probes.CLIENT, str(WEB_PORT),
-                            scenario.addresses[target])
+        answer = probes.run(
+            scenario.lab, source, sys.executable, "-ISc", probes.CLIENT, str(WEB_PORT), scenario.addresses[target]
+        )
         expect(target in answer.split(), f"{source} did not reach {target}: {answer.strip()}")
     expect(packets["carried"] > 0, "no VXLAN packet was seen between h1 and h2")
     expect(not packets["flooded"], f"h3 received {packets['flooded']} packets between {source} and {target}")
@@ -209,21 +217,34 @@ def _check(scenario: Scenario) -> Iterator[str]:
 def _restart(scenario: Scenario) -> Iterator[str]:
     source, target = CONTAINERS["h1"][0], CONTAINERS["h2"][0]
     before = _durable_state(scenario, "h2")
-    with probes.background(scenario.lab, source, sys.executable, "-ISc", probes.STREAM, scenario.addresses[target],
-                           str(ECHO_PORT), "3") as stream:
+    with probes.background(
+        scenario.lab, source, sys.executable, "-ISc", probes.STREAM, scenario.addresses[target], str(ECHO_PORT), "3"
+    ) as stream:
         scenario.lab.kill("h2")
         yield "router of h2 killed with -9 while web1 and web2 have an open connection"
         yield _connect_all(scenario, CONTAINERS["h2"], lambda name: scenario.addresses[name], "address")
-        probes.wait_for(lambda: scenario.report("h1"), lambda seen: "h2" not in probes.established(seen),
-                        "h1 did not detect that the router of h2 is down", SETTLE_DEADLINE_S)
+        probes.wait_for(
+            lambda: scenario.report("h1"),
+            lambda seen: "h2" not in probes.established(seen),
+            "h1 did not detect that the router of h2 is down",
+            SETTLE_DEADLINE_S,
+        )
         output, failed = stream.communicate(timeout=30)
         expect(stream.returncode == 0, f"the connection broke: {(failed.strip().splitlines() or ['?'])[-1]}")
         yield f"the open connection survived: {output.strip()} round trips"
     scenario.lab.start("h2")
-    after = probes.wait_for(lambda: _durable_state(scenario, "h2"), lambda seen: seen == before,
-                            f"h2 did not restore its state {before}", SETTLE_DEADLINE_S)
-    probes.wait_for(lambda: scenario.report("h2"), lambda seen: len(probes.established(seen)) == len(HOSTS) - 1,
-                    "h2 did not reconnect", SETTLE_DEADLINE_S)
+    after = probes.wait_for(
+        lambda: _durable_state(scenario, "h2"),
+        lambda seen: seen == before,
+        f"h2 did not restore its state {before}",
+        SETTLE_DEADLINE_S,
+    )
+    probes.wait_for(
+        lambda: scenario.report("h2"),
+        lambda seen: len(probes.established(seen)) == len(HOSTS) - 1,
+        "h2 did not reconnect",
+        SETTLE_DEADLINE_S,
+    )
     yield f"h2 restarted as {after['name']} with the same ring and {len(before['containers'])} containers"
     scenario.lab.run("h2", "late")
     address = probes.run(scenario.lab, "h2", "weave", "dns-lookup", "late").split()
@@ -237,8 +258,9 @@ def _durable_state(scenario: Scenario, host: str) -> dict[str, Any]:
     seen = scenario.report(host)
     name = probes.section(seen, "Router")["Name"]
     ring = [(row["Token"], row["Peer"]) for row in probes.rows(probes.section(seen, "IPAM"), "Entries")]
-    containers = [(row["MAC"], row["Addresses"], row["ContainerID"])
-                  for row in probes.rows(seen, "Endpoints") if row.get("Local")]
+    containers = [
+        (row["MAC"], row["Addresses"], row["ContainerID"]) for row in probes.rows(seen, "Endpoints") if row.get("Local")
+    ]
     return {"name": name, "ring": ring, "containers": containers}
 
 
@@ -250,18 +272,30 @@ def _late_join(scenario: Scenario) -> Iterator[str]:
     owners = {row["Nickname"]: row["IPs"] for row in probes.rows(ipam, "Owners")}
     expect(bool(owners.get(host)), f"{host} got no address space: {owners}")
     yield f"{host} joined, was given {owners[host]} addresses and runs web4 at {scenario.addresses['web4']}"
-    probes.wait_for(lambda: probes.run(scenario.lab, "web1", "dig", "+short", "web4.weave.local.").split(),
-                    lambda seen: seen == [scenario.addresses["web4"]], "web1 cannot resolve web4", SETTLE_DEADLINE_S)
+    probes.wait_for(
+        lambda: probes.run(scenario.lab, "web1", "dig", "+short", "web4.weave.local.").split(),
+        lambda seen: seen == [scenario.addresses["web4"]],
+        "web1 cannot resolve web4",
+        SETTLE_DEADLINE_S,
+    )
     yield _connect_all(scenario, scenario.addresses, lambda name: scenario.addresses[name], "address")
 
 
 def _wrong_password(scenario: Scenario) -> Iterator[str]:
     host, number = host_name(len(HOSTS) + 2), len(HOSTS) + 2
     scenario.lab.up(number, options=("--password", WRONG_PASSWORD, "--no-dns"))
-    joining = probes.wait_for(lambda: _failure_reasons(scenario, host, str(underlay_address(1))), bool,
-                              f"{host} shows no reason for being refused", SETTLE_DEADLINE_S)
-    accepting = probes.wait_for(lambda: _failure_reasons(scenario, "h1", str(underlay_address(number))), bool,
-                                f"h1 shows no reason for refusing {host}", SETTLE_DEADLINE_S)
+    joining = probes.wait_for(
+        lambda: _failure_reasons(scenario, host, str(underlay_address(1))),
+        bool,
+        f"{host} shows no reason for being refused",
+        SETTLE_DEADLINE_S,
+    )
+    accepting = probes.wait_for(
+        lambda: _failure_reasons(scenario, "h1", str(underlay_address(number))),
+        bool,
+        f"h1 shows no reason for refusing {host}",
+        SETTLE_DEADLINE_S,
+    )
     reason = Reason.WRONG_PASSWORD.sentence
     expect(all(reason in info for info in (*accepting, *joining)), f"the reasons differ: {accepting} and {joining}")
     expect(host not in probes.established(scenario.report("h1")), f"{host} joined with a wrong password")
@@ -272,8 +306,11 @@ def _wrong_password(scenario: Scenario) -> Iterator[str]:
 def _failure_reasons(scenario: Scenario, host: str, other: str) -> list[str]:
     """Return the error message of each failed mesh connection from `host` to the underlay address `other`."""
     connections = probes.rows(probes.section(scenario.report(host), "Router"), "Connections")
-    return [str(row["Info"]) for row in connections
-            if str(row["Address"]).startswith(other) and row.get("State") in ("failed", "retrying", "refused")]
+    return [
+        str(row["Info"])
+        for row in connections
+        if str(row["Address"]).startswith(other) and row.get("State") in ("failed", "retrying", "refused")
+    ]
 
 
 def _removed(scenario: Scenario) -> Iterator[str]:

@@ -1,8 +1,8 @@
 """Start the example application of `weave lab up --example`: a shop with traffic, services and a policy.
 
-    external client -> external IP -> service shop -> web -> service api -> api -> db, cache
-                                                                         worker -> db, cache
-                                                                         report -> db (denied by policy)
+external client -> external IP -> service shop -> web -> service api -> api -> db, cache
+                                                                     worker -> db, cache
+                                                                     report -> db (denied by policy)
 """
 
 import subprocess
@@ -40,8 +40,10 @@ WORKLOADS = (
     Workload("worker", 1, servers=("db-1:5432", "cache-1:6379")),
     Workload("report", 1, servers=("db-1:5432",)),
 )
-SERVICES = (("api", "8080", "--of", "label:app=api"),
-            ("shop", "80", "--of", "label:app=web", "--external-ip", str(EXTERNAL_IP)))
+SERVICES = (
+    ("api", "8080", "--of", "label:app=api"),
+    ("shop", "80", "--of", "label:app=web", "--external-ip", str(EXTERNAL_IP)),
+)
 POLICY = """\
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -93,14 +95,19 @@ def start_example(lab: Lab) -> list[str]:
     for service in SERVICES:
         lab.weave(hosts[0].name, "service", "add", *service)
     existing = {name for host in hosts for name in host.containers}
-    missing = [(name, workload) for workload in WORKLOADS for replica in range(1, workload.replicas + 1)
-               if (name := f"{workload.name}-{replica}") not in existing]
+    missing = [
+        (name, workload)
+        for workload in WORKLOADS
+        for replica in range(1, workload.replicas + 1)
+        if (name := f"{workload.name}-{replica}") not in existing
+    ]
     with progress() as show:
         for number, (name, workload) in enumerate(missing):
             show(f"{number} of {len(missing)} containers are running")
             # With a default route, a backend sees the source IP of the external client.
-            lab.run(hosts[number % len(hosts)].name, name,
-                    arguments=[f"--label=app={workload.name}", "--default-route"])
+            lab.run(
+                hosts[number % len(hosts)].name, name, arguments=[f"--label=app={workload.name}", "--default-route"]
+            )
             _start_program(lab, name, workload)
     switch = namespace(lab.name, SWITCH)
     if not kernel.pids_in(switch):
@@ -111,8 +118,10 @@ def start_example(lab: Lab) -> list[str]:
 
 def _start_program(lab: Lab, place: str, workload: Workload) -> None:
     """Start the example's program in the background. `weave lab down` kills the program with its namespace."""
-    command, environment = lab.command(place, [sys.executable, "-ISc", PROGRAM, str(workload.port),
-                                               str(workload.reply_bytes), *workload.servers])
+    command, environment = lab.command(
+        place, [sys.executable, "-ISc", PROGRAM, str(workload.port), str(workload.reply_bytes), *workload.servers]
+    )
     with (directory(lab.name) / "example.log").open("ab") as output:
-        subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output,
-                         start_new_session=True)
+        subprocess.Popen(
+            command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
+        )

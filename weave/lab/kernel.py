@@ -19,8 +19,9 @@ CUT_TABLE = "weavelab"
 def run(*words: str, stdin: str | None = None) -> str:
     """Run a command and return its output; on failure, raise `EnvironmentFailure` with its last output line."""
     try:
-        done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S,
-                              check=False)
+        done = subprocess.run(
+            words, input=stdin, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
+        )
     except FileNotFoundError as exc:
         raise EnvironmentFailure(f"{words[0]} is not installed; the lab needs iproute2 and nftables") from exc
     except subprocess.TimeoutExpired as exc:
@@ -28,8 +29,10 @@ def run(*words: str, stdin: str | None = None) -> str:
     if done.returncode:
         lines = (done.stderr or done.stdout).strip().splitlines() or [f"exit status {done.returncode}"]
         if "mount --make-rslave /" in lines[-1]:
-            raise EnvironmentFailure("a lab needs the chroot's root directory DIR to be a mount point; leave "
-                                     "the chroot, run `mount --bind DIR DIR`, and enter the chroot again")
+            raise EnvironmentFailure(
+                "a lab needs the chroot's root directory DIR to be a mount point; leave "
+                "the chroot, run `mount --bind DIR DIR`, and enter the chroot again"
+            )
         raise EnvironmentFailure(f"`{' '.join(words)}` failed: {lines[-1]}")
     return done.stdout
 
@@ -74,8 +77,26 @@ def add_switch(name: str) -> None:
 
 def plug(switch: str, host: str, *, port: str, mac: str, address: str) -> None:
     """Create eth0 in a host's namespace, with this address and MAC, and connect it to the underlay."""
-    run("ip", "-n", switch, "link", "add", port, "master", "br0", "up", "type", "veth",
-        "peer", "name", "eth0", "address", mac, "netns", host)
+    run(
+        "ip",
+        "-n",
+        switch,
+        "link",
+        "add",
+        port,
+        "master",
+        "br0",
+        "up",
+        "type",
+        "veth",
+        "peer",
+        "name",
+        "eth0",
+        "address",
+        mac,
+        "netns",
+        host,
+    )
     run("ip", "-n", host, "address", "add", address, "dev", "eth0")
     run("ip", "-n", host, "link", "set", "eth0", "up")
 
@@ -108,8 +129,10 @@ def set_cuts(switch: str, pairs: Sequence[tuple[str, str]]) -> None:
 def _cut_rules(pairs: Sequence[tuple[str, str]]) -> str:
     both = sorted({pair for a, b in pairs for pair in ((a, b), (b, a))})
     rules = "\n".join(f"ether saddr {a} ether daddr {b} drop" for a, b in both)
-    return (f"table bridge {CUT_TABLE}\ndelete table bridge {CUT_TABLE}\ntable bridge {CUT_TABLE} {{\n"
-            f"chain cut {{ type filter hook forward priority 0; policy accept;\n{rules}\n}}\n}}\n")
+    return (
+        f"table bridge {CUT_TABLE}\ndelete table bridge {CUT_TABLE}\ntable bridge {CUT_TABLE} {{\n"
+        f"chain cut {{ type filter hook forward priority 0; policy accept;\n{rules}\n}}\n}}\n"
+    )
 
 
 @contextmanager
@@ -118,8 +141,10 @@ def counting(switch: str, matches: Mapping[str, Sequence[str]]) -> Iterator[dict
     table, packets = f"bridge {CUT_TABLE}_counters", dict[str, int]()
     lines = [f"add table {table}", f"add chain {table} count {{ type filter hook forward priority 0; }}"]
     for name, expressions in matches.items():
-        lines += [f"add counter {table} n_{name}",
-                  *(f"add rule {table} count {expression} counter name n_{name}" for expression in expressions)]
+        lines += [
+            f"add counter {table} n_{name}",
+            *(f"add rule {table} count {expression} counter name n_{name}" for expression in expressions),
+        ]
     run(*inside(switch, "nft", "-f", "-"), stdin="\n".join([*lines, ""]))
     try:
         yield packets

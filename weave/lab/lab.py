@@ -108,8 +108,10 @@ class Lab:
         with locked(self.name) as state:
             added = [host_name(number) for number in range(1, count + 1) if host_name(number) not in state.hosts]
             if options and not added and any(host.options != list(options) for host in state.hosts.values()):
-                raise LocalError(f"{count} hosts are up already, and router options apply only to new hosts; "
-                                 f"run `{self.cli_prefix} down` first")
+                raise LocalError(
+                    f"{count} hosts are up already, and router options apply only to new hosts; "
+                    f"run `{self.cli_prefix} down` first"
+                )
             switch = namespace(self.name, SWITCH)
             if switch not in kernel.namespaces(switch):
                 kernel.add_switch(switch)
@@ -165,9 +167,12 @@ class Lab:
         """Return the hosts of the lab, in order."""
         state = load(self.name)
         return [
-            HostView(name, str(underlay_address(host.number)),
-                     f"running (pid {host.router.pid})" if host.router and host.router.alive else "stopped",
-                     tuple(host.containers))
+            HostView(
+                name,
+                str(underlay_address(host.number)),
+                f"running (pid {host.router.pid})" if host.router and host.router.alive else "stopped",
+                tuple(host.containers),
+            )
             for name, host in sorted(state.hosts.items(), key=lambda item: item[1].number)
         ]
 
@@ -319,8 +324,13 @@ class Lab:
     def _add_host(self, state: LabState, name: str, number: int, options: list[str]) -> None:
         netns = namespace(self.name, name)
         kernel.add_namespace(netns)
-        kernel.plug(namespace(self.name, SWITCH), netns, port=name, mac=underlay_mac(number),
-                    address=f"{underlay_address(number)}/{UNDERLAY.prefixlen}")
+        kernel.plug(
+            namespace(self.name, SWITCH),
+            netns,
+            port=name,
+            mac=underlay_mac(number),
+            address=f"{underlay_address(number)}/{UNDERLAY.prefixlen}",
+        )
         (directory(self.name) / name).mkdir(mode=0o700, exist_ok=True)
         state.hosts[name] = HostState(number, options)
 
@@ -331,15 +341,31 @@ class Lab:
             raise LocalError(f"the router of {name} is already running (pid {host.router.pid})")
         others = [str(underlay_address(other.number)) for other in state.peers_of(name)]
         options, secret = hide_password(host.options)
-        words = [sys.executable, "-m", "weave.router", "--nickname", name, "--state-dir", str(self.state_dir(name)),
-                 "--docker=off", "--socket", str(self.socket(name)), *options, *others]
+        words = [
+            sys.executable,
+            "-m",
+            "weave.router",
+            "--nickname",
+            name,
+            "--state-dir",
+            str(self.state_dir(name)),
+            "--docker=off",
+            "--socket",
+            str(self.socket(name)),
+            *options,
+            *others,
+        ]
         if initial_peers and not any(option.startswith("--ipalloc-init") for option in host.options):
             words.append(f"--ipalloc-init=consensus={initial_peers}")
         environment = {**os.environ, **({} if secret is None else {"WEAVE_PASSWORD": secret})}
         with self.log_file(name).open("ab") as output:
             child = subprocess.Popen(
-                kernel.inside(namespace(self.name, name), *words), env=environment,
-                stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True,
+                kernel.inside(namespace(self.name, name), *words),
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
             )
         for pid in list(_children):
             _reap(pid)
@@ -363,8 +389,9 @@ class Lab:
             except WeaveError:
                 pass
             time.sleep(POLL_S)
-        raise EnvironmentFailure(f"the router of {name} was not ready in {deadline_s:g} s; its log ends with: "
-                                 f"{self._last_log_line(name)}")
+        raise EnvironmentFailure(
+            f"the router of {name} was not ready in {deadline_s:g} s; its log ends with: {self._last_log_line(name)}"
+        )
 
     def _last_log_line(self, name: str) -> str:
         """Return the last line of a router's log, for an error message."""
@@ -380,7 +407,8 @@ class Lab:
         server = str(dns.get("Address") or "").rpartition(":")[0].strip("[]")
         lines = [f"search {_domain(report)}", "options ndots:1 timeout:2 attempts:2"]
         (ETC_NETNS / netns / "resolv.conf").write_text(
-            "".join(f"{line}\n" for line in ([f"nameserver {server}"] if server else []) + lines))
+            "".join(f"{line}\n" for line in ([f"nameserver {server}"] if server else []) + lines)
+        )
 
     def _apply_cuts(self, state: LabState) -> None:
         macs = [(underlay_mac(state.hosts[a].number), underlay_mac(state.hosts[b].number)) for a, b in state.cuts]
@@ -396,8 +424,7 @@ class Lab:
         for host, entry in state.hosts.items():
             if name in entry.containers:
                 return host, namespace(self.name, host, name)
-        raise LocalError(f"there is no host or container {name} in lab {self.name}; `{self.cli_prefix} ls` "
-                         "lists them")
+        raise LocalError(f"there is no host or container {name} in lab {self.name}; `{self.cli_prefix} ls` lists them")
 
 
 @contextmanager
@@ -427,8 +454,10 @@ def encryption_warning(options: Sequence[str]) -> str:
     names = {option.partition("=")[0] for option in options}
     if not names & {"--password", "--password-file"} or "--trusted-subnets" in names or has_tap():
         return ""
-    return (f"{DEVICE} is not accessible, so containers on different hosts can reach each other only if the kernel has "
-            f"WireGuard or IPsec; to use plain VXLAN instead, create the lab with --trusted-subnets {UNDERLAY}")
+    return (
+        f"{DEVICE} is not accessible, so containers on different hosts can reach each other only if the kernel has "
+        f"WireGuard or IPsec; to use plain VXLAN instead, create the lab with --trusted-subnets {UNDERLAY}"
+    )
 
 
 def _domain(report: dict[str, object]) -> str:

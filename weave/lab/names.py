@@ -23,8 +23,9 @@ _WORD = re.compile(r"[a-z0-9][a-z0-9-]{0,14}")
 def checked(kind: str, name: str) -> str:
     """Return the name of a lab or container; raise `LocalError` if it cannot be part of a namespace name."""
     if not _WORD.fullmatch(name) or name == SWITCH:
-        raise LocalError(f"{name!r} is not a valid {kind} name: use 1-15 characters of a-z, 0-9 and '-'; "
-                         f"'{SWITCH}' is reserved")
+        raise LocalError(
+            f"{name!r} is not a valid {kind} name: use 1-15 characters of a-z, 0-9 and '-'; '{SWITCH}' is reserved"
+        )
     return name
 
 

@@ -136,8 +136,9 @@ def run(lab: Lab, place: str, *words: str, timeout: float = 30.0) -> str:
 def background(lab: Lab, place: str, *words: str) -> Iterator["subprocess.Popen[str]"]:
     """Run a command in a container for the duration of the `with` block."""
     command, environment = lab.command(place, words)
-    process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-                               stderr=subprocess.PIPE, text=True)
+    process = subprocess.Popen(
+        command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    )
     try:
         yield process
     finally:
@@ -160,8 +161,9 @@ def capture(lab: Lab, place: str, device: str, expression: str) -> Iterator[Capt
     words = ["tcpdump", "-n", "-l", "--immediate-mode", "-T", "vxlan", "-i", device, expression]
     command, environment = lab.command(place, words)
     with path.open("w+") as output:
-        process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=output,
-                                   stderr=subprocess.PIPE, text=True)
+        process = subprocess.Popen(
+            command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.PIPE, text=True
+        )
         try:
             assert process.stderr is not None
             until = time.monotonic() + CAPTURE_READY_DEADLINE_S

@@ -22,5 +22,6 @@ def require_programs(programs: Mapping[str, str] = LAB_PROGRAMS) -> None:
     missing = [program for program in programs if shutil.which(program) is None]
     if missing:
         packages = " ".join(sorted({programs[program] for program in missing}))
-        raise EnvironmentFailure(f"these programs are missing: {', '.join(missing)}; on Debian, "
-                                 f"`apt install {packages}` installs them")
+        raise EnvironmentFailure(
+            f"these programs are missing: {', '.join(missing)}; on Debian, `apt install {packages}` installs them"
+        )

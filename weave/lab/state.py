@@ -70,8 +70,11 @@ class LabState:
     def peers_of(self, name: str) -> list[HostState]:
         """Return the hosts in a router's peer list: all other hosts, except those with another `--cluster-name`."""
         own = self.hosts[name].cluster
-        return [other for key, other in sorted(self.hosts.items())
-                if key != name and (not own or other.cluster in ("", own))]
+        return [
+            other
+            for key, other in sorted(self.hosts.items())
+            if key != name and (not own or other.cluster in ("", own))
+        ]
 
 
 def start_time(pid: int) -> int | None:
@@ -142,8 +145,9 @@ def _flock(path: Path, *, wait: bool = True) -> Iterator[bool]:
         make_directory(path.parent)
         handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except PermissionError as exc:
-        raise EnvironmentFailure("you have no lab of this name; create it with `weave lab up`, or use sudo for a lab "
-                                 "that root created") from exc
+        raise EnvironmentFailure(
+            "you have no lab of this name; create it with `weave lab up`, or use sudo for a lab that root created"
+        ) from exc
     try:
         fcntl.flock(handle, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)
         is_acquired = True
@@ -163,8 +167,13 @@ def load(lab: str) -> LabState:
     try:
         body = json.loads(path.read_text(encoding="utf-8"))
         hosts = {
-            name: HostState(host["number"], host["options"], LabProcess(**host["router"]) if host["router"] else None,
-                            host["containers"], host.get("policy_dir"))
+            name: HostState(
+                host["number"],
+                host["options"],
+                LabProcess(**host["router"]) if host["router"] else None,
+                host["containers"],
+                host.get("policy_dir"),
+            )
             for name, host in body["hosts"].items()
         }
         return LabState(body["name"], hosts, [(a, b) for a, b in body["cuts"]])

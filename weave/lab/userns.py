@@ -22,14 +22,19 @@ from weave.errors import EnvironmentFailure
 from weave.lab.programs import add_sbin_to_path, require_programs
 
 STOP_TIMEOUT_S = 10.0
-UNPRIVILEGED = ("creating network namespaces needs root with CAP_SYS_ADMIN and CAP_NET_ADMIN; use sudo, or prefix the "
-                "command with `python -m weave.lab.userns` to run it in a user namespace")
+UNPRIVILEGED = (
+    "creating network namespaces needs root with CAP_SYS_ADMIN and CAP_NET_ADMIN; use sudo, or prefix the "
+    "command with `python -m weave.lab.userns` to run it in a user namespace"
+)
 _INIT = Path(__file__).with_name("userns_init.py")
 _UNSHARE = ("unshare", "--map-root-user", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child")
 _CAPABILITIES = 1 << 21 | 1 << 12  # CAP_SYS_ADMIN, CAP_NET_ADMIN
 _PR_SET_PDEATHSIG = 1
-_SYSCTLS = (("user.max_user_namespaces", "0", "15000"), ("kernel.unprivileged_userns_clone", "0", "1"),
-            ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"))
+_SYSCTLS = (
+    ("user.max_user_namespaces", "0", "15000"),
+    ("kernel.unprivileged_userns_clone", "0", "1"),
+    ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"),
+)
 """Each sysctl that can forbid user namespaces, with the forbidding value and an allowing value."""
 _libc = ctypes.CDLL(None, use_errno=True)
 _created: list["subprocess.Popen[str]"] = []
@@ -81,8 +86,12 @@ def _running() -> Iterator[tuple[str, int]]:
     for path in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # the process has exited
             words = os.fsdecode((path / "cmdline").read_bytes()).split("\0")[:-1]
-            if (tuple(words[:len(_UNSHARE)]) == _UNSHARE and Path(words[-2]).name == _INIT.name and words[-1]
-                    and path.stat().st_uid == os.geteuid()):
+            if (
+                tuple(words[: len(_UNSHARE)]) == _UNSHARE
+                and Path(words[-2]).name == _INIT.name
+                and words[-1]
+                and path.stat().st_uid == os.geteuid()
+            ):
                 yield words[-1], int(path.name)
 
 
@@ -93,9 +102,15 @@ def _find(lab: str) -> int | None:
 def _create(lab: str) -> int:
     """Create the namespaces of a lab, and return the process that owns them."""
     require_programs({"unshare": "util-linux"})
-    process = subprocess.Popen([*_UNSHARE, sys.executable, "-IS", str(_INIT), lab], cwd="/", text=True,
-                               stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-                               start_new_session=True)
+    process = subprocess.Popen(
+        [*_UNSHARE, sys.executable, "-IS", str(_INIT), lab],
+        cwd="/",
+        text=True,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        start_new_session=True,
+    )
     assert process.stdout is not None
     if (line := process.stdout.readline()) != "ready\n":
         reason = (line + process.communicate()[0]).strip().rpartition("\n")[2]
@@ -125,8 +140,10 @@ def _join(pid: int, kinds: Sequence[str]) -> None:
         for descriptor in [os.open(f"/proc/{pid}/ns/{kind}", os.O_RDONLY) for kind in kinds]:
             _setns(descriptor)
     except OSError as exc:
-        raise EnvironmentFailure(f"cannot join the namespaces of the lab (process {pid}): {exc.strerror}; "
-                                 "remove the lab with `weave lab down`, then create it again") from exc
+        raise EnvironmentFailure(
+            f"cannot join the namespaces of the lab (process {pid}): {exc.strerror}; "
+            "remove the lab with `weave lab down`, then create it again"
+        ) from exc
     with suppress(OSError):  # the lab has its own /run, so a directory below /run does not exist there
         os.chdir(directory)
 

@@ -41,8 +41,9 @@ class Clones:
 
     def forget_old(self, now: float) -> None:
         """Forget the clones of other peers that were last detected at least `CLONE_WARNING_S` ago."""
-        self._cloned_peers = {name: seen for name, seen in self._cloned_peers.items()
-                              if now - seen[1] < limits.CLONE_WARNING_S}
+        self._cloned_peers = {
+            name: seen for name, seen in self._cloned_peers.items() if now - seen[1] < limits.CLONE_WARNING_S
+        }
 
     def cloned_peers(self) -> Iterator[tuple[PeerName, str]]:
         """Yield each cloned peer with the address of one of its machines, sorted."""

@@ -69,8 +69,12 @@ class MeshCore(MeshStatus):
         gossip = Gossip(me, signer, verifier, config, restored or {})
         network, connections = Network(me.name, memo or Memo()), Connections(me.name)
         sender = GossipSender(gossip, effects)
-        chosen = PlannerConfig(discovery=config.discovery, conn_limit=config.conn_limit,
-                               default_port=config.default_port, full_mesh_peers=config.full_mesh_peers)
+        chosen = PlannerConfig(
+            discovery=config.discovery,
+            conn_limit=config.conn_limit,
+            default_port=config.default_port,
+            full_mesh_peers=config.full_mesh_peers,
+        )
         super().__init__(me, gossip, network, connections, sender, Planner(me=me.name, rng=rng, config=chosen))
         self._now = now
         self._effects = effects
@@ -78,7 +82,8 @@ class MeshCore(MeshStatus):
         self._relays = Relays(me.name, network, connections, sender, rng)
         self._unicast = UnicastRouter(me.name, network, connections, sender, effects, gossip.refused)
         self._membership = MeshMembership(
-            network, connections, gossip, self._relays, effects, discovery=config.discovery, now=now)
+            network, connections, gossip, self._relays, effects, discovery=config.discovery, now=now
+        )
         self._heartbeats = Heartbeats(connections, gossip, sender, rng, now)
         self._is_planning_due = True
         self._clone_reported = False
@@ -116,9 +121,16 @@ class MeshCore(MeshStatus):
 
     def deadline(self) -> float:
         """Return the time to call `tick` next."""
-        return min(self._silence_due, self._sweep_due, self._membership.deadline(), self._heartbeats.due,
-                   self._sender.flush_due, self._planner.deadline(), self._clones.deadline(self._now),
-                   self._gossip.own_versions.bump_due)
+        return min(
+            self._silence_due,
+            self._sweep_due,
+            self._membership.deadline(),
+            self._heartbeats.due,
+            self._sender.flush_due,
+            self._planner.deadline(),
+            self._clones.deadline(self._now),
+            self._gossip.own_versions.bump_due,
+        )
 
     def tick(self, now: float) -> list[Effect]:
         """Run the expired timers and return their effects."""
@@ -250,8 +262,9 @@ class MeshCore(MeshStatus):
         """Disconnect and forget every peer for which `is_kept(name, encoded_identity)` returns False."""
         self._now = now
         identities = self._gossip.identities
-        evicted = {name for name in identities.names() - {self._me.name}
-                   if not is_kept(name, identities.of(name) or b"")}
+        evicted = {
+            name for name in identities.names() - {self._me.name} if not is_kept(name, identities.of(name) or b"")
+        }
         for view in self._connections.views():
             connection = self._connections.get(view.conn)
             if connection is not None and view.peer in evicted:
@@ -400,8 +413,9 @@ class MeshCore(MeshStatus):
 
     def _handle_foreign(self, channel: str, received: Received) -> None:
         """Handle gossip entries that have this peer's signature, but come from an earlier run or a cloned host."""
-        self._effects.append(Foreign(channel, tuple(
-            ChannelChange(each.owner, each.key, each.value) for each in received.foreign)))
+        self._effects.append(
+            Foreign(channel, tuple(ChannelChange(each.owner, each.key, each.value) for each in received.foreign))
+        )
         if received.is_from_clone:
             self._clones.add_own(self._now)
         for entry in received.foreign:

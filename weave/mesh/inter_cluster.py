@@ -52,8 +52,9 @@ class InterClusterService(MeshService):
         link.probe_watch = None if outbound else ProbeWatch()
 
     def _dial_handshake(self, stream: trio.SocketStream) -> Handshake:
-        return self._local._handshake(stream, initiator=True, features={INTER_CLUSTER: True},
-                                      check=self.check_responder)
+        return self._local._handshake(
+            stream, initiator=True, features={INTER_CLUSTER: True}, check=self.check_responder
+        )
 
 
 class InterClusterStore:

@@ -75,8 +75,10 @@ class Invitations:
     def open(self, token: str, now: float) -> None:
         """Register a token; raise `LocalError` if the limit of open invitations is reached."""
         if len(self.keys(now)) >= MAX_OPEN:
-            raise LocalError(f"limit of {MAX_OPEN} open invitations reached; each expires when used, or after "
-                             f"{VALID_S / 60:g} minutes")
+            raise LocalError(
+                f"limit of {MAX_OPEN} open invitations reached; each expires when used, or after "
+                f"{VALID_S / 60:g} minutes"
+            )
         self._ends[token_psk(token)] = now + VALID_S
 
     def keys(self, now: float) -> tuple[bytes, ...]:
@@ -134,8 +136,10 @@ class JoinSettings:
     def encode(self) -> bytes:
         """Encode the join settings; raise `LocalError` if a password file could not store the password."""
         if self.password and not _fits_password_file(self.password):
-            raise LocalError("the password of this network has leading or trailing spaces or control characters, so a "
-                             "password file cannot store it; change the password first")
+            raise LocalError(
+                "the password of this network has leading or trailing spaces or control characters, so a "
+                "password file cannot store it; change the password first"
+            )
         return pack({"password": self.password, "peers": self.peers[:MAX_JOIN_PEERS], "options": dict(self.options)})
 
     @classmethod
@@ -147,8 +151,9 @@ class JoinSettings:
             raise WireError("the received password has leading or trailing spaces or control characters")
         peers = [expect_str(peer, "a peer") for peer in expect_list(received.get("peers"), "peers")]
         options = expect_map(received.get("options"), "options")
-        shared = {name: expect_str(options[name], name, most=MAX_SETTINGS_BYTES)
-                  for name in SHARED_OPTIONS if name in options}
+        shared = {
+            name: expect_str(options[name], name, most=MAX_SETTINGS_BYTES) for name in SHARED_OPTIONS if name in options
+        }
         if not all(map(_PEER.fullmatch, peers)) or not all(map(_VALUE.fullmatch, shared.values())):
             raise WireError("a peer address or option in the join settings contains invalid characters")
         return cls(password, tuple(peers[:MAX_JOIN_PEERS]), shared)

@@ -83,8 +83,11 @@ class Delta:
 def pieces(delta: Delta) -> Iterator[Delta]:
     """Split a delta into smaller deltas that have the same effect when merged in order."""
     size = limits.MERGE_BATCH_SIZE
-    groups = [Group(group.owner, group.identity, group.entries[start:start + size])
-              for group in delta.groups for start in range(0, len(group.entries), size)]
+    groups = [
+        Group(group.owner, group.identity, group.entries[start : start + size])
+        for group in delta.groups
+        for start in range(0, len(group.entries), size)
+    ]
     chosen: list[Group] = []
     for group in groups:
         if chosen and sum(len(each.entries) for each in chosen) + len(group.entries) > size:

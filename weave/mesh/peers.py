@@ -49,8 +49,20 @@ class RemotePeer:
 class MeshConfig:
     """The operator's mesh settings, and the gossip channels to replicate in addition to the topology channel."""
 
-    channels: tuple[str, ...] = ("backends", "bgp", "dns", "drains", "egress", "endpoints", "groups", "imports", "ipam",
-                                 "networks", "outside", "services")
+    channels: tuple[str, ...] = (
+        "backends",
+        "bgp",
+        "dns",
+        "drains",
+        "egress",
+        "endpoints",
+        "groups",
+        "imports",
+        "ipam",
+        "networks",
+        "outside",
+        "services",
+    )
     durable: frozenset[str] = frozenset({"drains", "egress", "imports", "ipam", "services"})
     discovery: bool = True
     conn_limit: int = 200

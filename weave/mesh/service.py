@@ -319,8 +319,11 @@ class MeshService:
                 await mesh._serve(stream, established, address=address, target=None)
         except (HandshakeRefused, LinkClosed) as exc:
             self._log_rejection(exc, address)
-            if (isinstance(exc, HandshakeRefused) and exc.reason is Reason.WRONG_PASSWORD
-                    and self.invitations.refused(trio.current_time())):
+            if (
+                isinstance(exc, HandshakeRefused)
+                and exc.reason is Reason.WRONG_PASSWORD
+                and self.invitations.refused(trio.current_time())
+            ):
                 log.warning("too many wrong tokens or passwords; all invitations are revoked")
             if self.inter_cluster is None or not (isinstance(exc, HandshakeRefused) and exc.reason in _NOT_OWN_MESH):
                 self.inbound_refusals.append(InboundRefusal(address, str(exc), trio.current_time()))
@@ -351,31 +354,44 @@ class MeshService:
             retry = not isinstance(exc, HandshakeRefused) or exc.reason.retry
             self._apply(self.core.dial_failed(target, str(exc), retry, trio.current_time()))
 
-    async def _serve(self, stream: trio.SocketStream, established: Established, *, address: str,
-                     target: str | None) -> None:
+    async def _serve(
+        self, stream: trio.SocketStream, established: Established, *, address: str, target: str | None
+    ) -> None:
         hello = established.hello
         conn, self._next_conn = self._next_conn, self._next_conn + 1
         link = Link(conn, stream, established.session, self._congested, self._on_received, self._malformed)
         self._configure_keepalive(link, outbound=target is not None)
         self.gate.opened(link, established)
         self._links[conn] = link
-        remote = RemotePeer(identity=hello.identity.encode(), name=hello.identity.name, nickname=hello.nickname,
-                            uid=hello.uid, control_port=hello.control_port,
-                            features={**hello.features, TRUSTS_LOCAL: hello.trusts_remote})
-        log.info("connection up", extra=fields(peer=remote.name, nickname=hello.nickname, address=address,
-                                               outbound=target is not None))
+        remote = RemotePeer(
+            identity=hello.identity.encode(),
+            name=hello.identity.name,
+            nickname=hello.nickname,
+            uid=hello.uid,
+            control_port=hello.control_port,
+            features={**hello.features, TRUSTS_LOCAL: hello.trusts_remote},
+        )
+        log.info(
+            "connection up",
+            extra=fields(peer=remote.name, nickname=hello.nickname, address=address, outbound=target is not None),
+        )
         reason = "shutting down"
         try:
-            self._apply(self.core.connection_up(conn, remote, address=address, outbound=target is not None,
-                                                target=target, now=trio.current_time()))
+            self._apply(
+                self.core.connection_up(
+                    conn, remote, address=address, outbound=target is not None, target=target, now=trio.current_time()
+                )
+            )
             self.on_connections_changed()
             reason = await link.run(established.leftover, self._message)
         finally:
             del self._links[conn]
             self.gate.closed(link)
             self.terminations += 1
-            log.info("connection down", extra=fields(peer=remote.name, nickname=hello.nickname, address=address,
-                                                     reason=reason))
+            log.info(
+                "connection down",
+                extra=fields(peer=remote.name, nickname=hello.nickname, address=address, reason=reason),
+            )
             self._apply(self.core.connection_down(conn, reason, trio.current_time()))
             self.on_connections_changed()
 
@@ -404,9 +420,15 @@ class MeshService:
     def _dial_handshake(self, stream: trio.SocketStream) -> Handshake:
         return self._handshake(stream, initiator=True)
 
-    def _handshake(self, stream: trio.SocketStream, *, initiator: bool, tokens: Sequence[bytes] = (),
-                   features: Mapping[str, Plain] | None = None,
-                   check: Callable[[Hello], Refusal | None] | None = None) -> Handshake:
+    def _handshake(
+        self,
+        stream: trio.SocketStream,
+        *,
+        initiator: bool,
+        tokens: Sequence[bytes] = (),
+        features: Mapping[str, Plain] | None = None,
+        check: Callable[[Hello], Refusal | None] | None = None,
+    ) -> Handshake:
         """Create a connection's handshake state machine.
 
         `features` are extra fields for the hello message. `check`, if given, is called instead of `check_peer` to
@@ -414,22 +436,37 @@ class MeshService:
         """
         remote = remote_host(stream)
         hello = Hello(
-            identity=self._identity.public, nickname=self._config.nickname, uid=self._config.uid,
-            protocol_min=PROTOCOL_MIN, protocol_max=PROTOCOL_MAX, control_port=self._config.port,
+            identity=self._identity.public,
+            nickname=self._config.nickname,
+            uid=self._config.uid,
+            protocol_min=PROTOCOL_MIN,
+            protocol_max=PROTOCOL_MAX,
+            control_port=self._config.port,
             trusts_remote=self.trusts(remote),
-            features={OBSERVED_ADDRESS: remote.packed, **self.hello_features, **self.gate.hello_features(),
-                      **(features or {})},
+            features={
+                OBSERVED_ADDRESS: remote.packed,
+                **self.hello_features,
+                **self.gate.hello_features(),
+                **(features or {}),
+            },
         )
-        return Handshake(identity=self._identity, hello=hello, psks=(*self.gate.psks(), *tokens),
-                         select_psk=self.gate.select_psk, initiator=initiator, ephemeral=secrets.token_bytes(32),
-                         authorize=partial(self._authorize, check or self.check_peer))
+        return Handshake(
+            identity=self._identity,
+            hello=hello,
+            psks=(*self.gate.psks(), *tokens),
+            select_psk=self.gate.select_psk,
+            initiator=initiator,
+            ephemeral=secrets.token_bytes(32),
+            authorize=partial(self._authorize, check or self.check_peer),
+        )
 
     def trusts(self, address: IPAddress) -> bool:
         """Return whether container traffic may travel unencrypted to this underlay address."""
         return any(address in subnet for subnet in self._config.trusted_subnets)
 
-    def _authorize(self, check_cluster: Callable[[Hello], Refusal | None], hello: Hello,
-                   psk: bytes) -> Reason | Refusal | None:
+    def _authorize(
+        self, check_cluster: Callable[[Hello], Refusal | None], hello: Hello, psk: bytes
+    ) -> Reason | Refusal | None:
         """Return the reason to refuse an authenticated peer, or None to accept the peer.
 
         A peer is refused if it is revoked, if its name is pinned to another key, or if `check_cluster` refuses it.

@@ -63,8 +63,11 @@ class MeshStatus:
     def entries_of(self, channel: str, owner: PeerName) -> list[ChannelChange]:
         """Return one peer's entries in a gossip channel, without tombstones, sorted by key."""
         held = self._gossip.channel(channel).held(owner)
-        return [] if held is None else [ChannelChange(owner, key, held.entries[key].value)
-                                        for key in sorted(live_keys(held))]
+        return (
+            []
+            if held is None
+            else [ChannelChange(owner, key, held.entries[key].value) for key in sorted(live_keys(held))]
+        )
 
     def check(self, channel: str, key: bytes, value: bytes | None) -> None:
         """Raise `LocalError` if this gossip entry cannot be published now, for example because it is too large."""
@@ -119,6 +122,8 @@ class MeshStatus:
                 "both; stop the clone and delete its state directory, and allocation resumes on the original"
             )
         elif not self.has_clone() and self._now - self._gossip.own_versions.outdated_at < limits.CLONE_WARNING_S:
-            warnings.append("the state file is older than what other peers have stored about this peer; was it "
-                            "restored from a backup? The missing state was recovered, so no action is needed")
+            warnings.append(
+                "the state file is older than what other peers have stored about this peer; was it "
+                "restored from a backup? The missing state was recovered, so no action is needed"
+            )
         return warnings

@@ -67,8 +67,16 @@ log = logging.getLogger("weave.net")
 class Datapath:
     """Owns weave's devices, forwarding entries and nftables tables on one host."""
 
-    def __init__(self, config: DatapathConfig, netlink: Netlink, netfilter: Nftables, carries: int, mtu: int,
-                 where: int | None, grants: Mapping[tuple[str, str], Grant]) -> None:
+    def __init__(
+        self,
+        config: DatapathConfig,
+        netlink: Netlink,
+        netfilter: Nftables,
+        carries: int,
+        mtu: int,
+        where: int | None,
+        grants: Mapping[tuple[str, str], Grant],
+    ) -> None:
         self.carries = carries
         """The largest overlay MTU that this host supports: configured, or derived from the underlay MTU."""
         self._config = config
@@ -82,11 +90,20 @@ class Datapath:
         self._veth_pairs = VethPairs(config, mtu, netlink, where, self._guard, grants, self.repairs)
         self._exposure = BridgeAddresses(config, self._overlay, netlink, where, self.repairs)
         self._host_firewall = HostFirewall(config, netlink, where, self.repairs)
-        self._monitor = DriftMonitor(netfilter, lambda: self._overlay.devices, self._overlay.table, self._host_firewall,
-                            self._veth_pairs.registry.has_index,
-                            lambda index: self._veth_pairs.is_broken(index, self._overlay.bridge))
-        self._local_entries = Reconciler("local-neighbours", self._update_local, debounce_s=limits.ATTACH_DEBOUNCE_S,
-                                         impact="the bridge does not answer ARP and ND for new local containers")
+        self._monitor = DriftMonitor(
+            netfilter,
+            lambda: self._overlay.devices,
+            self._overlay.table,
+            self._host_firewall,
+            self._veth_pairs.registry.has_index,
+            lambda index: self._veth_pairs.is_broken(index, self._overlay.bridge),
+        )
+        self._local_entries = Reconciler(
+            "local-neighbours",
+            self._update_local,
+            debounce_s=limits.ATTACH_DEBOUNCE_S,
+            impact="the bridge does not answer ARP and ND for new local containers",
+        )
         self._is_running = False
         self._mtu_lock = trio.Lock()
         self._underlay: tuple[float, frozenset[IPAddress], tuple[IPAddress, ...]] | None = None
@@ -94,8 +111,13 @@ class Datapath:
 
     @classmethod
     @asynccontextmanager
-    async def open(cls, config: DatapathConfig, *, netns: int | None = None,
-                   grants: Mapping[tuple[str, str], Grant] = MappingProxyType({})) -> AsyncIterator["Datapath"]:
+    async def open(
+        cls,
+        config: DatapathConfig,
+        *,
+        netns: int | None = None,
+        grants: Mapping[tuple[str, str], Grant] = MappingProxyType({}),
+    ) -> AsyncIterator["Datapath"]:
         """Adopt the devices, FDB entries and nftables tables of the previous router process; create missing ones.
 
         `grants` maps (container, interface) to the MAC and IPs that weave assigned; a container may have added other
@@ -111,8 +133,13 @@ class Datapath:
                 bridge = devices.find(netlink, config.bridge)
                 mtu = carries if bridge is None else min(carries, max(bridge.mtu, config.least_mtu))
             datapath = cls(config, netlink, nftables_in(netns), carries, mtu, netns, grants)
-            with (closing(datapath._veth_pairs), closing(datapath._overlay.snooping), datapath._monitor.listening(),
-                  datapath._overlay.firewall.table.watching(), datapath._guard.table.watching()):
+            with (
+                closing(datapath._veth_pairs),
+                closing(datapath._overlay.snooping),
+                datapath._monitor.listening(),
+                datapath._overlay.firewall.table.watching(),
+                datapath._guard.table.watching(),
+            ):
                 await datapath._adopt()
                 yield datapath
 
@@ -324,8 +351,9 @@ class Datapath:
         await self._veth_pairs.detach(container, interface)
         await self._try_to_update_local()
 
-    async def remove_addresses(self, container: str, interface: str, netns: Path | int | None,
-                               addresses: Sequence[IPInterface]) -> None:
+    async def remove_addresses(
+        self, container: str, interface: str, netns: Path | int | None, addresses: Sequence[IPInterface]
+    ) -> None:
         """Remove addresses from a container that stays attached. Missing addresses are ignored."""
         await self._veth_pairs.remove_addresses(container, interface, netns, addresses)
         await self._try_to_update_local()
@@ -348,8 +376,9 @@ class Datapath:
         """Return whether the host end of a veth pair exists in the kernel."""
         return self._veth_pairs.has_host_end(container, interface)
 
-    async def shape(self, container: str, interface: str, netns: Path, *, to_container: Limit,
-                    from_container: Limit) -> None:
+    async def shape(
+        self, container: str, interface: str, netns: Path, *, to_container: Limit, from_container: Limit
+    ) -> None:
         """Limit the ingress and egress bandwidth of a container."""
         await self._veth_pairs.shape(container, interface, netns, (to_container, from_container))
 
@@ -378,8 +407,9 @@ class Datapath:
         if await self._exposure.remove(interface):
             await self._update_local()
 
-    async def restore_exposed(self, interfaces: Collection[IPInterface], lent: Collection[IPInterface],
-                              exposed: Collection[IPInterface] = ()) -> None:
+    async def restore_exposed(
+        self, interfaces: Collection[IPInterface], lent: Collection[IPInterface], exposed: Collection[IPInterface] = ()
+    ) -> None:
         """Restore the previous router process's bridge addresses, and the routing and SNAT of `weave expose`.
 
         `interfaces` are the bridge addresses. The host routes the subnets of the addresses in `lent` with SNAT, and the
@@ -450,15 +480,20 @@ class Datapath:
     def ports(self) -> BridgePorts:
         """Return the bridge's ports and forwarding entries as last programmed, without reading the kernel's state."""
         actual = self._overlay.table.actual
-        return BridgePorts(self._veth_pairs.registry.by_index, self._overlay.vxlan_devices, actual.tunnels,
-                           actual.neighbours)
+        return BridgePorts(
+            self._veth_pairs.registry.by_index, self._overlay.vxlan_devices, actual.tunnels, actual.neighbours
+        )
 
     def bridge_state(self) -> BridgeState:
         """Read the state of the bridge from the kernel."""
         link = inspection.link_at(self._netlink, self._overlay.bridge)
-        return BridgeState(link.name, link.mac, link.mtu,
-                           tuple(inspection.interface_addresses(self._netlink, link.index)),
-                           run_there(self._namespace, sysctl.bridge_is_filtered))
+        return BridgeState(
+            link.name,
+            link.mac,
+            link.mtu,
+            tuple(inspection.interface_addresses(self._netlink, link.index)),
+            run_there(self._namespace, sysctl.bridge_is_filtered),
+        )
 
     def counters(self) -> Mapping[str, int]:
         """Return all counters, by the names of their metrics."""
@@ -485,8 +520,9 @@ class Datapath:
 
     async def _update_local(self) -> None:
         registry = self._veth_pairs.registry
-        await self._overlay.set_local(Local(registry.macs, registry.neighbours, self._exposure.own),
-                                      registry.take_changes)
+        await self._overlay.set_local(
+            Local(registry.macs, registry.neighbours, self._exposure.own), registry.take_changes
+        )
 
     async def _try_to_update_local(self) -> None:
         """Update the neighbour entries of local containers. Ignore a failure: the reconciler logs it and retries."""

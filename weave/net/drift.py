@@ -51,9 +51,15 @@ _ROUTE_GROUPS = (RTNLGRP_LINK, RTNLGRP_NEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_
 class DriftMonitor:
     """Receives the kernel's notifications and wakes its caller when the kernel state has drifted."""
 
-    def __init__(self, nftables: Nftables, overlay: Callable[[], OverlayDevices], entries: Entries,
-                 host_firewall: HostFirewall,
-                 is_port: Callable[[int], bool], is_broken: Callable[[int], bool]) -> None:
+    def __init__(
+        self,
+        nftables: Nftables,
+        overlay: Callable[[], OverlayDevices],
+        entries: Entries,
+        host_firewall: HostFirewall,
+        is_port: Callable[[int], bool],
+        is_broken: Callable[[int], bool],
+    ) -> None:
         """Create the monitor. The rtnetlink socket is opened later, by `listening`.
 
         The callback `is_port` returns whether a device is, or was, a container's bridge port. The callback `is_broken`
@@ -77,8 +83,10 @@ class DriftMonitor:
     @contextmanager
     def listening(self) -> Iterator[None]:
         """Subscribe to the kernel's notifications for the duration of the `with` block."""
-        with (run_there(self._nftables.namespace, partial(listen, NETLINK_ROUTE, _ROUTE_GROUPS)) as self._route,
-              self._nftables.subscribed(self._ruleset_changed)):
+        with (
+            run_there(self._nftables.namespace, partial(listen, NETLINK_ROUTE, _ROUTE_GROUPS)) as self._route,
+            self._nftables.subscribed(self._ruleset_changed),
+        ):
             yield
 
     def take_ruleset_change(self) -> bool:

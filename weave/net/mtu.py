@@ -51,8 +51,10 @@ class SegmentMtu:
         if self.value == self.own:
             return ""
         if self._raise_at != inf:
-            return (f"the host that needed it has left; it will be raised in {max(0.0, self._raise_at - now):.0f} s; "
-                    f"this host supports {self.own}")
+            return (
+                f"the host that needed it has left; it will be raised in {max(0.0, self._raise_at - now):.0f} s; "
+                f"this host supports {self.own}"
+            )
         if self.weakest is None:
             return f"the bridge already had this MTU; this host supports {self.own}"
         name, supported = names.get(self.weakest) or self.weakest, self._claims[self.weakest]

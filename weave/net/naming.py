@@ -60,17 +60,24 @@ def bridge_mac(peer: PeerName) -> str:
 def check_container(container: str) -> None:
     """Raise `LocalError` for a container id that does not fit into an interface alias (ifalias)."""
     if not 0 < len(container.encode()) <= MAX_CONTAINER_CHARACTERS or not container.isprintable() or " " in container:
-        raise LocalError(f"{container!r} is not a valid container id: use 1 to {MAX_CONTAINER_CHARACTERS} "
-                         "characters without spaces")
+        raise LocalError(
+            f"{container!r} is not a valid container id: use 1 to {MAX_CONTAINER_CHARACTERS} characters without spaces"
+        )
 
 
 def check_interface(interface: str) -> None:
     """Raise `LocalError` for a name that the kernel does not accept for an interface."""
-    usable = (0 < len(interface.encode()) <= MAX_INTERFACE_CHARACTERS and interface.isprintable()
-              and not set(interface) & set(" /:%") and interface not in (".", "..", "lo", "all", "default"))
+    usable = (
+        0 < len(interface.encode()) <= MAX_INTERFACE_CHARACTERS
+        and interface.isprintable()
+        and not set(interface) & set(" /:%")
+        and interface not in (".", "..", "lo", "all", "default")
+    )
     if not usable:
-        raise LocalError(f"{interface!r} is not a valid interface name: use 1 to {MAX_INTERFACE_CHARACTERS} "
-                         "characters, no space, slash, colon or percent sign; try eth0 or ethwe")
+        raise LocalError(
+            f"{interface!r} is not a valid interface name: use 1 to {MAX_INTERFACE_CHARACTERS} "
+            "characters, no space, slash, colon or percent sign; try eth0 or ethwe"
+        )
 
 
 def check_mac(mac: str) -> str:

@@ -81,8 +81,10 @@ def is_forwarding_off(notification: KernelReply) -> bool:
     if notification.kind != RTM_NEWNETCONF or notification.body[:1] != bytes([AF_INET]):
         return False
     found = read_attributes(notification.body, ALIGNMENT)
-    return read_u32(found.get(NETCONFA_IFINDEX)) == NETCONFA_IFINDEX_ALL and read_u32(
-        found.get(NETCONFA_FORWARDING), 1) == 0
+    return (
+        read_u32(found.get(NETCONFA_IFINDEX)) == NETCONFA_IFINDEX_ALL
+        and read_u32(found.get(NETCONFA_FORWARDING), 1) == 0
+    )
 
 
 def removed_device(notification: KernelReply) -> int | None:
@@ -102,8 +104,7 @@ def suspected_port(notification: KernelReply) -> int | None:
         return None
     family, _, index, flags, changed = read_fixed(LINK, notification.body)
     is_off_bridge = notification.kind == RTM_DELLINK and family == AF_BRIDGE
-    is_set_down = (notification.kind == RTM_NEWLINK and changed != NEW_DEVICE and changed & IFF_UP
-                       and not flags & IFF_UP)
+    is_set_down = notification.kind == RTM_NEWLINK and changed != NEW_DEVICE and changed & IFF_UP and not flags & IFF_UP
     return int(index) if is_off_bridge or is_set_down else None
 
 

@@ -83,8 +83,15 @@ class Snooping:
 class Overlay:
     """Owns the bridge, the VXLAN devices, the sleeve's TAP device, their forwarding entries and the firewall."""
 
-    def __init__(self, config: DatapathConfig, mtu: int, netlink: Netlink, namespace: int | None,
-                 repairs: Repairs, firewall: Firewall) -> None:
+    def __init__(
+        self,
+        config: DatapathConfig,
+        mtu: int,
+        netlink: Netlink,
+        namespace: int | None,
+        repairs: Repairs,
+        firewall: Firewall,
+    ) -> None:
         self.local = NO_LOCAL
         self.mtu = mtu
         self.bridge = 0
@@ -116,8 +123,9 @@ class Overlay:
 
     async def open(self) -> None:
         """Adopt the devices, FDB entries and nftables tables of the previous router process; create missing ones."""
-        self._versions |= {version for version, name in self._config.tunnels.items()
-                           if devices.find(self._netlink, name) is not None}
+        self._versions |= {
+            version for version, name in self._config.tunnels.items() if devices.find(self._netlink, name) is not None
+        }
         self.firewall.adopt()
         self._remove(stale_devices.stale_tunnels(inspection.links(self._netlink), self._config))
         self._reconcile_devices()
@@ -125,7 +133,8 @@ class Overlay:
             raise self._failed[self._config.vxlan]
         await self._read()
         self.firewall.subnets = frozenset(
-            address.network for address in inspection.interface_addresses(self._netlink, self.bridge))
+            address.network for address in inspection.interface_addresses(self._netlink, self.bridge)
+        )
         self.firewall.vteps |= {ip_address(vtep) for vtep in self.table.actual.floods}
         await self.firewall.table.apply()
 
@@ -142,8 +151,11 @@ class Overlay:
             cached, steps = None if self._stale else self.table.actual, self.device_steps
             self._reconcile_devices()
             if self.device_steps != steps:
-                self._repairs.note("bridge", "another program changed the bridge or one of its tunnel devices; "
-                                   "the router restored them", trio.current_time())
+                self._repairs.note(
+                    "bridge",
+                    "another program changed the bridge or one of its tunnel devices; the router restored them",
+                    trio.current_time(),
+                )
             self._stale |= entries or trio.current_time() > self._compared_at + limits.RESYNC_INTERVAL_S
             await self._program(cached)
             await self.firewall.table.apply()
@@ -192,10 +204,14 @@ class Overlay:
         await self._read_into(table)
         neighbour = table.neighbour(Packed(address.packed))
         vtep = table.actual.tunnels.get(Mac(mac_bytes(mac)))
-        device = None if vtep is None else next(
-            name for version, name in self._config.tunnels.items() if ADDRESS_BYTES[version] == len(vtep))
-        return NextHop(None if neighbour is None else neighbour.hex(":"), device,
-                        ip_address(vtep) if vtep and any(vtep) else None)
+        device = (
+            None
+            if vtep is None
+            else next(name for version, name in self._config.tunnels.items() if ADDRESS_BYTES[version] == len(vtep))
+        )
+        return NextHop(
+            None if neighbour is None else neighbour.hex(":"), device, ip_address(vtep) if vtep and any(vtep) else None
+        )
 
     async def set_remotes(self, remotes: Sequence[Remote], accepted: Collection[IPAddress] = ()) -> None:
         """Replace the set of peers. Peers with a VTEP address exchange plain VXLAN with this host.
@@ -208,8 +224,9 @@ class Overlay:
         vteps = frozenset(remote.vtep for remote in self._remotes if remote.vtep is not None)
         async with self._lock:
             needed = set(map(_version, self._remotes)) | {address.version for address in accepted}
-            self._versions = needed | {version for version in self._versions
-                                       if self._config.tunnels[version] not in self._failed}
+            self._versions = needed | {
+                version for version in self._versions if self._config.tunnels[version] not in self._failed
+            }
             if self._failed or needed - self._tunnels.keys():
                 self._reconcile_devices()
             self.firewall.vteps = vteps | frozenset(accepted)
@@ -296,8 +313,10 @@ class Overlay:
             log.info("devices set up", extra=fields(bridge=self._config.bridge, steps=result.steps, mtu=self.mtu))
         for name, failure in result.failed.items():
             if str(failure) != str(self._failed.get(name)):
-                log.error("cannot create a tunnel device; the peers that need it are unreachable", extra=fields(
-                    device=name, reason=failure))
+                log.error(
+                    "cannot create a tunnel device; the peers that need it are unreachable",
+                    extra=fields(device=name, reason=failure),
+                )
         links, self._failed = result.links, result.failed
         self.bridge = links[self._config.bridge].index
         tunnels = {version: links[name].index for version, name in self._config.tunnels.items() if name in links}
@@ -306,8 +325,9 @@ class Overlay:
         try:
             ipv6 = run_there(self._namespace, lambda: sysctl.prepare(self._config.bridge, ipv6=self._config.ipv6))
         except OSError as exc:
-            raise EnvironmentFailure(f"cannot write {exc.filename}: {exc.strerror}; mount /proc/sys writable for the "
-                                     "router") from exc
+            raise EnvironmentFailure(
+                f"cannot write {exc.filename}: {exc.strerror}; mount /proc/sys writable for the router"
+            ) from exc
         if ipv6 != self._desired.takes_ipv6:
             self._desired.takes_ipv6, self._stale = ipv6, True
 
@@ -344,8 +364,11 @@ class Overlay:
         actual = self.table.actual
         parts = []
         if self._remotes is not None:
-            vteps = {remote.peer: SLEEVE if remote.vtep is None else Packed(remote.vtep.packed)
-                    for remote in self._remotes if _version(remote) in self._tunnels}
+            vteps = {
+                remote.peer: SLEEVE if remote.vtep is None else Packed(remote.vtep.packed)
+                for remote in self._remotes
+                if _version(remote) in self._tunnels
+            }
             self._desired.set_vteps(vteps)
             floods = frozenset(vteps.values()) - {SLEEVE}
             parts.append(plan_copies(floods, frozenset(copies(self._receivers, vteps, floods)), actual))
@@ -358,9 +381,16 @@ class Overlay:
         """Compare the kernel's FDB and neighbour entries with the desired entries, and record any drift."""
         actual = self.table.actual
         if cached is not None and (cached.tunnels, cached.neighbours, cached.floods) != (
-                actual.tunnels, actual.neighbours, actual.floods):
-            self._repairs.note("forwarding", "another program changed forwarding or neighbour entries of the bridge, "
-                               "which misrouted packets; the router restored the entries", trio.current_time())
+            actual.tunnels,
+            actual.neighbours,
+            actual.floods,
+        ):
+            self._repairs.note(
+                "forwarding",
+                "another program changed forwarding or neighbour entries of the bridge, "
+                "which misrouted packets; the router restored the entries",
+                trio.current_time(),
+            )
 
     async def _apply(self, change: ForwardingChange) -> None:
         if not change:
@@ -379,8 +409,11 @@ class Overlay:
         The gratuitous ARP and ND frames of the remote container do not arrive, because the bridge suppresses them.
         """
         known = self.table.actual.neighbours
-        frames = [announcement(mac, ip) for ip, mac in change.neighbours
-                  if known.get(ip, self._removed.pop(ip, mac)) != mac and ip not in self.local.neighbours]
+        frames = [
+            announcement(mac, ip)
+            for ip, mac in change.neighbours
+            if known.get(ip, self._removed.pop(ip, mac)) != mac and ip not in self.local.neighbours
+        ]
         self._removed.update(change.stale_neighbours)
         while len(self._removed) > limits.MAX_REMOVED_NEIGHBOURS:
             del self._removed[next(iter(self._removed))]

@@ -19,6 +19,7 @@ MULTICAST = IPv4Network("224.0.0.0/4")
 
 # Devices
 
+
 @dataclass(frozen=True, slots=True)
 class DesiredDevice:
     """The desired state of a device. Options are raw values, keyed by netlink attribute number."""
@@ -119,7 +120,9 @@ def plan_devices(devices: Sequence[DesiredDevice], actual: Mapping[str, Device])
 def _alter(desired: DesiredDevice, device: Device) -> list[DeviceStep]:
     untouched = Alter(desired.name, device.index, desired.kind)
     change = Alter(
-        desired.name, device.index, desired.kind,
+        desired.name,
+        device.index,
+        desired.kind,
         mac=desired.mac if desired.mac != device.mac else None,
         mtu=desired.mtu if desired.mtu != device.mtu else None,
         options=_differing(desired.options, device.data),
@@ -137,6 +140,7 @@ def _differing(desired: Mapping[int, bytes], actual: Mapping[int, bytes]) -> dic
 
 
 # Forwarding
+
 
 @dataclass(frozen=True, slots=True)
 class Local:
@@ -164,26 +168,42 @@ class ForwardingChange:
     stale_copies: Sequence[tuple[Mac, Packed]] = ()
 
     def __bool__(self) -> bool:
-        return any((self.floods, self.tunnels, self.neighbours, self.stale_neighbours, self.stale_tunnels,
-                    self.stale_floods, self.copies, self.stale_copies))
+        return any(
+            (
+                self.floods,
+                self.tunnels,
+                self.neighbours,
+                self.stale_neighbours,
+                self.stale_tunnels,
+                self.stale_floods,
+                self.copies,
+                self.stale_copies,
+            )
+        )
 
 
-def plan_copies(floods: frozenset[Packed], groups: frozenset[tuple[Mac, Packed]],
-                actual: Forwarding) -> ForwardingChange:
+def plan_copies(
+    floods: frozenset[Packed], groups: frozenset[tuple[Mac, Packed]], actual: Forwarding
+) -> ForwardingChange:
     """Return the changes to the flood list and to the multicast FDB entries, in a stable order."""
     return ForwardingChange(
-        floods=sorted(floods - actual.floods), stale_floods=sorted(actual.floods - floods),
-        copies=sorted(groups - actual.copies), stale_copies=sorted(actual.copies - groups))
+        floods=sorted(floods - actual.floods),
+        stale_floods=sorted(actual.floods - floods),
+        copies=sorted(groups - actual.copies),
+        stale_copies=sorted(actual.copies - groups),
+    )
 
 
 def joined(changes: Iterable[ForwardingChange]) -> ForwardingChange:
     """Combine several FDB and neighbour changes into one change, so that all additions precede all removals."""
     parts = list(changes)
-    return ForwardingChange(*([item for part in parts for item in getattr(part, name)]
-                              for name in ForwardingChange.__dataclass_fields__))
+    return ForwardingChange(
+        *([item for part in parts for item in getattr(part, name)] for name in ForwardingChange.__dataclass_fields__)
+    )
 
 
 # Inside a container
+
 
 @dataclass(frozen=True, slots=True)
 class Inside:
@@ -210,8 +230,11 @@ def desired_routes(request: AttachRequest, addresses: Sequence[IPInterface]) -> 
         routes.append(Route(EVERYWHERE[request.gateway.version], request.gateway))
     if request.multicast_route and any(address.version == 4 for address in addresses):
         routes.append(Route(MULTICAST))
-    links = [Route(_host_network(route.gateway)) for route in routes
-             if route.gateway is not None and not _on_link(route.gateway, addresses, routes)]
+    links = [
+        Route(_host_network(route.gateway))
+        for route in routes
+        if route.gateway is not None and not _on_link(route.gateway, addresses, routes)
+    ]
     return list(dict.fromkeys([*links, *sorted(routes, key=lambda route: route.gateway is not None)]))
 
 

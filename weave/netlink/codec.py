@@ -106,7 +106,7 @@ def read_attributes(data: bytes, offset: int = 0) -> dict[int, bytes]:
         size, kind = _ATTRIBUTE.unpack_from(data, offset)
         if size < _ATTRIBUTE.size or offset + size > end:
             raise GarbledNetlink(f"invalid netlink attribute {kind & NLA_TYPE_MASK}: length {size}, max {end - offset}")
-        found[kind & NLA_TYPE_MASK] = data[offset + _ATTRIBUTE.size:offset + size]
+        found[kind & NLA_TYPE_MASK] = data[offset + _ATTRIBUTE.size : offset + size]
         offset += (size + ALIGNMENT - 1) & -ALIGNMENT
     return found
 
@@ -119,7 +119,7 @@ def read_list(data: bytes) -> list[bytes]:
         size, _ = _ATTRIBUTE.unpack_from(data, offset)
         if size < _ATTRIBUTE.size or offset + size > len(data):
             raise GarbledNetlink(f"invalid netlink list item: length {size}, {len(data) - offset} bytes left")
-        items.append(data[offset + _ATTRIBUTE.size:offset + size])
+        items.append(data[offset + _ATTRIBUTE.size : offset + size])
         offset += (size + ALIGNMENT - 1) & -ALIGNMENT
     return items
 
@@ -158,7 +158,7 @@ def split_datagram(data: bytes) -> list[KernelReply]:
         size, kind, flags, sequence, port = HEADER.unpack_from(data, offset)
         if size < HEADER.size or offset + size > len(data):
             raise GarbledNetlink(f"invalid netlink message: length {size}, {len(data) - offset} bytes left")
-        replies.append(KernelReply(kind, flags, sequence, data[offset + HEADER.size:offset + size], port))
+        replies.append(KernelReply(kind, flags, sequence, data[offset + HEADER.size : offset + size], port))
         offset += (size + ALIGNMENT - 1) & -ALIGNMENT
     if offset < len(data):
         raise GarbledNetlink(f"{len(data) - offset} excess bytes after the last netlink message")
@@ -172,7 +172,7 @@ def read_error(reply: KernelReply) -> tuple[int, str]:
         return -code, ""
     offset = _ERROR_CODE.size + HEADER.size
     if not reply.flags & NLM_F_CAPPED:
-        (size, *_) = read_fixed(HEADER, reply.body[_ERROR_CODE.size:])
+        (size, *_) = read_fixed(HEADER, reply.body[_ERROR_CODE.size :])
         offset = _ERROR_CODE.size + ((size + ALIGNMENT - 1) & -ALIGNMENT)
     return -code, read_text(read_attributes(reply.body, offset).get(NLMSGERR_ATTR_MSG))
 

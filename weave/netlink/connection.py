@@ -53,10 +53,14 @@ EXPLANATIONS = {
     errno.EOPNOTSUPP: ("this kernel lacks the feature", "load the modules bridge, veth and vxlan"),
     errno.EPROTONOSUPPORT: ("this kernel was built without the protocol", ""),
     errno.EAFNOSUPPORT: ("this kernel runs without that address family", "enable IPv6"),
-    errno.EADDRINUSE: ("another overlay network or program uses that UDP port",
-                       "stop that program, or choose another port with --vxlan-port"),
-    errno.EXFULL: ("the bridge has reached the kernel's limit of 1,023 ports",
-                   "detach containers with `weave detach`, or run them on another host"),
+    errno.EADDRINUSE: (
+        "another overlay network or program uses that UDP port",
+        "stop that program, or choose another port with --vxlan-port",
+    ),
+    errno.EXFULL: (
+        "the bridge has reached the kernel's limit of 1,023 ports",
+        "detach containers with `weave detach`, or run them on another host",
+    ),
     errno.ENOBUFS: ("the kernel is short of memory", "weave will try again"),
     errno.ENOMEM: ("the kernel is short of memory", "weave will try again"),
     errno.ENOSPC: ("a kernel table is full", "see `dmesg` for the limit"),
@@ -157,7 +161,7 @@ class Netlink:
         """Execute all messages in order, even after an error; return a `BatchError` for each rejected message."""
         errors: list[BatchError] = []
         for start in range(0, len(messages), BATCH_MESSAGES):
-            errors += self._attempt_batch(messages[start:start + BATCH_MESSAGES], start)
+            errors += self._attempt_batch(messages[start : start + BATCH_MESSAGES], start)
         self.sent += len(messages)
         self.refused += len(errors)
         return errors

@@ -94,8 +94,11 @@ def dump_all() -> Message:
 
 def _dump(kind: int) -> Message:
     status = kind.to_bytes(4)
-    return Message(_kind(IPCTNL_MSG_CT_GET), 0, GENERIC.pack(0, 0, 0) + attribute(CTA_STATUS, status)
-                   + attribute(CTA_STATUS_MASK, status))
+    return Message(
+        _kind(IPCTNL_MSG_CT_GET),
+        0,
+        GENERIC.pack(0, 0, 0) + attribute(CTA_STATUS, status) + attribute(CTA_STATUS_MASK, status),
+    )
 
 
 def read_translated(body: bytes) -> Translated | None:
@@ -113,17 +116,31 @@ def read_connection(body: bytes) -> Translated | None:
     if client is None or address is None or server is None or not port:
         return None
     status = int.from_bytes(found.get(CTA_STATUS, b""))
-    return Translated(protocol, client, client_port, address, port, server, server_port,
-                      bool(status & IPS_SEEN_REPLY), original, found.get(CTA_ID, b""))
+    return Translated(
+        protocol,
+        client,
+        client_port,
+        address,
+        port,
+        server,
+        server_port,
+        bool(status & IPS_SEEN_REPLY),
+        original,
+        found.get(CTA_ID, b""),
+    )
 
 
 def delete_entry(connection: Translated | Masqueraded) -> Message:
     """Delete a conntrack entry, so that the next packet of the connection passes the NAT rules again."""
     family = socket.AF_INET if connection.client.version == 4 else socket.AF_INET6
     entry_id = connection.entry_id if isinstance(connection, Translated) else b""
-    return Message(_kind(IPCTNL_MSG_CT_DELETE), 0,
-                   GENERIC.pack(family, 0, 0) + nested(CTA_TUPLE_ORIG, connection.original)
-                   + (attribute(CTA_ID, entry_id) if entry_id else b""))
+    return Message(
+        _kind(IPCTNL_MSG_CT_DELETE),
+        0,
+        GENERIC.pack(family, 0, 0)
+        + nested(CTA_TUPLE_ORIG, connection.original)
+        + (attribute(CTA_ID, entry_id) if entry_id else b""),
+    )
 
 
 def get_entry(connection: FiveTuple) -> Message:
@@ -144,9 +161,18 @@ def relax_tcp(connection: FiveTuple) -> Message:
     Also clear the entry's flags `TCP_DATA_UNACKNOWLEDGED` and `TCP_MAXACK_SET`, in both directions.
     """
     flags = bytes([TCP_BE_LIBERAL, TCP_BE_LIBERAL | TCP_DATA_UNACKNOWLEDGED | TCP_MAXACK_SET])  # value and mask
-    return _for_entry(IPCTNL_MSG_CT_NEW, connection, nested(CTA_PROTOINFO, nested(
-        CTA_PROTOINFO_TCP, attribute(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, flags),
-        attribute(CTA_PROTOINFO_TCP_FLAGS_REPLY, flags))))
+    return _for_entry(
+        IPCTNL_MSG_CT_NEW,
+        connection,
+        nested(
+            CTA_PROTOINFO,
+            nested(
+                CTA_PROTOINFO_TCP,
+                attribute(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, flags),
+                attribute(CTA_PROTOINFO_TCP_FLAGS_REPLY, flags),
+            ),
+        ),
+    )
 
 
 def set_timeout(connection: FiveTuple, seconds: int) -> Message:
@@ -156,14 +182,27 @@ def set_timeout(connection: FiveTuple, seconds: int) -> Message:
 
 def _for_entry(message: int, connection: FiveTuple, changes: bytes = b"") -> Message:
     source, destination, protocol, source_port, destination_port = connection
-    family, source_kind, destination_kind = ((socket.AF_INET, CTA_IP_V4_SRC, CTA_IP_V4_DST) if len(source) == 4
-                                             else (socket.AF_INET6, CTA_IP_V6_SRC, CTA_IP_V6_DST))
-    return Message(_kind(message), 0, GENERIC.pack(family, 0, 0) + nested(
-        CTA_TUPLE_ORIG,
-        nested(CTA_TUPLE_IP, attribute(source_kind, source), attribute(destination_kind, destination)),
-        nested(CTA_TUPLE_PROTO, attribute(CTA_PROTO_NUM, bytes([protocol])),
-               attribute(CTA_PROTO_SRC_PORT, source_port.to_bytes(2)),
-               attribute(CTA_PROTO_DST_PORT, destination_port.to_bytes(2)))) + changes)
+    family, source_kind, destination_kind = (
+        (socket.AF_INET, CTA_IP_V4_SRC, CTA_IP_V4_DST)
+        if len(source) == 4
+        else (socket.AF_INET6, CTA_IP_V6_SRC, CTA_IP_V6_DST)
+    )
+    return Message(
+        _kind(message),
+        0,
+        GENERIC.pack(family, 0, 0)
+        + nested(
+            CTA_TUPLE_ORIG,
+            nested(CTA_TUPLE_IP, attribute(source_kind, source), attribute(destination_kind, destination)),
+            nested(
+                CTA_TUPLE_PROTO,
+                attribute(CTA_PROTO_NUM, bytes([protocol])),
+                attribute(CTA_PROTO_SRC_PORT, source_port.to_bytes(2)),
+                attribute(CTA_PROTO_DST_PORT, destination_port.to_bytes(2)),
+            ),
+        )
+        + changes,
+    )
 
 
 def destroy_socket(connection: Translated) -> Message:
@@ -172,9 +211,22 @@ def destroy_socket(connection: Translated) -> Message:
     Send this message on a `NETLINK_SOCK_DIAG` socket.
     """
     family = socket.AF_INET if connection.client.version == 4 else socket.AF_INET6
-    return Message(SOCK_DESTROY, 0, INET_DIAG_REQUEST.pack(
-        family, connection.protocol, 0, ANY_STATE, connection.client_port, connection.port,
-        connection.client.packed, connection.address.packed, 0, NO_COOKIE))
+    return Message(
+        SOCK_DESTROY,
+        0,
+        INET_DIAG_REQUEST.pack(
+            family,
+            connection.protocol,
+            0,
+            ANY_STATE,
+            connection.client_port,
+            connection.port,
+            connection.client.packed,
+            connection.address.packed,
+            0,
+            NO_COOKIE,
+        ),
+    )
 
 
 def _read_tuple(data: bytes) -> tuple[int, IPAddress | None, int, IPAddress | None, int]:
@@ -183,10 +235,13 @@ def _read_tuple(data: bytes) -> tuple[int, IPAddress | None, int, IPAddress | No
     ip, protocol = (read_attributes(parts.get(kind, b"")) for kind in (CTA_TUPLE_IP, CTA_TUPLE_PROTO))
     source = ip.get(CTA_IP_V4_SRC) or ip.get(CTA_IP_V6_SRC)
     destination = ip.get(CTA_IP_V4_DST) or ip.get(CTA_IP_V6_DST)
-    return (int.from_bytes(protocol.get(CTA_PROTO_NUM, b"")), None if source is None else ip_address(source),
-            int.from_bytes(protocol.get(CTA_PROTO_SRC_PORT, b"")),
-            None if destination is None else ip_address(destination),
-            int.from_bytes(protocol.get(CTA_PROTO_DST_PORT, b"")))
+    return (
+        int.from_bytes(protocol.get(CTA_PROTO_NUM, b"")),
+        None if source is None else ip_address(source),
+        int.from_bytes(protocol.get(CTA_PROTO_SRC_PORT, b"")),
+        None if destination is None else ip_address(destination),
+        int.from_bytes(protocol.get(CTA_PROTO_DST_PORT, b"")),
+    )
 
 
 def _kind(message: int) -> int:

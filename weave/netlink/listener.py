@@ -15,8 +15,9 @@ BUFFER_BYTES = 1 << 18
 """The buffer holds thousands of notifications. After an overrun, the listener resyncs the whole state."""
 
 
-def listen(protocol: int, groups: Iterable[int], buffer: int = BUFFER_BYTES,
-           subject: str = "listen for changes in the kernel") -> socket.socket:
+def listen(
+    protocol: int, groups: Iterable[int], buffer: int = BUFFER_BYTES, subject: str = "listen for changes in the kernel"
+) -> socket.socket:
     """Return a non-blocking socket that joins these netlink multicast groups, in the calling thread's namespace.
 
     Notifications that overflow the receive buffer of `buffer` bytes are lost, and then `recv` fails once with ENOBUFS.
@@ -24,8 +25,9 @@ def listen(protocol: int, groups: Iterable[int], buffer: int = BUFFER_BYTES,
     """
     with ExitStack() as undo:
         try:
-            listener = undo.enter_context(socket.socket(
-                AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, protocol))
+            listener = undo.enter_context(
+                socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, protocol)
+            )
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer)
             listener.bind((0, 0))
             for group in groups:

@@ -37,10 +37,13 @@ PROTOCOL = 0x77
 _SKIP_STATISTICS = codec.u32(nl.IFLA_EXT_MASK, nl.RTEXT_FILTER_SKIP_STATS)
 _ONE_QUEUE = codec.u32(nl.IFLA_NUM_TX_QUEUES, 1) + codec.u32(nl.IFLA_NUM_RX_QUEUES, 1)
 _NO_NETWORK = codec.u32(nl.NDA_VNI, 0xFFFFFF)
-_NO_LINK_LOCAL = codec.nested(nl.IFLA_AF_SPEC, codec.nested(nl.AF_INET6, codec.u8(nl.IFLA_INET6_ADDR_GEN_MODE,
-                                                                            nl.IN6_ADDR_GEN_MODE_NONE)))
-_KEEP_SECONDARIES = codec.nested(nl.IFLA_AF_SPEC, codec.nested(nl.AF_INET, codec.nested(
-    nl.IFLA_INET_CONF, codec.u32(nl.IPV4_DEVCONF_PROMOTE_SECONDARIES, 1))))
+_NO_LINK_LOCAL = codec.nested(
+    nl.IFLA_AF_SPEC, codec.nested(nl.AF_INET6, codec.u8(nl.IFLA_INET6_ADDR_GEN_MODE, nl.IN6_ADDR_GEN_MODE_NONE))
+)
+_KEEP_SECONDARIES = codec.nested(
+    nl.IFLA_AF_SPEC,
+    codec.nested(nl.AF_INET, codec.nested(nl.IFLA_INET_CONF, codec.u32(nl.IPV4_DEVCONF_PROMOTE_SECONDARIES, 1))),
+)
 _TABLE_OF_NEIGHBOURS = {4: (nl.AF_INET, "arp_cache"), 6: (nl.AF_INET6, "ndisc_cache")}
 _TABLE = Struct("=B3x")
 _METRICS = {"mtu": nl.RTAX_MTU, "advmss": nl.RTAX_ADVMSS}
@@ -50,6 +53,7 @@ _LAST_SHORT_TABLE = 255
 
 
 # Links
+
 
 def get_link(name: str) -> Message:
     """Request one link by name."""
@@ -71,11 +75,13 @@ def dump_links(master: int | None = None) -> Message:
 
 def create_link(name: str, kind: str, mac: str, data: Mapping[int, bytes]) -> Message:
     """Create a device. It is down at first."""
-    info = codec.nested(nl.IFLA_LINKINFO, codec.attribute(nl.IFLA_INFO_KIND, kind.encode()),
-                        codec.mapping(nl.IFLA_INFO_DATA, data))
+    info = codec.nested(
+        nl.IFLA_LINKINFO, codec.attribute(nl.IFLA_INFO_KIND, kind.encode()), codec.mapping(nl.IFLA_INFO_DATA, data)
+    )
     body = LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0) + codec.text(nl.IFLA_IFNAME, name)
-    return Message(nl.RTM_NEWLINK, nl.NLM_F_CREATE | nl.NLM_F_EXCL,
-                   body + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(mac)) + info)
+    return Message(
+        nl.RTM_NEWLINK, nl.NLM_F_CREATE | nl.NLM_F_EXCL, body + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(mac)) + info
+    )
 
 
 def create_veth(name: str, mac: str, *, master: int, mtu: int, peer: str, peer_mac: str, namespace: int) -> Message:
@@ -84,13 +90,27 @@ def create_veth(name: str, mac: str, *, master: int, mtu: int, peer: str, peer_m
     Each end gets one queue instead of the kernel's default of one queue per CPU. Only XDP uses the extra queues, and
     creating them is slow: a third of the total time on two CPUs, and more on larger machines.
     """
-    inside = (LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0) + codec.text(nl.IFLA_IFNAME, peer) + codec.u32(nl.IFLA_MTU, mtu)
-              + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(peer_mac)) + codec.u32(nl.IFLA_NET_NS_FD, namespace)
-              + _ONE_QUEUE)
-    info = codec.nested(nl.IFLA_LINKINFO, codec.attribute(nl.IFLA_INFO_KIND, b"veth"),
-                        codec.nested(nl.IFLA_INFO_DATA, codec.nested(nl.VETH_INFO_PEER, inside)))
-    body = (LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0) + codec.text(nl.IFLA_IFNAME, name) + codec.u32(nl.IFLA_MTU, mtu)
-            + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(mac)) + codec.u32(nl.IFLA_MASTER, master) + _ONE_QUEUE)
+    inside = (
+        LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0)
+        + codec.text(nl.IFLA_IFNAME, peer)
+        + codec.u32(nl.IFLA_MTU, mtu)
+        + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(peer_mac))
+        + codec.u32(nl.IFLA_NET_NS_FD, namespace)
+        + _ONE_QUEUE
+    )
+    info = codec.nested(
+        nl.IFLA_LINKINFO,
+        codec.attribute(nl.IFLA_INFO_KIND, b"veth"),
+        codec.nested(nl.IFLA_INFO_DATA, codec.nested(nl.VETH_INFO_PEER, inside)),
+    )
+    body = (
+        LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0)
+        + codec.text(nl.IFLA_IFNAME, name)
+        + codec.u32(nl.IFLA_MTU, mtu)
+        + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(mac))
+        + codec.u32(nl.IFLA_MASTER, master)
+        + _ONE_QUEUE
+    )
     return Message(nl.RTM_NEWLINK, nl.NLM_F_CREATE | nl.NLM_F_EXCL, body + info)
 
 
@@ -143,17 +163,38 @@ def set_master(index: int, master: int) -> Message:
 
 def set_data(index: int, kind: str, data: Mapping[int, bytes]) -> Message:
     """Change the type-specific options of a device (IFLA_INFO_DATA)."""
-    return _change(index, "", codec.nested(nl.IFLA_LINKINFO, codec.attribute(nl.IFLA_INFO_KIND, kind.encode()),
-                                           codec.mapping(nl.IFLA_INFO_DATA, data)))
+    return _change(
+        index,
+        "",
+        codec.nested(
+            nl.IFLA_LINKINFO, codec.attribute(nl.IFLA_INFO_KIND, kind.encode()), codec.mapping(nl.IFLA_INFO_DATA, data)
+        ),
+    )
 
 
-def set_port(index: int, options: Mapping[int, bytes], *, name: str = "", alias: str | None = None,
-             link_local: bool = True, up: bool = False) -> Message:
+def set_port(
+    index: int,
+    options: Mapping[int, bytes],
+    *,
+    name: str = "",
+    alias: str | None = None,
+    link_local: bool = True,
+    up: bool = False,
+) -> Message:
     """Set the options and the alias of a bridge port. Without `link_local`, the port gets no IPv6 address."""
     named_alias = b"" if alias is None else codec.text(nl.IFLA_IFALIAS, alias)
-    return _change(index, name, named_alias, b"" if link_local else _NO_LINK_LOCAL, codec.nested(
-        nl.IFLA_LINKINFO, codec.attribute(nl.IFLA_INFO_SLAVE_KIND, b"bridge"),
-        codec.mapping(nl.IFLA_INFO_SLAVE_DATA, options)), up=up)
+    return _change(
+        index,
+        name,
+        named_alias,
+        b"" if link_local else _NO_LINK_LOCAL,
+        codec.nested(
+            nl.IFLA_LINKINFO,
+            codec.attribute(nl.IFLA_INFO_SLAVE_KIND, b"bridge"),
+            codec.mapping(nl.IFLA_INFO_SLAVE_DATA, options),
+        ),
+        up=up,
+    )
 
 
 def set_up_container(index: int) -> Message:
@@ -178,6 +219,7 @@ def get_namespace_id(descriptor: int) -> Message:
 
 # Addresses and routes
 
+
 def dump_addresses(index: int = 0, namespace: int | None = None) -> Message:
     """Request the addresses of one link (0: all links), optionally in another network namespace given by its nsid."""
     where = b"" if namespace is None else codec.u32(nl.IFA_TARGET_NETNSID, namespace)
@@ -186,8 +228,11 @@ def dump_addresses(index: int = 0, namespace: int | None = None) -> Message:
 
 def _address(kind: int, flags: int, index: int, interface: IPInterface) -> Message:
     packed = interface.ip.packed
-    body = (ADDRESS.pack(_FAMILY[interface.version], interface.network.prefixlen, 0, nl.RT_SCOPE_UNIVERSE, index)
-            + codec.attribute(nl.IFA_LOCAL, packed) + codec.attribute(nl.IFA_ADDRESS, packed))
+    body = (
+        ADDRESS.pack(_FAMILY[interface.version], interface.network.prefixlen, 0, nl.RT_SCOPE_UNIVERSE, index)
+        + codec.attribute(nl.IFA_LOCAL, packed)
+        + codec.attribute(nl.IFA_ADDRESS, packed)
+    )
     if interface.version == 6:
         body += codec.u32(nl.IFA_FLAGS, nl.IFA_F_NODAD)
     return Message(kind, flags, body)
@@ -208,8 +253,9 @@ def dump_routes(version: int) -> Message:
     return Message(nl.RTM_GETROUTE, 0, ROUTE.pack(_FAMILY[version], 0, 0, 0, 0, 0, 0, 0, 0))
 
 
-def get_route(destination: IPAddress, source: IPAddress | None = None, arrives: int = 0,
-              port: tuple[int, int] | None = None) -> Message:
+def get_route(
+    destination: IPAddress, source: IPAddress | None = None, arrives: int = 0, port: tuple[int, int] | None = None
+) -> Message:
     """Request a route lookup for an address. `arrives` is the ingress ifindex, or 0 for locally generated traffic.
 
     `port` is the pair (IP protocol number, destination port), which ip rules can match. The reply names the routing
@@ -218,8 +264,9 @@ def get_route(destination: IPAddress, source: IPAddress | None = None, arrives: 
     """
     bits = destination.max_prefixlen
     flags = nl.RTM_F_LOOKUP_TABLE if destination.version == 4 else 0
-    body = (ROUTE.pack(_FAMILY[destination.version], bits, bits if source else 0, 0, 0, 0, 0, 0, flags)
-            + codec.attribute(nl.RTA_DST, destination.packed))
+    body = ROUTE.pack(
+        _FAMILY[destination.version], bits, bits if source else 0, 0, 0, 0, 0, 0, flags
+    ) + codec.attribute(nl.RTA_DST, destination.packed)
     if source is not None:
         body += codec.attribute(nl.RTA_SRC, source.packed)
     if port is not None:
@@ -227,17 +274,26 @@ def get_route(destination: IPAddress, source: IPAddress | None = None, arrives: 
     return Message(nl.RTM_GETROUTE, 0, body + (codec.u32(nl.RTA_IIF, arrives) if arrives else b""))
 
 
-def add_route(index: int, destination: IPNetwork, gateway: IPAddress | None,
-              options: Mapping[str, int] = MappingProxyType({})) -> Message:
+def add_route(
+    index: int, destination: IPNetwork, gateway: IPAddress | None, options: Mapping[str, int] = MappingProxyType({})
+) -> Message:
     """Add a route to the table in `options` (default: main). Fail if a route to that destination exists.
 
     Options are `mtu`, `advmss`, `priority`, `table` and `scope`.
     """
     scope = options.get("scope", nl.RT_SCOPE_LINK if gateway is None else nl.RT_SCOPE_UNIVERSE)
     table = options.get("table", nl.RT_TABLE_MAIN)
-    body = ROUTE.pack(_FAMILY[destination.version], destination.prefixlen, 0, 0,
-                      table if table <= _LAST_SHORT_TABLE else nl.RT_TABLE_UNSPEC, nl.RTPROT_STATIC,
-                      scope, nl.RTN_UNICAST, 0)
+    body = ROUTE.pack(
+        _FAMILY[destination.version],
+        destination.prefixlen,
+        0,
+        0,
+        table if table <= _LAST_SHORT_TABLE else nl.RT_TABLE_UNSPEC,
+        nl.RTPROT_STATIC,
+        scope,
+        nl.RTN_UNICAST,
+        0,
+    )
     if destination.prefixlen:
         body += codec.attribute(nl.RTA_DST, destination.network_address.packed)
     if gateway is not None:
@@ -249,6 +305,7 @@ def add_route(index: int, destination: IPNetwork, gateway: IPAddress | None,
 
 
 # Forwarding entries and neighbours (hot)
+
 
 def dump_forwarding(device: int) -> Message:
     """Request the FDB entries of a bridge port: both the device's entries (self) and the bridge's (master)."""
@@ -262,15 +319,32 @@ def dump_neighbours(version: int) -> Message:
 
 def get_neighbour(device: int, address: IPAddress) -> Message:
     """Request the neighbour entry for an IP address on one device."""
-    return Message(nl.RTM_GETNEIGH, 0, NEIGHBOUR.pack(_FAMILY[address.version], device, 0, 0, 0)
-                   + codec.attribute(nl.NDA_DST, address.packed))
+    return Message(
+        nl.RTM_GETNEIGH,
+        0,
+        NEIGHBOUR.pack(_FAMILY[address.version], device, 0, 0, 0) + codec.attribute(nl.NDA_DST, address.packed),
+    )
 
 
 def _tunnel(kind: int, flags: int, device: int, mac: bytes, vtep: bytes) -> Message:
     size = len(vtep)
-    return Message(kind, flags, _FORWARD[size].pack(
-        nl.AF_BRIDGE, device, nl.NUD_NOARP | nl.NUD_PERMANENT, nl.NTF_SELF, 0, 10, nl.NDA_LLADDR, mac,
-        4 + size, nl.NDA_DST, vtep))
+    return Message(
+        kind,
+        flags,
+        _FORWARD[size].pack(
+            nl.AF_BRIDGE,
+            device,
+            nl.NUD_NOARP | nl.NUD_PERMANENT,
+            nl.NTF_SELF,
+            0,
+            10,
+            nl.NDA_LLADDR,
+            mac,
+            4 + size,
+            nl.NDA_DST,
+            vtep,
+        ),
+    )
 
 
 def add_flood(device: int, mac: bytes, vtep: bytes) -> Message:
@@ -311,32 +385,58 @@ def delete_tunnel(device: int, mac: bytes, vtep: bytes) -> Message:
 
 def set_port_of(device: int, mac: bytes) -> Message:
     """Add a static, externally learned bridge FDB entry that forwards `mac` to the bridge port `device`."""
-    return Message(nl.RTM_NEWNEIGH, nl.NLM_F_CREATE | nl.NLM_F_REPLACE, _PORT.pack(
-        nl.AF_BRIDGE, device, nl.NUD_NOARP, nl.NTF_MASTER | nl.NTF_EXT_LEARNED, 0, 10, nl.NDA_LLADDR, mac))
+    return Message(
+        nl.RTM_NEWNEIGH,
+        nl.NLM_F_CREATE | nl.NLM_F_REPLACE,
+        _PORT.pack(nl.AF_BRIDGE, device, nl.NUD_NOARP, nl.NTF_MASTER | nl.NTF_EXT_LEARNED, 0, 10, nl.NDA_LLADDR, mac),
+    )
 
 
 def delete_port_of(device: int, mac: bytes) -> Message:
     """Revert `set_port_of`."""
-    return Message(nl.RTM_DELNEIGH, 0, _PORT.pack(
-        nl.AF_BRIDGE, device, nl.NUD_NOARP, nl.NTF_MASTER, 0, 10, nl.NDA_LLADDR, mac))
+    return Message(
+        nl.RTM_DELNEIGH, 0, _PORT.pack(nl.AF_BRIDGE, device, nl.NUD_NOARP, nl.NTF_MASTER, 0, 10, nl.NDA_LLADDR, mac)
+    )
 
 
-def set_neighbour_times(device: int, version: int, *, reachable_s: int, first_probe_s: int,
-                        unicast_probes: int) -> Message:
+def set_neighbour_times(
+    device: int, version: int, *, reachable_s: int, first_probe_s: int, unicast_probes: int
+) -> Message:
     """Set a device's `base_reachable_time`, `delay_first_probe_time` and `ucast_solicit` neighbour parameters."""
     family, name = _TABLE_OF_NEIGHBOURS[version]
     parameters = codec.nested(
-        nl.NDTA_PARMS, codec.u32(nl.NDTPA_IFINDEX, device), codec.u64(nl.NDTPA_BASE_REACHABLE_TIME, reachable_s * 1000),
-        codec.u64(nl.NDTPA_DELAY_PROBE_TIME, first_probe_s * 1000), codec.u32(nl.NDTPA_UCAST_PROBES, unicast_probes))
+        nl.NDTA_PARMS,
+        codec.u32(nl.NDTPA_IFINDEX, device),
+        codec.u64(nl.NDTPA_BASE_REACHABLE_TIME, reachable_s * 1000),
+        codec.u64(nl.NDTPA_DELAY_PROBE_TIME, first_probe_s * 1000),
+        codec.u32(nl.NDTPA_UCAST_PROBES, unicast_probes),
+    )
     return Message(nl.RTM_SETNEIGHTBL, 0, _TABLE.pack(family) + codec.text(nl.NDTA_NAME, name) + parameters)
 
 
 def _neighbour(kind: int, flags: int, device: int, address: bytes, mac: bytes) -> Message:
     size = len(address)
     family, layout = _NEIGHBOUR[size]
-    return Message(kind, flags, layout.pack(
-        family, device, nl.NUD_PERMANENT, 0, 0, 4 + size, nl.NDA_DST, address, 10, nl.NDA_LLADDR, mac,
-        5, nl.NDA_PROTOCOL, PROTOCOL))
+    return Message(
+        kind,
+        flags,
+        layout.pack(
+            family,
+            device,
+            nl.NUD_PERMANENT,
+            0,
+            0,
+            4 + size,
+            nl.NDA_DST,
+            address,
+            10,
+            nl.NDA_LLADDR,
+            mac,
+            5,
+            nl.NDA_PROTOCOL,
+            PROTOCOL,
+        ),
+    )
 
 
 def set_neighbour(device: int, address: bytes, mac: bytes) -> Message:

@@ -135,8 +135,11 @@ def read_rule(body: bytes) -> RuleInfo:
     data = found.get(NFTA_RULE_USERDATA, b"")
     comment = read_text(data[2:]) if data[:1] == bytes([NFTNL_UDATA_RULE_COMMENT]) else ""
     expressions = map(read_attributes, read_list(found.get(NFTA_RULE_EXPRESSIONS, b"")))
-    packets = sum(int.from_bytes(read_attributes(item.get(NFTA_EXPR_DATA, b"")).get(NFTA_COUNTER_PACKETS, b""))
-                  for item in expressions if read_text(item.get(NFTA_EXPR_NAME)) == "counter")
+    packets = sum(
+        int.from_bytes(read_attributes(item.get(NFTA_EXPR_DATA, b"")).get(NFTA_COUNTER_PACKETS, b""))
+        for item in expressions
+        if read_text(item.get(NFTA_EXPR_NAME)) == "counter"
+    )
     return RuleInfo(read_text(found.get(NFTA_RULE_CHAIN)), comment, packets)
 
 
@@ -191,7 +194,7 @@ def _bodies(elements: Sequence[Element]) -> Iterator[bytes]:
         packed = [_element(element) for element in group]
         head = _set_name(family, table, name)
         for start in range(0, len(packed), ELEMENTS_PER_MESSAGE):
-            yield head + nested(NFTA_SET_ELEM_LIST_ELEMENTS, *packed[start:start + ELEMENTS_PER_MESSAGE])
+            yield head + nested(NFTA_SET_ELEM_LIST_ELEMENTS, *packed[start : start + ELEMENTS_PER_MESSAGE])
 
 
 def _set_name(family: int, table: str, name: str) -> bytes:

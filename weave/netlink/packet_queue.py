@@ -36,11 +36,21 @@ class QueuedPacket(NamedTuple):
 def bind(queue: int, copied_bytes: int, max_waiting: int) -> Sequence[Message]:
     """Bind to an NFQUEUE. The queue fails open: when `max_waiting` packets are queued, further packets are accepted."""
     head = GENERIC.pack(0, 0, queue)
-    return [Message(_CONFIG, NLM_F_REQUEST, head + attribute(_CFG_CMD, _COMMAND.pack(_BIND, 0))),
-            Message(_CONFIG, NLM_F_REQUEST, head + attribute(_CFG_PARAMS, _PARAMETERS.pack(copied_bytes, _COPY_PACKET))
-                    + attribute(_CFG_MAX_LENGTH, _U32.pack(max_waiting))),
-            Message(_CONFIG, NLM_F_REQUEST, head + attribute(_CFG_MASK, _U32.pack(_FAIL_OPEN))
-                    + attribute(_CFG_FLAGS, _U32.pack(_FAIL_OPEN)))]
+    return [
+        Message(_CONFIG, NLM_F_REQUEST, head + attribute(_CFG_CMD, _COMMAND.pack(_BIND, 0))),
+        Message(
+            _CONFIG,
+            NLM_F_REQUEST,
+            head
+            + attribute(_CFG_PARAMS, _PARAMETERS.pack(copied_bytes, _COPY_PACKET))
+            + attribute(_CFG_MAX_LENGTH, _U32.pack(max_waiting)),
+        ),
+        Message(
+            _CONFIG,
+            NLM_F_REQUEST,
+            head + attribute(_CFG_MASK, _U32.pack(_FAIL_OPEN)) + attribute(_CFG_FLAGS, _U32.pack(_FAIL_OPEN)),
+        ),
+    ]
 
 
 def queued_packets(datagram: bytes) -> Iterator[QueuedPacket]:
@@ -62,5 +72,8 @@ def replace(queue: int, packet: QueuedPacket, data: bytes) -> Message:
 
 
 def _verdict(queue: int, packet: QueuedPacket, verdict: int, more: bytes = b"") -> Message:
-    return Message(_VERDICT, NLM_F_REQUEST, GENERIC.pack(0, 0, queue)
-                   + attribute(_VERDICT_HEADER, _U32.pack(verdict) + packet.ident) + more)
+    return Message(
+        _VERDICT,
+        NLM_F_REQUEST,
+        GENERIC.pack(0, 0, queue) + attribute(_VERDICT_HEADER, _U32.pack(verdict) + packet.ident) + more,
+    )

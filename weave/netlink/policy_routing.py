@@ -13,14 +13,23 @@ _FAMILY = {4: nl.AF_INET, 6: nl.AF_INET6}
 
 
 def _rule(version: int, priority: int, table: int) -> bytes:
-    return (ROUTE.pack(_FAMILY[version], 0, 0, 0, 0, 0, 0, _TO_TABLE, 0) + codec.u32(_FRA_PRIORITY, priority)
-            + codec.u32(_FRA_TABLE, table))
+    return (
+        ROUTE.pack(_FAMILY[version], 0, 0, 0, 0, 0, 0, _TO_TABLE, 0)
+        + codec.u32(_FRA_PRIORITY, priority)
+        + codec.u32(_FRA_TABLE, table)
+    )
 
 
 def add_rule(version: int, priority: int, table: int, *, mark: int, mask: int, iif: str) -> Message:
     """Add the rule `fwmark MARK/MASK iif IIF lookup TABLE`. Fail with EEXIST if the rule exists."""
-    return Message(nl.RTM_NEWRULE, nl.NLM_F_CREATE | nl.NLM_F_EXCL, _rule(version, priority, table)
-                   + codec.u32(_FRA_FWMARK, mark) + codec.u32(_FRA_FWMASK, mask) + codec.text(_FRA_IIFNAME, iif))
+    return Message(
+        nl.RTM_NEWRULE,
+        nl.NLM_F_CREATE | nl.NLM_F_EXCL,
+        _rule(version, priority, table)
+        + codec.u32(_FRA_FWMARK, mark)
+        + codec.u32(_FRA_FWMASK, mask)
+        + codec.text(_FRA_IIFNAME, iif),
+    )
 
 
 def delete_rule(version: int, priority: int, table: int, *, iif: str) -> Message:
@@ -29,15 +38,19 @@ def delete_rule(version: int, priority: int, table: int, *, iif: str) -> Message
 
 
 def _default_route(version: int, table: int, scope: int) -> bytes:
-    return (ROUTE.pack(_FAMILY[version], 0, 0, 0, nl.RT_TABLE_UNSPEC, nl.RTPROT_STATIC, scope, nl.RTN_UNICAST, 0)
-            + codec.u32(nl.RTA_TABLE, table))
+    return ROUTE.pack(
+        _FAMILY[version], 0, 0, 0, nl.RT_TABLE_UNSPEC, nl.RTPROT_STATIC, scope, nl.RTN_UNICAST, 0
+    ) + codec.u32(nl.RTA_TABLE, table)
 
 
 def set_default_route(version: int, table: int, device: int, gateway: IPAddress | None) -> Message:
     """Add or replace the default route of a table."""
     via = b"" if gateway is None else codec.attribute(nl.RTA_GATEWAY, gateway.packed)
-    return Message(nl.RTM_NEWROUTE, nl.NLM_F_CREATE | nl.NLM_F_REPLACE,
-                   _default_route(version, table, nl.RT_SCOPE_UNIVERSE) + codec.u32(nl.RTA_OIF, device) + via)
+    return Message(
+        nl.RTM_NEWROUTE,
+        nl.NLM_F_CREATE | nl.NLM_F_REPLACE,
+        _default_route(version, table, nl.RT_SCOPE_UNIVERSE) + codec.u32(nl.RTA_OIF, device) + via,
+    )
 
 
 def delete_default_route(version: int, table: int) -> Message:
@@ -47,5 +60,12 @@ def delete_default_route(version: int, table: int) -> Message:
 
 def set_src_valid_mark(device: int) -> Message:
     """Make the reverse path filter of a device use the packet's mark in its route lookup."""
-    return Message(nl.RTM_NEWLINK, 0, LINK.pack(0, 0, device, 0, 0) + codec.nested(nl.IFLA_AF_SPEC, codec.nested(
-        nl.AF_INET, codec.nested(nl.IFLA_INET_CONF, codec.u32(_IPV4_DEVCONF_SRC_VMARK, 1)))))
+    return Message(
+        nl.RTM_NEWLINK,
+        0,
+        LINK.pack(0, 0, device, 0, 0)
+        + codec.nested(
+            nl.IFLA_AF_SPEC,
+            codec.nested(nl.AF_INET, codec.nested(nl.IFLA_INET_CONF, codec.u32(_IPV4_DEVCONF_SRC_VMARK, 1))),
+        ),
+    )

@@ -185,13 +185,22 @@ def read_link(body: bytes) -> NetworkDevice:
     info = _nest(found.get(IFLA_LINKINFO))
     namespace = found.get(IFLA_LINK_NETNSID)
     return NetworkDevice(
-        index=index, name=read_text(found.get(IFLA_IFNAME)), kind=read_text(info.get(IFLA_INFO_KIND)),
-        is_up=bool(flags & IFF_UP), is_loopback=bool(flags & IFF_LOOPBACK), mtu=read_u32(found.get(IFLA_MTU)),
-        mac=read_mac(found.get(IFLA_ADDRESS)), master=read_u32(found.get(IFLA_MASTER)),
-        peer=read_u32(found.get(IFLA_LINK)), peer_namespace=None if namespace is None else read_u32(namespace),
-        alias=read_text(found.get(IFLA_IFALIAS)), address_mode=_address_mode(found.get(IFLA_AF_SPEC)),
-        data=_nest(info.get(IFLA_INFO_DATA)), port=_nest(info.get(IFLA_INFO_SLAVE_DATA)),
-        group=read_u32(found.get(IFLA_GROUP)), has_carrier=bool(flags & IFF_LOWER_UP),
+        index=index,
+        name=read_text(found.get(IFLA_IFNAME)),
+        kind=read_text(info.get(IFLA_INFO_KIND)),
+        is_up=bool(flags & IFF_UP),
+        is_loopback=bool(flags & IFF_LOOPBACK),
+        mtu=read_u32(found.get(IFLA_MTU)),
+        mac=read_mac(found.get(IFLA_ADDRESS)),
+        master=read_u32(found.get(IFLA_MASTER)),
+        peer=read_u32(found.get(IFLA_LINK)),
+        peer_namespace=None if namespace is None else read_u32(namespace),
+        alias=read_text(found.get(IFLA_IFALIAS)),
+        address_mode=_address_mode(found.get(IFLA_AF_SPEC)),
+        data=_nest(info.get(IFLA_INFO_DATA)),
+        port=_nest(info.get(IFLA_INFO_SLAVE_DATA)),
+        group=read_u32(found.get(IFLA_GROUP)),
+        has_carrier=bool(flags & IFF_LOWER_UP),
         has_arp=not flags & IFF_NOARP,
         carrier_losses=read_u32(found.get(IFLA_CARRIER_DOWN_COUNT)),
     )
@@ -205,8 +214,11 @@ def read_address(body: bytes) -> Address | None:
     if ip is None:
         return None
     try:
-        is_vip = (prefix == ip.max_prefixlen and flags & (IFA_F_DEPRECATED | IFA_F_PERMANENT) == IFA_F_DEPRECATED
-                  and (scope == RT_SCOPE_HOST if ip.version == 4 else bool(flags & IFA_F_NODAD)))
+        is_vip = (
+            prefix == ip.max_prefixlen
+            and flags & (IFA_F_DEPRECATED | IFA_F_PERMANENT) == IFA_F_DEPRECATED
+            and (scope == RT_SCOPE_HOST if ip.version == 4 else bool(flags & IFA_F_NODAD))
+        )
         return Address(index, _interface(ip, prefix), scope, is_vip, flags)
     except ValueError as exc:
         raise GarbledNetlink(f"invalid prefix length {prefix} for address {ip}") from exc
@@ -226,8 +238,15 @@ def read_entry(body: bytes) -> Entry:
     _, device, state, flags, _ = read_fixed(NEIGHBOUR, body)
     found = read_attributes(body, NEIGHBOUR.size)
     protocol = found.get(NDA_PROTOCOL)
-    return Entry(device, state, flags, found.get(NDA_LLADDR, b""), found.get(NDA_DST), NDA_MASTER in found,
-                 protocol[0] if protocol else 0)
+    return Entry(
+        device,
+        state,
+        flags,
+        found.get(NDA_LLADDR, b""),
+        found.get(NDA_DST),
+        NDA_MASTER in found,
+        protocol[0] if protocol else 0,
+    )
 
 
 def read_neighbour(body: bytes) -> Neighbour | None:
@@ -253,9 +272,14 @@ def read_route(body: bytes) -> KernelRoute | None:
         destination = _network(start, prefix)
     except ValueError as exc:
         raise GarbledNetlink(f"invalid prefix length {prefix} in route to {start}") from exc
-    return KernelRoute(read_u32(found.get(RTA_TABLE), table), destination, _ip(family, found.get(RTA_GATEWAY)),
-                       read_u32(found.get(RTA_OIF)), read_u32(_nest(found.get(RTA_METRICS)).get(RTAX_MTU)),
-                       _ip(family, found.get(RTA_PREFSRC)))
+    return KernelRoute(
+        read_u32(found.get(RTA_TABLE), table),
+        destination,
+        _ip(family, found.get(RTA_GATEWAY)),
+        read_u32(found.get(RTA_OIF)),
+        read_u32(_nest(found.get(RTA_METRICS)).get(RTAX_MTU)),
+        _ip(family, found.get(RTA_PREFSRC)),
+    )
 
 
 def read_groups(body: bytes) -> Groups:

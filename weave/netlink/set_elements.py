@@ -39,14 +39,16 @@ def read_map(body: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Decode one reply to `dump_elements` into (key, value) pairs. Only map elements have a non-empty value."""
     for item in read_list(read_attributes(body, GENERIC.size).get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
         element = read_attributes(item)
-        key, value = (read_attributes(element.get(kind, b"")).get(NFTA_DATA_VALUE, b"")
-                      for kind in (NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_DATA))
+        key, value = (
+            read_attributes(element.get(kind, b"")).get(NFTA_DATA_VALUE, b"")
+            for kind in (NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_DATA)
+        )
         yield key, value
 
 
 def dump_elements(family: int, table: str, name: str) -> Message:
     """Request all elements of a set."""
-    body = (GENERIC.pack(family, 0, 0) + text(NFTA_SET_ELEM_LIST_TABLE, table) + text(NFTA_SET_ELEM_LIST_SET, name))
+    body = GENERIC.pack(family, 0, 0) + text(NFTA_SET_ELEM_LIST_TABLE, table) + text(NFTA_SET_ELEM_LIST_SET, name)
     return Message(NFNL_SUBSYS_NFTABLES << 8 | NFT_MSG_GETSETELEM, 0, body)
 
 
@@ -58,5 +60,8 @@ def read_elements(body: bytes) -> Iterator[Counted]:
         key = read_attributes(element.get(NFTA_SET_ELEM_KEY, b"")).get(NFTA_DATA_VALUE, b"")
         expression = read_attributes(element.get(NFTA_SET_ELEM_EXPR, b""))
         counter = read_attributes(expression.get(NFTA_EXPR_DATA, b""))
-        yield Counted(key, int.from_bytes(counter.get(NFTA_COUNTER_PACKETS, b"")),
-                      int.from_bytes(counter.get(NFTA_COUNTER_BYTES, b"")))
+        yield Counted(
+            key,
+            int.from_bytes(counter.get(NFTA_COUNTER_PACKETS, b"")),
+            int.from_bytes(counter.get(NFTA_COUNTER_BYTES, b"")),
+        )

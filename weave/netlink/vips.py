@@ -25,28 +25,44 @@ def set_lease(address: IPv4Address, lifetime_s: int) -> Message:
 
     When the lease expires, the kernel deletes the IPv4 VIP routes, which use it as their source address.
     """
-    return Message(nl.RTM_NEWADDR, _REPLACE, ADDRESS.pack(nl.AF_INET, 32, 0, nl.RT_SCOPE_HOST, LOOPBACK_INDEX)
-                   + codec.attribute(nl.IFA_LOCAL, address.packed)
-                   + codec.attribute(nl.IFA_CACHEINFO, _LIFETIMES.pack(0, lifetime_s)))
+    return Message(
+        nl.RTM_NEWADDR,
+        _REPLACE,
+        ADDRESS.pack(nl.AF_INET, 32, 0, nl.RT_SCOPE_HOST, LOOPBACK_INDEX)
+        + codec.attribute(nl.IFA_LOCAL, address.packed)
+        + codec.attribute(nl.IFA_CACHEINFO, _LIFETIMES.pack(0, lifetime_s)),
+    )
 
 
 def set_expiring_address(device: int, address: IPAddress, lifetime_s: int) -> Message:
     """Add an IPv6 VIP to a device as a deprecated address with a lifetime, so that the kernel answers NDP for it."""
-    return Message(nl.RTM_NEWADDR, _REPLACE, ADDRESS.pack(nl.AF_INET6, 128, 0, nl.RT_SCOPE_UNIVERSE, device)
-                   + codec.attribute(nl.IFA_LOCAL, address.packed)
-                   + codec.u32(nl.IFA_FLAGS, nl.IFA_F_NODAD | nl.IFA_F_NOPREFIXROUTE)
-                   + codec.attribute(nl.IFA_CACHEINFO, _LIFETIMES.pack(0, lifetime_s)))
+    return Message(
+        nl.RTM_NEWADDR,
+        _REPLACE,
+        ADDRESS.pack(nl.AF_INET6, 128, 0, nl.RT_SCOPE_UNIVERSE, device)
+        + codec.attribute(nl.IFA_LOCAL, address.packed)
+        + codec.u32(nl.IFA_FLAGS, nl.IFA_F_NODAD | nl.IFA_F_NOPREFIXROUTE)
+        + codec.attribute(nl.IFA_CACHEINFO, _LIFETIMES.pack(0, lifetime_s)),
+    )
 
 
 def delete_local_route(device: int, address: IPAddress) -> Message:
     """Delete an IPv6 address's route from the `local` table, so that the host's sockets do not get its packets."""
-    return Message(nl.RTM_DELROUTE, 0, ROUTE.pack(nl.AF_INET6, 128, 0, 0, nl.RT_TABLE_LOCAL, 0, 0, nl.RTN_LOCAL, 0)
-                   + codec.attribute(nl.RTA_DST, address.packed) + codec.u32(nl.RTA_OIF, device))
+    return Message(
+        nl.RTM_DELROUTE,
+        0,
+        ROUTE.pack(nl.AF_INET6, 128, 0, 0, nl.RT_TABLE_LOCAL, 0, 0, nl.RTN_LOCAL, 0)
+        + codec.attribute(nl.RTA_DST, address.packed)
+        + codec.u32(nl.RTA_OIF, device),
+    )
 
 
 def _proxy(device: int, address: IPAddress) -> bytes:
-    return (NEIGHBOUR.pack(_FAMILY[address.version], device, nl.NUD_PERMANENT, nl.NTF_PROXY, 0)
-            + codec.attribute(nl.NDA_DST, address.packed) + codec.u8(nl.NDA_PROTOCOL, PROTOCOL))
+    return (
+        NEIGHBOUR.pack(_FAMILY[address.version], device, nl.NUD_PERMANENT, nl.NTF_PROXY, 0)
+        + codec.attribute(nl.NDA_DST, address.packed)
+        + codec.u8(nl.NDA_PROTOCOL, PROTOCOL)
+    )
 
 
 def set_proxy(device: int, address: IPAddress) -> Message:
@@ -67,14 +83,27 @@ def dump_proxies(version: int) -> Message:
 def disable_proxy_delay(device: int) -> Message:
     """Make a device answer proxy ARP at once. By default, the kernel delays each reply by up to 0.8 s."""
     parameters = codec.nested(nl.NDTA_PARMS, codec.u32(nl.NDTPA_IFINDEX, device), codec.u64(nl.NDTPA_PROXY_DELAY, 0))
-    return Message(nl.RTM_SETNEIGHTBL, 0,
-                   bytes([nl.AF_INET, 0, 0, 0]) + codec.text(nl.NDTA_NAME, "arp_cache") + parameters)
+    return Message(
+        nl.RTM_SETNEIGHTBL, 0, bytes([nl.AF_INET, 0, 0, 0]) + codec.text(nl.NDTA_NAME, "arp_cache") + parameters
+    )
 
 
 def _route(device: int, address: IPAddress) -> bytes:
-    return (ROUTE.pack(_FAMILY[address.version], address.max_prefixlen, 0, 0, nl.RT_TABLE_MAIN, PROTOCOL,
-                       nl.RT_SCOPE_LINK, nl.RTN_UNICAST, 0)
-            + codec.attribute(nl.RTA_DST, address.packed) + codec.u32(nl.RTA_OIF, device))
+    return (
+        ROUTE.pack(
+            _FAMILY[address.version],
+            address.max_prefixlen,
+            0,
+            0,
+            nl.RT_TABLE_MAIN,
+            PROTOCOL,
+            nl.RT_SCOPE_LINK,
+            nl.RTN_UNICAST,
+            0,
+        )
+        + codec.attribute(nl.RTA_DST, address.packed)
+        + codec.u32(nl.RTA_OIF, device)
+    )
 
 
 def set_route(device: int, address: IPAddress, source: IPAddress | None) -> Message:

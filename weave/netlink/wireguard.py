@@ -85,8 +85,9 @@ def get_device(family: int, name: str) -> Message:
 
 def set_device(family: int, name: str, private_key: bytes, port: int) -> Message:
     """Set the private key and the port of a device; its peers stay."""
-    return _set(family, name, codec.attribute(WGDEVICE_A_PRIVATE_KEY, private_key),
-                codec.u16(WGDEVICE_A_LISTEN_PORT, port))
+    return _set(
+        family, name, codec.attribute(WGDEVICE_A_PRIVATE_KEY, private_key), codec.u16(WGDEVICE_A_LISTEN_PORT, port)
+    )
 
 
 def set_peers(family: int, name: str, peers: Sequence[WireGuardPeer]) -> list[Message]:
@@ -102,36 +103,49 @@ def remove_peers(family: int, name: str, public_keys: Sequence[bytes]) -> list[M
 
 def _in_slices(family: int, name: str, peers: Sequence[bytes]) -> list[Message]:
     return [
-        _set(family, name, codec.nested(WGDEVICE_A_PEERS, *(
-            codec.nested(index, peer) for index, peer in enumerate(peers[start:start + PEERS_IN_MESSAGE]))))
+        _set(
+            family,
+            name,
+            codec.nested(
+                WGDEVICE_A_PEERS,
+                *(codec.nested(index, peer) for index, peer in enumerate(peers[start : start + PEERS_IN_MESSAGE])),
+            ),
+        )
         for start in range(0, len(peers), PEERS_IN_MESSAGE)
     ]
 
 
 def _set(family: int, name: str, *attributes: bytes) -> Message:
-    return Message(family, 0, GENERIC.pack(WG_CMD_SET_DEVICE, VERSION) + codec.text(WGDEVICE_A_IFNAME, name)
-                   + b"".join(attributes))
+    return Message(
+        family, 0, GENERIC.pack(WG_CMD_SET_DEVICE, VERSION) + codec.text(WGDEVICE_A_IFNAME, name) + b"".join(attributes)
+    )
 
 
 def _peer(peer: WireGuardPeer) -> bytes:
     allowed = sorted(peer.allowed, key=lambda net: (net.version, net))
     endpoint = b"" if peer.endpoint is None else codec.attribute(WGPEER_A_ENDPOINT, _socket_address(*peer.endpoint))
-    return b"".join((
-        codec.attribute(WGPEER_A_PUBLIC_KEY, peer.public_key),
-        codec.attribute(WGPEER_A_PRESHARED_KEY, peer.preshared_key),
-        codec.u32(WGPEER_A_FLAGS, WGPEER_F_REPLACE_ALLOWEDIPS),
-        endpoint,
-        codec.u16(WGPEER_A_KEEPALIVE, peer.keepalive_s),
-        codec.nested(WGPEER_A_ALLOWEDIPS, *(codec.nested(index, _allowed(net)) for index, net in enumerate(allowed))),
-    ))
+    return b"".join(
+        (
+            codec.attribute(WGPEER_A_PUBLIC_KEY, peer.public_key),
+            codec.attribute(WGPEER_A_PRESHARED_KEY, peer.preshared_key),
+            codec.u32(WGPEER_A_FLAGS, WGPEER_F_REPLACE_ALLOWEDIPS),
+            endpoint,
+            codec.u16(WGPEER_A_KEEPALIVE, peer.keepalive_s),
+            codec.nested(
+                WGPEER_A_ALLOWEDIPS, *(codec.nested(index, _allowed(net)) for index, net in enumerate(allowed))
+            ),
+        )
+    )
 
 
 def _allowed(network: IPNetwork) -> bytes:
-    return b"".join((
-        codec.u16(WGALLOWEDIP_A_FAMILY, AF_INET if network.version == 4 else AF_INET6),
-        codec.attribute(WGALLOWEDIP_A_IPADDR, network.network_address.packed),
-        codec.u8(WGALLOWEDIP_A_CIDR_MASK, network.prefixlen),
-    ))
+    return b"".join(
+        (
+            codec.u16(WGALLOWEDIP_A_FAMILY, AF_INET if network.version == 4 else AF_INET6),
+            codec.attribute(WGALLOWEDIP_A_IPADDR, network.network_address.packed),
+            codec.u8(WGALLOWEDIP_A_CIDR_MASK, network.prefixlen),
+        )
+    )
 
 
 def _socket_address(address: IPAddress, port: int) -> bytes:
@@ -147,9 +161,12 @@ def read_device(body: bytes) -> WireGuardDevice:
     key = found.get(WGDEVICE_A_PRIVATE_KEY, b"")
     if len(key) not in (0, KEY_BYTES):
         raise GarbledNetlink(f"invalid WireGuard private key: {len(key)} bytes, expected {KEY_BYTES}")
-    return WireGuardDevice(read_text(found.get(WGDEVICE_A_IFNAME)), b"" if key == bytes(KEY_BYTES) else key,
-                           _number(_U16, found.get(WGDEVICE_A_LISTEN_PORT)),
-                           tuple(_read_peer(item) for item in read_list(found.get(WGDEVICE_A_PEERS, b""))))
+    return WireGuardDevice(
+        read_text(found.get(WGDEVICE_A_IFNAME)),
+        b"" if key == bytes(KEY_BYTES) else key,
+        _number(_U16, found.get(WGDEVICE_A_LISTEN_PORT)),
+        tuple(_read_peer(item) for item in read_list(found.get(WGDEVICE_A_PEERS, b""))),
+    )
 
 
 def merge_devices(pieces: Iterable[WireGuardDevice]) -> WireGuardDevice | None:
@@ -172,10 +189,14 @@ def _read_peer(payload: bytes) -> WireGuardPeer:
     if len(key) != KEY_BYTES or len(preshared) != KEY_BYTES:
         raise GarbledNetlink("WireGuard peer has a key that is not 32 bytes long")
     return WireGuardPeer(
-        key, preshared, _read_socket_address(found.get(WGPEER_A_ENDPOINT)),
+        key,
+        preshared,
+        _read_socket_address(found.get(WGPEER_A_ENDPOINT)),
         frozenset(_read_allowed(item) for item in read_list(found.get(WGPEER_A_ALLOWEDIPS, b""))),
-        _number(_U16, found.get(WGPEER_A_KEEPALIVE)), _number(_TIMESPEC, found.get(WGPEER_A_LAST_HANDSHAKE_TIME)),
-        _number(_U64, found.get(WGPEER_A_RX_BYTES)), _number(_U64, found.get(WGPEER_A_TX_BYTES)),
+        _number(_U16, found.get(WGPEER_A_KEEPALIVE)),
+        _number(_TIMESPEC, found.get(WGPEER_A_LAST_HANDSHAKE_TIME)),
+        _number(_U64, found.get(WGPEER_A_RX_BYTES)),
+        _number(_U64, found.get(WGPEER_A_TX_BYTES)),
     )
 
 

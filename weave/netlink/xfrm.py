@@ -130,24 +130,34 @@ class Acquire:
 def add_association(association: Association) -> Message:
     """Add an SA. Fails with EEXIST if an SA with the same destination and SPI exists."""
     version = association.source.version
-    body = b"".join((
-        _SELECTOR.pack(b"", b"", b"", b"", b"", b"", _FAMILY[version], 0, 0, 0, 0, 0),
-        _ID.pack(association.destination.packed, association.spi.to_bytes(4), IPPROTO_ESP),
-        association.source.packed.ljust(_ADDRESS_BYTES, b"\0"),
-        _LIFETIMES.pack(SOFT_BYTES, HARD_BYTES, _ANY, _ANY, 0, 0, 0, 0),
-        _USED.pack(0, 0, 0, 0), bytes(_STATISTICS_BYTES),
-        _STATE_TAIL.pack(0, REQID, _FAMILY[version], XFRM_MODE_TRANSPORT, 0, XFRM_STATE_ESN),
-        codec.attribute(XFRMA_ALG_AEAD, _ALGORITHM.pack(CIPHER, 8 * len(association.key), TAG_BITS) + association.key),
-        codec.attribute(XFRMA_REPLAY_ESN_VAL, _REPLAY.pack(REPLAY_WINDOW // 32, 0, 0, 0, 0, REPLAY_WINDOW)
-                        + bytes(REPLAY_WINDOW // 8)),
-    ))
+    body = b"".join(
+        (
+            _SELECTOR.pack(b"", b"", b"", b"", b"", b"", _FAMILY[version], 0, 0, 0, 0, 0),
+            _ID.pack(association.destination.packed, association.spi.to_bytes(4), IPPROTO_ESP),
+            association.source.packed.ljust(_ADDRESS_BYTES, b"\0"),
+            _LIFETIMES.pack(SOFT_BYTES, HARD_BYTES, _ANY, _ANY, 0, 0, 0, 0),
+            _USED.pack(0, 0, 0, 0),
+            bytes(_STATISTICS_BYTES),
+            _STATE_TAIL.pack(0, REQID, _FAMILY[version], XFRM_MODE_TRANSPORT, 0, XFRM_STATE_ESN),
+            codec.attribute(
+                XFRMA_ALG_AEAD, _ALGORITHM.pack(CIPHER, 8 * len(association.key), TAG_BITS) + association.key
+            ),
+            codec.attribute(
+                XFRMA_REPLAY_ESN_VAL,
+                _REPLAY.pack(REPLAY_WINDOW // 32, 0, 0, 0, 0, REPLAY_WINDOW) + bytes(REPLAY_WINDOW // 8),
+            ),
+        )
+    )
     return Message(XFRM_MSG_NEWSA, NLM_F_CREATE | NLM_F_EXCL, body)
 
 
 def delete_association(destination: IPAddress, spi: int) -> Message:
     """Delete an IPsec SA."""
-    return Message(XFRM_MSG_DELSA, 0, Struct("=16s4sHBx").pack(
-        destination.packed, spi.to_bytes(4), _FAMILY[destination.version], IPPROTO_ESP))
+    return Message(
+        XFRM_MSG_DELSA,
+        0,
+        Struct("=16s4sHBx").pack(destination.packed, spi.to_bytes(4), _FAMILY[destination.version], IPPROTO_ESP),
+    )
 
 
 def dump_associations() -> Message:
@@ -157,14 +167,22 @@ def dump_associations() -> Message:
 
 def set_policy(key: PolicyKey, spi: int) -> Message:
     """Add an XFRM policy. An outbound policy selects the SA `spi`; an inbound policy requires one of weave's SAs."""
-    template = b"".join((
-        _ID.pack(key.destination.packed, spi.to_bytes(4), IPPROTO_ESP),
-        Struct("=Hxx").pack(_FAMILY[key.source.version]),
-        key.source.packed.ljust(_ADDRESS_BYTES, b"\0"),
-        _TEMPLATE_TAIL.pack(REQID, XFRM_MODE_TRANSPORT, 0, 0, 0xFFFFFFFF, 0xFFFFFFFF, 0xFFFFFFFF),
-    ))
-    body = b"".join((_selector(key), _POLICY_LIMITS, _USED.pack(0, 0, 0, 0),
-                     _POLICY_TAIL.pack(PRIORITY, 0, _direction(key), 0, 0, 0)))
+    template = b"".join(
+        (
+            _ID.pack(key.destination.packed, spi.to_bytes(4), IPPROTO_ESP),
+            Struct("=Hxx").pack(_FAMILY[key.source.version]),
+            key.source.packed.ljust(_ADDRESS_BYTES, b"\0"),
+            _TEMPLATE_TAIL.pack(REQID, XFRM_MODE_TRANSPORT, 0, 0, 0xFFFFFFFF, 0xFFFFFFFF, 0xFFFFFFFF),
+        )
+    )
+    body = b"".join(
+        (
+            _selector(key),
+            _POLICY_LIMITS,
+            _USED.pack(0, 0, 0, 0),
+            _POLICY_TAIL.pack(PRIORITY, 0, _direction(key), 0, 0, 0),
+        )
+    )
     return Message(XFRM_MSG_UPDPOLICY, NLM_F_CREATE, body + codec.attribute(XFRMA_TMPL, template))
 
 
@@ -184,8 +202,20 @@ def _direction(key: PolicyKey) -> int:
 
 def _selector(key: PolicyKey) -> bytes:
     bits = key.source.max_prefixlen
-    return _SELECTOR.pack(key.destination.packed, key.source.packed, key.port.to_bytes(2), b"\xff\xff", b"", b"",
-                          _FAMILY[key.source.version], bits, bits, IPPROTO_UDP, 0, 0)
+    return _SELECTOR.pack(
+        key.destination.packed,
+        key.source.packed,
+        key.port.to_bytes(2),
+        b"\xff\xff",
+        b"",
+        b"",
+        _FAMILY[key.source.version],
+        bits,
+        bits,
+        IPPROTO_UDP,
+        0,
+        0,
+    )
 
 
 def read_association(body: bytes) -> AssociationState:
@@ -203,13 +233,22 @@ def read_policy(body: bytes) -> PolicyState | None:
     destination, source, port, mask, _, _, family, _, _, protocol, _, _ = _SELECTOR.unpack_from(body)
     _, _, direction, *_ = _POLICY_TAIL.unpack_from(body, _SELECTOR.size + _LIFETIMES.size + _USED.size)
     template = read_attributes(body, POLICY_BYTES).get(XFRMA_TMPL, b"")
-    if protocol != IPPROTO_UDP or mask != b"\xff\xff" or len(template) != TEMPLATE_BYTES \
-            or direction not in (XFRM_POLICY_IN, XFRM_POLICY_OUT):
+    if (
+        protocol != IPPROTO_UDP
+        or mask != b"\xff\xff"
+        or len(template) != TEMPLATE_BYTES
+        or direction not in (XFRM_POLICY_IN, XFRM_POLICY_OUT)
+    ):
         return None
     _, spi, _ = _ID.unpack_from(template)
     reqid, *_ = _TEMPLATE_TAIL.unpack_from(template, TEMPLATE_BYTES - _TEMPLATE_TAIL.size)
-    return PolicyState(PolicyKey(direction == XFRM_POLICY_OUT, _address(family, source),
-                                 _address(family, destination), int.from_bytes(port)), reqid, int.from_bytes(spi))
+    return PolicyState(
+        PolicyKey(
+            direction == XFRM_POLICY_OUT, _address(family, source), _address(family, destination), int.from_bytes(port)
+        ),
+        reqid,
+        int.from_bytes(spi),
+    )
 
 
 def read_expire(body: bytes) -> Expired:
@@ -230,7 +269,7 @@ def read_acquire(body: bytes) -> Acquire:
 def _read_state(body: bytes) -> tuple[IPAddress, IPAddress, int]:
     _require(body, STATE_BYTES)
     destination, spi, _ = _ID.unpack_from(body, _SELECTOR.size)
-    source = body[_SELECTOR.size + _ID.size:_SELECTOR.size + _ID.size + _ADDRESS_BYTES]
+    source = body[_SELECTOR.size + _ID.size : _SELECTOR.size + _ID.size + _ADDRESS_BYTES]
     _, _, family, *_ = _STATE_TAIL.unpack_from(body, STATE_BYTES - _STATE_TAIL.size)
     return _address(family, source), _address(family, destination), int.from_bytes(spi)
 

@@ -87,9 +87,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(EGRESS_REDIRECT, "redirect_egress", -290),
         BaseChain(VIP_RETURN_PATH, "redirect_replies", -280),
     ),
-    "bridge input": (
-        BaseChain(FLOWS, "input", 100),
-    ),
+    "bridge input": (BaseChain(FLOWS, "input", 100),),
     "bridge forward": (
         BaseChain(ADMISSION, "receiving", -310),
         BaseChain(BRIDGED_ISOLATION, "forward", -200),
@@ -100,10 +98,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(VIP_RETURN_PATH, "clear_next_hop", 0),
         BaseChain(FLOWS, "output", 100),
     ),
-    "bridge postrouting": (
-        BaseChain(UNSTEERED, "sending", -310),
-        BaseChain(EGRESS_REDIRECT, "track_inbound", -100),
-    ),
+    "bridge postrouting": (BaseChain(UNSTEERED, "sending", -310), BaseChain(EGRESS_REDIRECT, "track_inbound", -100)),
     # frames at one device, such as the bridge port of a container
     "netdev ingress": (
         BaseChain(STEERING, "leaving", 0),
@@ -185,17 +180,10 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     "ip prerouting": (
         BaseChain(RELAYS[4], "relay", -140),  # after connection tracking, before NAT
     ),
-    "ip6 prerouting": (
-        BaseChain(RELAYS[6], "relay", -140),
-    ),
+    "ip6 prerouting": (BaseChain(RELAYS[6], "relay", -140),),
     # packets that a Docker container sends
-    "ip output": (
-        BaseChain(QUERIES, "queries", -300),
-        BaseChain(REDIRECT, "queries", -100, "nat"),
-    ),
-    "ip postrouting": (
-        BaseChain(REDIRECT, "source", 100, "nat"),
-    ),
+    "ip output": (BaseChain(QUERIES, "queries", -300), BaseChain(REDIRECT, "queries", -100, "nat")),
+    "ip postrouting": (BaseChain(REDIRECT, "source", 100, "nat"),),
 }
 """The chains at each hook, in the order in which the kernel calls them. The order of equal priorities is undefined."""
 
@@ -242,8 +230,11 @@ RESENT = 0x57E
 DIVERTED = 0x57D
 """Packet mark of the TCP segments of a local DNS server that weave-npc has copied, and that the bridge must drop."""
 
-_BY_NAME = {(entry.table, entry.chain): (hook.partition(" ")[2], entry) for hook, entries in BASE_CHAINS.items()
-          for entry in entries}
+_BY_NAME = {
+    (entry.table, entry.chain): (hook.partition(" ")[2], entry)
+    for hook, entries in BASE_CHAINS.items()
+    for entry in entries
+}
 
 
 def hook_of(table: TableName, chain: str) -> tuple[str, BaseChain]:
@@ -259,8 +250,10 @@ def is_quotable(interface: str) -> bool:
 def quote_interface(interface: str) -> str:
     """Return an interface name as an nft string; raise `EnvironmentFailure` if nft would read the name as syntax."""
     if not is_quotable(interface):
-        raise EnvironmentFailure(f"nftables cannot match the interface {interface!r}, because its name has a quote, "
-                                 "backslash or asterisk; rename the interface with `ip link set`")
+        raise EnvironmentFailure(
+            f"nftables cannot match the interface {interface!r}, because its name has a quote, "
+            "backslash or asterisk; rename the interface with `ip link set`"
+        )
     return f'"{interface}"'
 
 
@@ -278,5 +271,6 @@ def tables(*owners: Owner) -> list[TableName]:
 
 def priority_of(table: TableName, chain: str) -> int:
     """Return the priority of one of weave's base chains."""
-    return next(item.priority for items in BASE_CHAINS.values() for item in items
-                if (item.table, item.chain) == (table, chain))
+    return next(
+        item.priority for items in BASE_CHAINS.values() for item in items if (item.table, item.chain) == (table, chain)
+    )

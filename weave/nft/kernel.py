@@ -164,15 +164,21 @@ class Nftables:
                 return None
             rules = self.rules(table)
             sets = frozenset(map(read_set_name, _dump(netlink, dump_sets(family, table.name), purpose)))
-        return Outline(frozenset(name for name in sets if not name.startswith("__")),  # "__set0" is anonymous
-                       Counter(rule.chain for rule in rules),
-                       next((rule.comment for rule in rules if rule.chain == REVISION), ""))
+        return Outline(
+            frozenset(name for name in sets if not name.startswith("__")),  # "__set0" is anonymous
+            Counter(rule.chain for rule in rules),
+            next((rule.comment for rule in rules if rule.chain == REVISION), ""),
+        )
 
     def rules(self, table: TableName) -> list[RuleInfo]:
         """Read the rules of a table. A missing table has no rules."""
         with self.connected() as netlink:
-            return [read_rule(body) for body in _dump(netlink, dump_rules(FAMILIES[table.family], table.name),
-                                                      f"read the nftables table {table}")]
+            return [
+                read_rule(body)
+                for body in _dump(
+                    netlink, dump_rules(FAMILIES[table.family], table.name), f"read the nftables table {table}"
+                )
+            ]
 
     def counted(self, table: TableName) -> int:
         """Return the sum of the packet counters in the rules of a table."""
@@ -187,7 +193,8 @@ class Nftables:
             return False  # listing dynamic sets may take seconds
         name = table.name
         return not table.sets or has_elements(
-            await nft.list_text(["table", name.family, name.name], self.namespace), table)
+            await nft.list_text(["table", name.family, name.name], self.namespace), table
+        )
 
     def keys(self, table: TableName, name: str) -> list[bytes]:
         """Read the keys of a set in the kernel's encoding. A missing set has no keys."""
@@ -196,8 +203,11 @@ class Nftables:
     def raw_elements(self, table: TableName, name: str) -> list[tuple[bytes, bytes]]:
         """Read the keys and values of a set or map in the kernel's encoding. A missing set has no elements."""
         with self.connected() as netlink:
-            bodies = _dump(netlink, dump_elements(FAMILIES[table.family], table.name, name),
-                           f"read the set {name} of the nftables table {table}")
+            bodies = _dump(
+                netlink,
+                dump_elements(FAMILIES[table.family], table.name, name),
+                f"read the set {name} of the nftables table {table}",
+            )
         return [element for body in bodies for element in read_map(body)]
 
     async def elements(self, table: TableName, item: NftSet, name: str) -> list[str]:

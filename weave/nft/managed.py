@@ -38,8 +38,17 @@ Desired = Mapping[TableName, Table | None]
 class ManagedTable:
     """Owns one nftables table, or several tables that must change together."""
 
-    def __init__(self, name: str, tables: Sequence[TableName], desired: Callable[[], Iterable[Table] | None], *,
-                 impact: str, advice: str = ADVICE, debounce_s: float = 0.0, kernel: Nftables | None = None) -> None:
+    def __init__(
+        self,
+        name: str,
+        tables: Sequence[TableName],
+        desired: Callable[[], Iterable[Table] | None],
+        *,
+        impact: str,
+        advice: str = ADVICE,
+        debounce_s: float = 0.0,
+        kernel: Nftables | None = None,
+    ) -> None:
         """Set up the management of these nftables tables. The kernel is not changed until `run` or `apply`.
 
         `tables` names all managed tables. The callback `desired` returns the tables that should exist; a managed table
@@ -138,8 +147,11 @@ class ManagedTable:
             notifications, changes = None, set()
         self._must_verify |= notifications is None
         for name in self._names:
-            if any((family, changed) == (bytes([FAMILIES[name.family]]), name.name)
-                   and (name, set_name) not in self._dynamic for family, changed, set_name in changes):
+            if any(
+                (family, changed) == (bytes([FAMILIES[name.family]]), name.name)
+                and (name, set_name) not in self._dynamic
+                for family, changed, set_name in changes
+            ):
                 self._damaged.add(name)
         if self._damaged:
             self.on_diverged()
@@ -155,8 +167,12 @@ class ManagedTable:
         if described is None:
             return
         desired: Desired = dict.fromkeys(self._names) | {table.name: table for table in described}
-        self._dynamic = {(table.name, item.name) for table in filter(None, desired.values()) for item in table.sets
-                         if item.updates is Updates.DYNAMIC}
+        self._dynamic = {
+            (table.name, item.name)
+            for table in filter(None, desired.values())
+            for item in table.sets
+            if item.updates is Updates.DYNAMIC
+        }
         with self.kernel.connected():
             damaged = self._take_damage(desired)
             loaded, self._loaded, self._replay = self._loaded, {}, []  # unknown, should this pass fail or be cancelled
@@ -229,8 +245,10 @@ class ManagedTable:
             try:
                 elements = await self.kernel.elements(table.name, item, source)
             except EnvironmentFailure as exc:
-                log.warning("cannot preserve the connection state in an nftables set; open connections may be reset",
-                            extra=fields(table=table.name, set=source, reason=exc))
+                log.warning(
+                    "cannot preserve the connection state in an nftables set; open connections may be reset",
+                    extra=fields(table=table.name, set=source, reason=exc),
+                )
             else:
                 text += element_command("add", table.name, item.name, elements)
         return text
@@ -248,8 +266,10 @@ class ManagedTable:
                 failure = exc
                 continue
             if text != copying:
-                log.warning("reloading an nftables table emptied its dynamic sets; open connections may be reset",
-                            extra=fields(table=self._listed, reason=failure))
+                log.warning(
+                    "reloading an nftables table emptied its dynamic sets; open connections may be reset",
+                    extra=fields(table=self._listed, reason=failure),
+                )
             return True
         raise failure
 

@@ -12,8 +12,13 @@ from weave.netlink.nftables import (
 )
 from weave.nft.hooks import TableName
 
-FAMILIES = {"inet": NFPROTO_INET, "bridge": NFPROTO_BRIDGE, "netdev": NFPROTO_NETDEV, "ip": NFPROTO_IPV4,
-            "ip6": NFPROTO_IPV6}
+FAMILIES = {
+    "inet": NFPROTO_INET,
+    "bridge": NFPROTO_BRIDGE,
+    "netdev": NFPROTO_NETDEV,
+    "ip": NFPROTO_IPV4,
+    "ip6": NFPROTO_IPV6,
+}
 
 
 def has_table(netlink: Netlink, table: TableName) -> bool:

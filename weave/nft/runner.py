@@ -20,8 +20,10 @@ from weave.nft.presence import FAMILIES, has_table
 from weave.system.commands import first_line, run_program
 
 ADVICE = "install it (Debian: apt install nftables)"
-ROOTLESS_ADVICE = ("this kernel does not let nftables rewrite packets in a user namespace, such as a rootless lab; run "
-                   "weave or the lab as root")
+ROOTLESS_ADVICE = (
+    "this kernel does not let nftables rewrite packets in a user namespace, such as a rootless lab; run "
+    "weave or the lab as root"
+)
 
 Json = Mapping[str, object]
 
@@ -33,8 +35,10 @@ def require_nft(purpose: str, *, elsewhere: bool = False) -> None:
     """
     for program in ("nft", "nsenter") if elsewhere else ("nft",):
         if shutil.which(program) is None:
-            raise EnvironmentFailure(f"{program} is not installed; weave needs it to {purpose}; "
-                                     f"{ADVICE if program == 'nft' else 'install util-linux'}")
+            raise EnvironmentFailure(
+                f"{program} is not installed; weave needs it to {purpose}; "
+                f"{ADVICE if program == 'nft' else 'install util-linux'}"
+            )
 
 
 async def attempt(commands: Sequence[Json], namespace: int | None) -> str:
@@ -43,8 +47,15 @@ async def attempt(commands: Sequence[Json], namespace: int | None) -> str:
     return first_line(result.stderr) if result.returncode else ""
 
 
-async def load(text: str, namespace: int | None, purpose: str, advice: str, *, deadline_s: float | None = None,
-               started: Callable[[int], None] = lambda _: None) -> None:
+async def load(
+    text: str,
+    namespace: int | None,
+    purpose: str,
+    advice: str,
+    *,
+    deadline_s: float | None = None,
+    started: Callable[[int], None] = lambda _: None,
+) -> None:
     """Run a transaction in nft's syntax atomically. `purpose` and `advice` are parts of the error message.
 
     `started` is called with the process id of `nft`.
@@ -116,8 +127,11 @@ async def counters(table: TableName) -> Mapping[str, int]:
     """Return the packet count of each named counter in a table; empty if the table does not exist."""
     found = await _list(["counters", "table", table.family, table.name], None) or {}
     try:
-        return {str(item["counter"]["name"]): int(item["counter"]["packets"])
-                for item in cast(Any, found.get("nftables", [])) if "counter" in item}
+        return {
+            str(item["counter"]["name"]): int(item["counter"]["packets"])
+            for item in cast(Any, found.get("nftables", []))
+            if "counter" in item
+        }
     except (KeyError, TypeError, ValueError) as exc:
         raise EnvironmentFailure(f"cannot read the counters of the nftables table {table}: {exc!r}; {ADVICE}") from exc
 
@@ -156,6 +170,11 @@ async def _list(what: Sequence[str], namespace: int | None, *options: str) -> Ma
     return found if isinstance(found, dict) else {}
 
 
-async def _run(arguments: Sequence[str], stdin: bytes, namespace: int | None, deadline_s: float | None = None,
-               started: Callable[[int], None] = lambda _: None) -> CompletedProcess[bytes]:
+async def _run(
+    arguments: Sequence[str],
+    stdin: bytes,
+    namespace: int | None,
+    deadline_s: float | None = None,
+    started: Callable[[int], None] = lambda _: None,
+) -> CompletedProcess[bytes]:
     return await run_program(["nft", *arguments], stdin, namespace, ADVICE, deadline_s, started)

@@ -118,8 +118,14 @@ def rule(text: str, comment: str) -> str:
 def address_sets(name: str, addresses: Iterable[IPAddress]) -> list[NftSet]:
     """Split `addresses` by IP version into two nftables sets, named `<name>4` and `<name>6`."""
     members = list(addresses)
-    return [NftSet(f"{name}{version}", f"type ipv{version}_addr;",
-                   frozenset(str(address) for address in members if address.version == version)) for version in IP]
+    return [
+        NftSet(
+            f"{name}{version}",
+            f"type ipv{version}_addr;",
+            frozenset(str(address) for address in members if address.version == version),
+        )
+        for version in IP
+    ]
 
 
 def address_list(networks: Iterable[IPNetwork], version: int) -> str:
@@ -135,9 +141,11 @@ def deletion(name: TableName) -> str:
 
 def replacement(table: Table) -> str:
     """Return the commands that create a table, in place of any table with the same name."""
-    return (f"{deletion(table.name)}table {table.name} {{\n{table.structure}\n"
-            f'chain {REVISION} {{ accept comment "{table.digest}"; }}\n}}\n'
-            + "".join(element_command("add", table.name, item.name, item.elements) for item in table.sets))
+    return (
+        f"{deletion(table.name)}table {table.name} {{\n{table.structure}\n"
+        f'chain {REVISION} {{ accept comment "{table.digest}"; }}\n}}\n'
+        + "".join(element_command("add", table.name, item.name, item.elements) for item in table.sets)
+    )
 
 
 def refill(table: Table) -> str:
@@ -158,8 +166,10 @@ def difference(loaded: Table, desired: Table) -> str:
             commands.append(_refill(desired.name, new))
             continue
         keys = [element.partition(" : ")[0] for element in old.elements - new.elements]
-        commands += [element_command("delete", desired.name, new.name, keys),
-                     element_command("add", desired.name, new.name, new.elements - old.elements)]
+        commands += [
+            element_command("delete", desired.name, new.name, keys),
+            element_command("add", desired.name, new.name, new.elements - old.elements),
+        ]
     return "".join(commands)
 
 

@@ -108,13 +108,15 @@ class Controller:
     _limit: RateLimit = field(default_factory=RateLimit)
 
     def __post_init__(self) -> None:
-        self._reconciler = Reconciler("policy", self._reconcile, impact="cannot enforce policy",
-                                      max_backoff_s=MAX_BACKOFF_S)
+        self._reconciler = Reconciler(
+            "policy", self._reconcile, impact="cannot enforce policy", max_backoff_s=MAX_BACKOFF_S
+        )
         self.enforcer = Enforcer(self.options, self.kernel)
         self.watch = RouterWatch(self.router_socket, self.endpoint_store, self._trigger)
         self.names = NameLearner(self.enforcer, self._trigger, self._await_proxy)
-        self.http = HttpProxy(self.http_directory, self.options.bridge, self._trigger, self._explain_request,
-                              self.http_proxy)
+        self.http = HttpProxy(
+            self.http_directory, self.options.bridge, self._trigger, self._explain_request, self.http_proxy
+        )
         self._placement = Placement(self.mode)
 
     async def run(self) -> None:
@@ -168,8 +170,10 @@ class Controller:
             return ""
         if not hosts.is_complete:
             return "the router has not received the addresses of other hosts yet, so egress to external IPs is limited."
-        return ("the router is too old to report the addresses of hosts, so policies treat most of these addresses as "
-                "external; upgrade the router.")
+        return (
+            "the router is too old to report the addresses of hosts, so policies treat most of these addresses as "
+            "external; upgrade the router."
+        )
 
     def _deliver(self, changes: Sequence[SourceChange]) -> None:
         if self.store.apply(changes):
@@ -181,8 +185,9 @@ class Controller:
     async def _await_proxy(self, found: Sequence[tuple[str, IPAddress]]) -> None:
         """Wait until the HTTP proxy has loaded the rules for newly resolved IP addresses."""
         proxied = [(name, address) for name, address in found if name in self._proxied_domains]
-        while any(self.placed is None or address not in self.placed.cluster.domains.get(name, ())
-                  for name, address in proxied):
+        while any(
+            self.placed is None or address not in self.placed.cluster.domains.get(name, ()) for name, address in proxied
+        ):
             self._trigger()
             await self._settled.wait()
 
@@ -213,19 +218,32 @@ class Controller:
         self._settled = trio.Event()
         self.enforced.set()
         if first:
-            log.info("policy is enforced", extra=fields(
-                policies=len(placed.cluster.policies) + len(placed.cluster.cluster_policies),
-                pods=len(placed.cluster.pods), local=len(placed.local.pods), chains=len(rules.chains),
-                sets=len(rules.sets)))
+            log.info(
+                "policy is enforced",
+                extra=fields(
+                    policies=len(placed.cluster.policies) + len(placed.cluster.cluster_policies),
+                    pods=len(placed.cluster.pods),
+                    local=len(placed.local.pods),
+                    chains=len(rules.chains),
+                    sets=len(rules.sets),
+                ),
+            )
 
     async def _compile(self, endpoints: Sequence[RouterEndpoint]) -> tuple[Placed, PolicyRuleset]:
         hosts = self.endpoint_store.hosts
-        known = self._fail_closed.apply(self.store.cluster, knows_hosts=hosts.is_complete,
-                                        knows_services=self.store.state.knows_services)
+        known = self._fail_closed.apply(
+            self.store.cluster, knows_hosts=hosts.is_complete, knows_services=self.store.state.knows_services
+        )
         placed = self._placement.place(known, endpoints, hosts.hosts)
-        placed = replace(placed, cluster=replace(
-            placed.cluster, domains=self.names.addresses.known, identity=self.endpoint_store.identity,
-            joined_endpoints=self.endpoint_store.joined_endpoints))
+        placed = replace(
+            placed,
+            cluster=replace(
+                placed.cluster,
+                domains=self.names.addresses.known,
+                identity=self.endpoint_store.identity,
+                joined_endpoints=self.endpoint_store.joined_endpoints,
+            ),
+        )
         plan = plan_requests(placed.cluster, placed.local)
         self._proxied_domains = plan.domains
         steering = await self.http.follow(plan, endpoints, placed.cluster.joined_endpoints)
@@ -239,8 +257,7 @@ class Controller:
         self._error = f"policies are not loaded yet: {self.store.state.message}"
         if self.kernel.tables() != (None, None) or self.enforcer.loaded is not None:
             return
-        here = frozenset(address for endpoint in endpoints if endpoint.is_local
-                         for address in endpoint.addresses)
+        here = frozenset(address for endpoint in endpoints if endpoint.is_local for address in endpoint.addresses)
         await self.enforcer.enforce(self._compiler.compile(self.store.cluster, LocalPods(other_addresses=here)))
         log.warning("policies are not loaded yet; new containers are blocked until they are")
 
@@ -264,13 +281,24 @@ class Controller:
         source, destination = denied.source, denied.destination
         direction, policy = self.http.filtering(denied)
         self.denied_requests += 1
-        self.denials.add(DeniedAttempt(source, destination, Protocol.TCP.value, denied.port, policy,
-                                       direction, denied.request), denied.source_port, trio.current_time())
+        self.denials.add(
+            DeniedAttempt(source, destination, Protocol.TCP.value, denied.port, policy, direction, denied.request),
+            denied.source_port,
+            trio.current_time(),
+        )
         held_back = self._limit.admit(f"{policy} {source} {destination}", trio.current_time())
         if held_back is not None:
-            log.warning("request refused by policy", extra=fields(
-                policy=policy, source=source, destination=destination, port=denied.port,
-                request=denied.request or "not HTTP", held_back=held_back))
+            log.warning(
+                "request refused by policy",
+                extra=fields(
+                    policy=policy,
+                    source=source,
+                    destination=destination,
+                    port=denied.port,
+                    request=denied.request or "not HTTP",
+                    held_back=held_back,
+                ),
+            )
 
     def _explain_one(self, report: DeniedPacket) -> None:
         where = (report.protocol.lower(), str(report.destination_port))
@@ -279,15 +307,31 @@ class Controller:
         self.blocked[where] = self.blocked.get(where, 0) + 1
         rules: PolicyRuleset | None = self.enforcer.loaded
         reason = None if rules is None else rules.denial_reasons.get(report.tag)
-        self.denials.add(DeniedAttempt(
-            report.source, report.destination, report.protocol, report.destination_port,
-            "" if reason is None else reason.policy_names, None if reason is None else reason.direction),
-            report.source_port, trio.current_time())
+        self.denials.add(
+            DeniedAttempt(
+                report.source,
+                report.destination,
+                report.protocol,
+                report.destination_port,
+                "" if reason is None else reason.policy_names,
+                None if reason is None else reason.direction,
+            ),
+            report.source_port,
+            trio.current_time(),
+        )
         held_back = self._limit.admit(f"{report.tag} {report.source} {report.destination}", trio.current_time())
         if held_back is None:
             return
-        log.warning("refused by policy", extra=fields(
-            direction="?" if reason is None else reason.direction.value,
-            policy="?" if reason is None else reason.policy_names,
-            protocol=report.protocol, source=report.source, source_port=report.source_port,
-            destination=report.destination, port=report.destination_port, held_back=held_back))
+        log.warning(
+            "refused by policy",
+            extra=fields(
+                direction="?" if reason is None else reason.direction.value,
+                policy="?" if reason is None else reason.policy_names,
+                protocol=report.protocol,
+                source=report.source,
+                source_port=report.source_port,
+                destination=report.destination,
+                port=report.destination_port,
+                held_back=held_back,
+            ),
+        )

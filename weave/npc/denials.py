@@ -101,10 +101,15 @@ class Denials:
 
 def _report(attempt: DeniedAttempt, count: _Count, now: float) -> DenialReport:
     report: DenialReport = {
-        "source": str(attempt.source), "destination": str(attempt.destination), "protocol": attempt.protocol.lower(),
-        "port": attempt.port, "policy": attempt.policy,
-        "direction": "" if attempt.direction is None else attempt.direction.value, "connections": count.connections,
-        "seconds_ago": round(now - count.last, 1)}
+        "source": str(attempt.source),
+        "destination": str(attempt.destination),
+        "protocol": attempt.protocol.lower(),
+        "port": attempt.port,
+        "policy": attempt.policy,
+        "direction": "" if attempt.direction is None else attempt.direction.value,
+        "connections": count.connections,
+        "seconds_ago": round(now - count.last, 1),
+    }
     if attempt.request:
         report["request"] = attempt.request
     return report

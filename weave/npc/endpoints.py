@@ -76,12 +76,22 @@ def read_hosts(value: object) -> MeshHosts:
     """Parse the hosts in the response to `GET /endpoints`. Routers of earlier releases list no hosts."""
     try:
         assert isinstance(value, Mapping)
-        return MeshHosts(tuple(MeshHost(
-            str(item["peer"]), str(item["nickname"]), frozenset(ip_address(str(one)) for one in item["addresses"]),
-            bool(item["local"])) for item in value.get("hosts", ())), value.get("hosts_complete") is not False)
+        return MeshHosts(
+            tuple(
+                MeshHost(
+                    str(item["peer"]),
+                    str(item["nickname"]),
+                    frozenset(ip_address(str(one)) for one in item["addresses"]),
+                    bool(item["local"]),
+                )
+                for item in value.get("hosts", ())
+            ),
+            value.get("hosts_complete") is not False,
+        )
     except (AssertionError, KeyError, TypeError, ValueError) as exc:
-        raise RemoteError(f"the router sent an invalid host ({exc!r}); run the same version of the router and "
-                          "weave-npc") from exc
+        raise RemoteError(
+            f"the router sent an invalid host ({exc!r}); run the same version of the router and weave-npc"
+        ) from exc
 
 
 def read_identity(value: object) -> ClusterIdentity:
@@ -92,12 +102,18 @@ def read_identity(value: object) -> ClusterIdentity:
     try:
         assert isinstance(value, Mapping)
         item = value.get("cluster")
-        return ClusterIdentity() if item is None else ClusterIdentity(
-            str(item["name"]), *(tuple(ip_network(str(one)) for one in item[key])
-                                 for key in ("ranges", "network_ranges")))
+        return (
+            ClusterIdentity()
+            if item is None
+            else ClusterIdentity(
+                str(item["name"]),
+                *(tuple(ip_network(str(one)) for one in item[key]) for key in ("ranges", "network_ranges")),
+            )
+        )
     except (AssertionError, KeyError, TypeError, ValueError) as exc:
-        raise RemoteError(f"the router sent an invalid cluster ({exc!r}); run the same version of the router and "
-                          "weave-npc") from exc
+        raise RemoteError(
+            f"the router sent an invalid cluster ({exc!r}); run the same version of the router and weave-npc"
+        ) from exc
 
 
 def read_joined(value: object) -> tuple[int | None, tuple[JoinedEndpoint, ...] | None]:
@@ -108,13 +124,22 @@ def read_joined(value: object) -> tuple[int | None, tuple[JoinedEndpoint, ...] |
     try:
         assert isinstance(value, Mapping)
         generation, listed = value.get("joined_generation"), value.get("joined_endpoints")
-        return None if generation is None else int(generation), None if listed is None else tuple(JoinedEndpoint(
-            str(item["cluster"]), tuple(ip_address(str(one)) for one in item["addresses"]),
-            {str(key): str(text) for key, text in item["labels"].items()}, bool(item["host"]),
-            read_pod_labels(item.get("kubernetes_labels")), str(item.get("mac", ""))) for item in listed)
+        return None if generation is None else int(generation), None if listed is None else tuple(
+            JoinedEndpoint(
+                str(item["cluster"]),
+                tuple(ip_address(str(one)) for one in item["addresses"]),
+                {str(key): str(text) for key, text in item["labels"].items()},
+                bool(item["host"]),
+                read_pod_labels(item.get("kubernetes_labels")),
+                str(item.get("mac", "")),
+            )
+            for item in listed
+        )
     except (AssertionError, AttributeError, KeyError, TypeError, ValueError) as exc:
-        raise RemoteError(f"the router sent an invalid endpoint of another cluster ({exc!r}); run the same version of "
-                          "the router and weave-npc") from exc
+        raise RemoteError(
+            f"the router sent an invalid endpoint of another cluster ({exc!r}); run the same version of "
+            "the router and weave-npc"
+        ) from exc
 
 
 def read_endpoints(value: object) -> tuple[int, list[RouterEndpoint]]:
@@ -123,8 +148,9 @@ def read_endpoints(value: object) -> tuple[int, list[RouterEndpoint]]:
         raise RemoteError("the router's response has no endpoints; run the same version of the router and weave-npc")
     generation = value.get("generation")
     if not isinstance(generation, int):
-        raise RemoteError("the router's endpoint list has no generation number; run the same version of the router and "
-                          "weave-npc")
+        raise RemoteError(
+            "the router's endpoint list has no generation number; run the same version of the router and weave-npc"
+        )
     return generation, [_read(item) for item in value["endpoints"]]
 
 
@@ -134,15 +160,26 @@ def _read(item: object) -> RouterEndpoint:
         labels = item["labels"]
         assert isinstance(labels, Mapping)
         return RouterEndpoint(
-            str(item["mac"]), str(item["container"]),
-            tuple(sorted((ip_interface(str(cidr)).ip for cidr in item["addresses"]),
-                         key=lambda address: (address.version, int(address)))),
-            bool(item["local"]), str(item["nickname"]), {str(key): str(text) for key, text in labels.items()},
-            str(item["peer"]), tuple(sorted({str(ip_interface(str(cidr)).network) for cidr in item["addresses"]})),
-            item["interface"] != MAIN_INTERFACE and POD_NAME in labels, str(item["interface"]))
+            str(item["mac"]),
+            str(item["container"]),
+            tuple(
+                sorted(
+                    (ip_interface(str(cidr)).ip for cidr in item["addresses"]),
+                    key=lambda address: (address.version, int(address)),
+                )
+            ),
+            bool(item["local"]),
+            str(item["nickname"]),
+            {str(key): str(text) for key, text in labels.items()},
+            str(item["peer"]),
+            tuple(sorted({str(ip_interface(str(cidr)).network) for cidr in item["addresses"]})),
+            item["interface"] != MAIN_INTERFACE and POD_NAME in labels,
+            str(item["interface"]),
+        )
     except (AssertionError, KeyError, TypeError, ValueError) as exc:
-        raise RemoteError(f"the router sent an invalid endpoint ({exc!r}); run the same version of the router "
-                          "and weave-npc") from exc
+        raise RemoteError(
+            f"the router sent an invalid endpoint ({exc!r}); run the same version of the router and weave-npc"
+        ) from exc
 
 
 @dataclass(slots=True)

@@ -77,9 +77,16 @@ async def _run(settings: ControllerSettings) -> None:
     require_single_instance(settings.status_socket)
     source, mode = make_source(settings)
     with Kernel() as kernel:
-        controller = Controller(source, settings.socket, mode, kernel,
-                                EnforcerOptions(bridge=settings.bridge, multicast=settings.multicast),
-                                settings.node_name or "", http_directory(settings), settings.http_proxy)
+        controller = Controller(
+            source,
+            settings.socket,
+            mode,
+            kernel,
+            EnforcerOptions(bridge=settings.bridge, multicast=settings.multicast),
+            settings.node_name or "",
+            http_directory(settings),
+            settings.http_proxy,
+        )
         async with trio.open_nursery() as nursery:
             await nursery.start(process.stop_at_signal, partial(_stop, nursery.cancel_scope))
             await nursery.start(partial(serve_unix, controller, settings.status_socket))
@@ -100,8 +107,10 @@ def require_single_instance(path: Path) -> None:
     """Raise `LocalError` if another policy controller is already listening on this socket."""
     with socket.socket(socket.AF_UNIX) as probe:
         if probe.connect_ex(str(path)) == 0:
-            raise LocalError(f"another weave-npc runs on this host (it listens on {path}). To restart it, run "
-                             "`systemctl restart weave-npc`, or stop that process first")
+            raise LocalError(
+                f"another weave-npc runs on this host (it listens on {path}). To restart it, run "
+                "`systemctl restart weave-npc`, or stop that process first"
+            )
 
 
 def make_source(settings: ControllerSettings) -> tuple[Source, Mode]:

@@ -27,51 +27,70 @@ class _ControllerCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield the policy controller's metrics as Prometheus metric families."""
         controller, done = self.controller, self.controller.enforcer.counts
-        blocked = CounterMetricFamily("weavenpc_blocked_connections", "Denied packets that the kernel logged, at a "
-                                      "bounded rate.", labels=["protocol", "dport"])
+        blocked = CounterMetricFamily(
+            "weavenpc_blocked_connections",
+            "Denied packets that the kernel logged, at a bounded rate.",
+            labels=["protocol", "dport"],
+        )
         for where, count in sorted(controller.blocked.items()):
             blocked.add_metric(where, count)
         yield blocked
-        yield CounterMetricFamily("weavenpc_refused_requests", "HTTP requests denied by policy.",
-                                  value=controller.denied_requests)
-        requests = CounterMetricFamily("weavenpc_requests", "HTTP requests and TLS connections with HTTP rules.",
-                                       labels=["policy", "verdict"])
+        yield CounterMetricFamily(
+            "weavenpc_refused_requests", "HTTP requests denied by policy.", value=controller.denied_requests
+        )
+        requests = CounterMetricFamily(
+            "weavenpc_requests", "HTTP requests and TLS connections with HTTP rules.", labels=["policy", "verdict"]
+        )
         for labels, count in sorted(self.requests.items()):
             requests.add_metric(labels, count)
         yield requests
-        dropped = CounterMetricFamily("weavenpc_dropped_packets", "Packets dropped by policy, by counter.",
-                                      labels=["where"])
+        dropped = CounterMetricFamily(
+            "weavenpc_dropped_packets", "Packets dropped by policy, by counter.", labels=["where"]
+        )
         for name, count in sorted(self.dropped.items()):
             dropped.add_metric([name], count)
         yield dropped
-        yield CounterMetricFamily("weavenpc_policy_enforcement_errors", "Failed updates of the nftables rules.",
-                                  value=done.errors)
+        yield CounterMetricFamily(
+            "weavenpc_policy_enforcement_errors", "Failed updates of the nftables rules.", value=done.errors
+        )
         # Weave Net's name, without `_total`, which the library always adds to a counter.
-        yield UntypedMetricFamily("weavenpc_policy_enforcement_errors", "Failed updates (Weave Net's metric name).",
-                                  value=done.errors)
-        yield CounterMetricFamily("weavenpc_repairs", "Rule reloads after changes by another process.",
-                                  value=done.repairs)
+        yield UntypedMetricFamily(
+            "weavenpc_policy_enforcement_errors", "Failed updates (Weave Net's metric name).", value=done.errors
+        )
+        yield CounterMetricFamily(
+            "weavenpc_repairs", "Rule reloads after changes by another process.", value=done.repairs
+        )
         changes = CounterMetricFamily("weavenpc_changes", "Updates of the nftables rules.", labels=["kind"])
-        for kind, count in (("full", done.full_loads), ("structural", done.structural_changes),
-                            ("elements", done.element_changes)):
+        for kind, count in (
+            ("full", done.full_loads),
+            ("structural", done.structural_changes),
+            ("elements", done.element_changes),
+        ):
             changes.add_metric([kind], count)
         yield changes
         failures = CounterMetricFamily("weavenpc_reconcile_failures", "Failed reconcile passes.", labels=["reconciler"])
         for reconciler in controller.reconcilers:
             failures.add_metric([reconciler.name], reconciler.failures)
         yield failures
-        yield GaugeMetricFamily("weavenpc_ready", "1 while the loaded rules match the policies.",
-                                value=controller.is_ready)
-        yield GaugeMetricFamily("weavenpc_problems", "Invalid objects and unreadable files.",
-                                value=sum(1 for _ in controller.store.problems()))
-        yield GaugeMetricFamily("weavenpc_compile_seconds", "Duration of the last compilation.",
-                                value=controller.times.compile_s)
-        yield GaugeMetricFamily("weavenpc_enforce_seconds", "Duration of the last kernel update.",
-                                value=controller.times.enforce_s)
+        yield GaugeMetricFamily(
+            "weavenpc_ready", "1 while the loaded rules match the policies.", value=controller.is_ready
+        )
+        yield GaugeMetricFamily(
+            "weavenpc_problems",
+            "Invalid objects and unreadable files.",
+            value=sum(1 for _ in controller.store.problems()),
+        )
+        yield GaugeMetricFamily(
+            "weavenpc_compile_seconds", "Duration of the last compilation.", value=controller.times.compile_s
+        )
+        yield GaugeMetricFamily(
+            "weavenpc_enforce_seconds", "Duration of the last kernel update.", value=controller.times.enforce_s
+        )
 
 
-def exposition(controller: Controller, dropped: Mapping[str, int],
-               requests: Mapping[tuple[str, str], int] = MappingProxyType({})) -> str:
+def exposition(
+    controller: Controller, dropped: Mapping[str, int], requests: Mapping[tuple[str, str], int] = MappingProxyType({})
+) -> str:
     """Return all metrics as text."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_ControllerCollector(controller, dropped, requests))

@@ -40,26 +40,43 @@ class ControllerSettings:
 def build_parser() -> argparse.ArgumentParser:
     """Return the parser of the command line."""
     parser = argparse.ArgumentParser(
-        prog="weave-npc", allow_abbrev=False,
+        prog="weave-npc",
+        allow_abbrev=False,
         description="Enforce network policy on this host. Policy comes from Kubernetes, or from a directory of "
-                    "manifests (--policy-dir), where every container is a pod with the labels it was attached with.")
+        "manifests (--policy-dir), where every container is a pod with the labels it was attached with.",
+    )
     add = parser.add_argument
     add("--policy-dir", metavar="DIR", help="read policies from the YAML and JSON files in and below this directory")
     add("--kubeconfig", metavar="FILE", help="use this kubeconfig instead of the pod's service account")
     add("--node-name", metavar="NAME", help="name of this node in Kubernetes (default: NODE_NAME)")
     add("--socket", metavar="PATH", help=f"the router's API socket (default: WEAVE_SOCKET or {DEFAULT_SOCKET})")
-    add("--status-socket", metavar="PATH",
+    add(
+        "--status-socket",
+        metavar="PATH",
         help="socket on which this controller serves `weave policy` and the router (default: WEAVE_NPC_SOCKET or "
-             f"{DEFAULT_NPC_SOCKET})")
-    add("--metrics-addr", metavar="ADDRESS:PORT", default=DEFAULT_METRICS_ADDRESS,
-        help="address to serve metrics on (default: %(default)s; 'off' disables them)")
-    add("--allow-multicast", action=argparse.BooleanOptionalAction, default=True,
-        help="let containers send and receive multicast, which no policy can select (default: yes)")
+        f"{DEFAULT_NPC_SOCKET})",
+    )
+    add(
+        "--metrics-addr",
+        metavar="ADDRESS:PORT",
+        default=DEFAULT_METRICS_ADDRESS,
+        help="address to serve metrics on (default: %(default)s; 'off' disables them)",
+    )
+    add(
+        "--allow-multicast",
+        action=argparse.BooleanOptionalAction,
+        default=True,
+        help="let containers send and receive multicast, which no policy can select (default: yes)",
+    )
     add("--bridge", metavar="NAME", default="weave", help="the router's bridge (default: %(default)s)")
-    add("--http-proxy", choices=PROXY_PLACES, default="own",
+    add(
+        "--http-proxy",
+        choices=PROXY_PLACES,
+        default="own",
         help="where the proxy for HTTP rules runs. own: under this process (default). apart: in a separate "
-             "container, so that connections survive a restart. only: be that container, and run only the proxy. "
-             "off: run no proxy; ports with HTTP rules stay closed")
+        "container, so that connections survive a restart. only: be that container, and run only the proxy. "
+        "off: run no proxy; ports with HTTP rules stay closed",
+    )
     add("--log-level", metavar="LEVEL", help=f"one of {', '.join(LOG_LEVELS)} (default: WEAVE_LOG_LEVEL or info)")
     add("--log-format", choices=("text", "json"), default="text", help="key=value lines, or JSON")
     add("--wipe", action="store_true", help="remove all policy rules and exit; all traffic is then allowed")

@@ -88,17 +88,25 @@ class Placement:
                 place.update(endpoint.addresses)
             elif endpoint.is_secondary and (pod := endpoint.pod) is not None and pod in cluster.pods:
                 secondary.setdefault(pod, set()).update(endpoint.addresses)
-        known = {key: found for key, found in here.items()
-                 if key in cluster.pods and key.namespace in cluster.namespaces}
-        made = {key: self._keep(key, _located(cluster.pods[key], found, endpoints))
-                for key, found in known.items() if not cluster.pods[key].host_network}
-        remote = {key: self._keep(key, replace(cluster.pods[key], addresses=_ordered({
-            *cluster.pods[key].addresses, *found}))) for key, found in secondary.items() if key not in known}
+        known = {
+            key: found for key, found in here.items() if key in cluster.pods and key.namespace in cluster.namespaces
+        }
+        made = {
+            key: self._keep(key, _located(cluster.pods[key], found, endpoints))
+            for key, found in known.items()
+            if not cluster.pods[key].host_network
+        }
+        remote = {
+            key: self._keep(key, replace(cluster.pods[key], addresses=_ordered({*cluster.pods[key].addresses, *found})))
+            for key, found in secondary.items()
+            if key not in known
+        }
         self._made = {**remote, **made}
         local = {key: _ordered(known[key]) for key in made}
         pods = {**cluster.pods, **self._made} if self._made else cluster.pods
-        return Placed(replace(cluster, pods=pods), LocalPods(local, frozenset(others)),
-                      frozenset(here.keys() - known.keys()))
+        return Placed(
+            replace(cluster, pods=pods), LocalPods(local, frozenset(others)), frozenset(here.keys() - known.keys())
+        )
 
     def _containers(self, cluster: Cluster, endpoints: Sequence[RouterEndpoint]) -> Placed:
         groups: dict[_Home, list[RouterEndpoint]] = {}
@@ -109,8 +117,9 @@ class Placement:
             elif endpoint.is_local:
                 others.update(endpoint.addresses)
         named = _disambiguate(groups)
-        made = {key: self._keep(key, _container(key, group, cluster.pods.get(group[0].key)))
-                for key, group in named.items()}
+        made = {
+            key: self._keep(key, _container(key, group, cluster.pods.get(group[0].key))) for key, group in named.items()
+        }
         self._made = made
         local = {key: made[key].addresses for key, group in named.items() if group[0].is_local}
         everything = replace(cluster, pods=made, namespaces=self._all_namespaces(cluster, made))
@@ -146,8 +155,9 @@ def _with_bridges(hosts: Sequence[MeshHost], endpoints: Sequence[RouterEndpoint]
     return [replace(host, addresses=host.addresses - used) for host in found.values()]
 
 
-def _merge_hosts(objects: Mapping[str, Node], hosts: Sequence[MeshHost],
-                 previous: Mapping[str, Node]) -> tuple[Mapping[str, Node], str]:
+def _merge_hosts(
+    objects: Mapping[str, Node], hosts: Sequence[MeshHost], previous: Mapping[str, Node]
+) -> tuple[Mapping[str, Node], str]:
     """Return all nodes and the local node's name. Unchanged `Node` objects are reused from `previous`."""
     nodes, own = dict(objects), ""
     taken: set[str] = set()
@@ -198,7 +208,7 @@ def _fitted(name: str) -> str:
     if len(name) <= MAX_NAME_CHARACTERS:
         return name
     digest = sha256(name.encode()).hexdigest()[:DIGEST_CHARACTERS]
-    return f"{name[:MAX_NAME_CHARACTERS - 1 - DIGEST_CHARACTERS]}-{digest}"
+    return f"{name[: MAX_NAME_CHARACTERS - 1 - DIGEST_CHARACTERS]}-{digest}"
 
 
 def _container(key: Key, group: Sequence[RouterEndpoint], manifest: Pod | None) -> Pod:

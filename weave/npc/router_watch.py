@@ -72,8 +72,11 @@ class RouterWatch:
     def _disconnected(self, reason: str) -> None:
         self._generation = None
         if not self.error or not self.endpoint_store.is_synced:
-            log.log(logging.DEBUG if self.error == reason else logging.WARNING,
-                    "cannot get the router's endpoints; the current rules stay in force", extra=fields(reason=reason))
+            log.log(
+                logging.DEBUG if self.error == reason else logging.WARNING,
+                "cannot get the router's endpoints; the current rules stay in force",
+                extra=fields(reason=reason),
+            )
         self.error = reason
 
     async def _poll(self) -> object:
@@ -86,8 +89,10 @@ class RouterWatch:
                 self.has_dns = response.status != HTTPStatus.NOT_FOUND
             response = await http_get(self.socket, request_path("endpoints", query=query))
             if response.status != HTTPStatus.OK:
-                raise RemoteError(f"cannot list the router's endpoints (status {response.status}); run the same "
-                                  "version of the router and weave-npc")
+                raise RemoteError(
+                    f"cannot list the router's endpoints (status {response.status}); run the same "
+                    "version of the router and weave-npc"
+                )
             try:
                 return json.loads(response.body)
             except (ValueError, RecursionError) as exc:
@@ -106,5 +111,7 @@ async def http_get(socket: Path, path: str) -> HttpResponse:
                 if response is not None:
                     return response
     except (OSError, trio.BrokenResourceError) as exc:
-        raise EnvironmentFailure(f"cannot connect to the router at {socket} ({exc}); start it with "
-                                 f"`{start_command(str(socket))}`, or set --socket") from exc
+        raise EnvironmentFailure(
+            f"cannot connect to the router at {socket} ({exc}); start it with "
+            f"`{start_command(str(socket))}`, or set --socket"
+        ) from exc

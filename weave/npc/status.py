@@ -47,21 +47,26 @@ IDLE_DEADLINE_S = 15.0
 VERDICTS = ("allowed", "refused")
 
 
-async def serve_unix(controller: Controller, path: Path,
-                     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+async def serve_unix(
+    controller: Controller, path: Path, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+) -> None:
     """Serve all HTTP endpoints on a unix socket until cancelled."""
     with listen_unix(path) as listener:
         socket_identity = identity(path)
         try:
             listener.setblocking(False)
-            await _serve(_private(controller), trio.SocketListener(trio.socket.from_stdlib_socket(listener)),
-                         lambda: task_status.started())  # noqa: PLW0108 - ASYNC128 looks for the call
+            await _serve(
+                _private(controller),
+                trio.SocketListener(trio.socket.from_stdlib_socket(listener)),
+                lambda: task_status.started(),  # noqa: PLW0108 - ASYNC128 looks for the call
+            )
         finally:
             remove_unix(path, socket_identity)
 
 
-async def serve_tcp(controller: Controller, host: str, port: int,
-                    task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
+async def serve_tcp(
+    controller: Controller, host: str, port: int, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED
+) -> None:
     """Serve metrics and readiness over TCP until cancelled.
 
     Pass the bound TCP port to `task_status`. If `port` is 0, the kernel chooses the port.
@@ -70,8 +75,9 @@ async def serve_tcp(controller: Controller, host: str, port: int,
         bound: int = listener.getsockname()[1]
         listener.setblocking(False)
         app = LocalOnly(_public(controller)) if ip_address(host).is_loopback else _public(controller)
-        await _serve(app, trio.SocketListener(trio.socket.from_stdlib_socket(listener)),
-                     lambda: task_status.started(bound))
+        await _serve(
+            app, trio.SocketListener(trio.socket.from_stdlib_socket(listener)), lambda: task_status.started(bound)
+        )
 
 
 async def _serve(app: ASGIApp, listener: trio.SocketListener, started: Callable[[], None]) -> None:
@@ -103,15 +109,17 @@ def _private(controller: Controller) -> Starlette:
         counts = await controller.http.counts()
         return _json_response(partial(_denials, controller, counts), request)
 
-    return Starlette(routes=[
-        Route("/policy/status", _json_handler(partial(_status, controller))),
-        Route("/policy/state", _json_handler(partial(_state, controller))),
-        Route("/policy/kernel", _json_handler(partial(_kernel, controller))),
-        Route("/policy/denials", denials),
-        Route("/policy/unmatched", _json_handler(partial(_unmatched, controller))),
-        Route("/policy/selecting", _json_handler(partial(_selecting, controller))),
-        *_public(controller).routes,
-    ])
+    return Starlette(
+        routes=[
+            Route("/policy/status", _json_handler(partial(_status, controller))),
+            Route("/policy/state", _json_handler(partial(_state, controller))),
+            Route("/policy/kernel", _json_handler(partial(_kernel, controller))),
+            Route("/policy/denials", denials),
+            Route("/policy/unmatched", _json_handler(partial(_unmatched, controller))),
+            Route("/policy/selecting", _json_handler(partial(_selecting, controller))),
+            *_public(controller).routes,
+        ]
+    )
 
 
 def _public(controller: Controller) -> Starlette:
@@ -128,6 +136,7 @@ def _public(controller: Controller) -> Starlette:
 def _json_handler(compose: Callable[[Request], object]) -> Callable[[Request], object]:
     async def handle(request: Request) -> Response:
         return _json_response(compose, request)
+
     return handle
 
 
@@ -141,8 +150,11 @@ def _json_response(compose: Callable[[Request], object], request: Request) -> Re
 async def _dropped() -> Mapping[str, int]:
     """Return the kernel's drop counters, or no counters if they cannot be read: a scrape must not fail."""
     try:
-        return {f"{table.family} {name}": count for table in (POLICY, ADMISSION)
-                for name, count in (await counters(table)).items()}
+        return {
+            f"{table.family} {name}": count
+            for table in (POLICY, ADMISSION)
+            for name, count in (await counters(table)).items()
+        }
     except EnvironmentFailure:
         return {}
 
@@ -151,40 +163,68 @@ def _status(controller: Controller, _: Request) -> object:
     rules, placed, done = controller.enforcer.loaded, controller.placed, controller.enforcer.counts
     cluster = Cluster() if placed is None else placed.cluster
     return {
-        "ready": controller.is_ready, "trouble": controller.error, "mode": controller.mode.value,
+        "ready": controller.is_ready,
+        "trouble": controller.error,
+        "mode": controller.mode.value,
         "node": controller.node_name,
-        "source": {"synced": controller.store.synced, "well": controller.store.state.is_healthy,
-                   "state": controller.store.state.message,
-                   "directory": str(controller.source.directory.resolve())
-                   if isinstance(controller.source, DirectorySource) else None},
+        "source": {
+            "synced": controller.store.synced,
+            "well": controller.store.state.is_healthy,
+            "state": controller.store.state.message,
+            "directory": str(controller.source.directory.resolve())
+            if isinstance(controller.source, DirectorySource)
+            else None,
+        },
         "router": {"socket": str(controller.router_socket), "trouble": controller.watch.error},
         "reports": controller.logging_error,
-        "policies": len(cluster.policies), "cluster_policies": len(cluster.cluster_policies),
-        "pods": len(cluster.pods), "local_pods": 0 if placed is None else len(placed.local.pods),
+        "policies": len(cluster.policies),
+        "cluster_policies": len(cluster.cluster_policies),
+        "pods": len(cluster.pods),
+        "local_pods": 0 if placed is None else len(placed.local.pods),
         "pending": [] if placed is None else sorted(map(str, placed.pending)),
-        "problems": [{"object": str(identity), "problem": problem} for identity, problem in (
-            *controller.store.problems(), *ineffective_peers(cluster), ("host addresses", controller.hosts_warning))
-            if problem],
-        "kernel": {"stands": None not in controller.kernel.tables(), "intact": controller.enforcer.is_intact(),
-                   "chains": 0 if rules is None else len(rules.chains),
-                   "sets": 0 if rules is None else len(rules.sets), "full_loads": done.full_loads,
-                   "structural_changes": done.structural_changes, "element_changes": done.element_changes,
-                   "repairs": done.repairs, "errors": done.errors},
-        "names": {"known": len(cluster.domains), "addresses": sum(map(len, cluster.domains.values())),
-                  "trouble": controller.domains_error},
-        "http": {"servers": 0 if rules is None or rules.steering is None else len(rules.steering.servers),
-                 "running": rules is not None and rules.steering is not None,
-                 "trouble": controller.http.problem},
+        "problems": [
+            {"object": str(identity), "problem": problem}
+            for identity, problem in (
+                *controller.store.problems(),
+                *ineffective_peers(cluster),
+                ("host addresses", controller.hosts_warning),
+            )
+            if problem
+        ],
+        "kernel": {
+            "stands": None not in controller.kernel.tables(),
+            "intact": controller.enforcer.is_intact(),
+            "chains": 0 if rules is None else len(rules.chains),
+            "sets": 0 if rules is None else len(rules.sets),
+            "full_loads": done.full_loads,
+            "structural_changes": done.structural_changes,
+            "element_changes": done.element_changes,
+            "repairs": done.repairs,
+            "errors": done.errors,
+        },
+        "names": {
+            "known": len(cluster.domains),
+            "addresses": sum(map(len, cluster.domains.values())),
+            "trouble": controller.domains_error,
+        },
+        "http": {
+            "servers": 0 if rules is None or rules.steering is None else len(rules.steering.servers),
+            "running": rules is not None and rules.steering is not None,
+            "trouble": controller.http.problem,
+        },
         "times": {"compile_s": controller.times.compile_s, "enforce_s": controller.times.enforce_s},
     }
 
 
 def _state(controller: Controller, _: Request) -> object:
     cluster = controller.store.cluster if controller.placed is None else controller.placed.cluster
-    return {"synced": controller.store.synced,
-            "manifests": [*_manifests(cluster), *controller.store.originals.values()],
-            "services": list(_service_manifests(cluster)), **_joined_clusters(cluster),
-            "domains": {name: sorted(map(str, found)) for name, found in cluster.domains.items()}}
+    return {
+        "synced": controller.store.synced,
+        "manifests": [*_manifests(cluster), *controller.store.originals.values()],
+        "services": list(_service_manifests(cluster)),
+        **_joined_clusters(cluster),
+        "domains": {name: sorted(map(str, found)) for name, found in cluster.domains.items()},
+    }
 
 
 def _joined_clusters(cluster: Cluster) -> Mapping[str, object]:
@@ -192,28 +232,60 @@ def _joined_clusters(cluster: Cluster) -> Mapping[str, object]:
     identity = cluster.identity
     if not identity.name:
         return {}
-    return {"cluster": {"name": identity.name, "ranges": list(map(str, identity.ranges)),
-                        "network_ranges": list(map(str, identity.network_ranges))},
-            "joined_endpoints": [{"cluster": one.cluster, "addresses": list(map(str, one.addresses)),
-                                  "labels": dict(one.labels), "host": one.is_host,
-                                  "kubernetes_labels": one.kubernetes_labels.value}
-                                 for one in cluster.joined_endpoints]}
+    return {
+        "cluster": {
+            "name": identity.name,
+            "ranges": list(map(str, identity.ranges)),
+            "network_ranges": list(map(str, identity.network_ranges)),
+        },
+        "joined_endpoints": [
+            {
+                "cluster": one.cluster,
+                "addresses": list(map(str, one.addresses)),
+                "labels": dict(one.labels),
+                "host": one.is_host,
+                "kubernetes_labels": one.kubernetes_labels.value,
+            }
+            for one in cluster.joined_endpoints
+        ],
+    }
 
 
 def _manifests(cluster: Cluster) -> Iterator[object]:
     for namespace in cluster.namespaces.values():
         yield _manifest(namespace, {})
     for node in cluster.nodes.values():
-        yield _manifest(node, {"status": {"addresses": [
-            {"type": "InternalIP" if address in node.addresses else MESH_ADDRESS, "address": str(address)}
-            for address in node.all_addresses]}})
+        yield _manifest(
+            node,
+            {
+                "status": {
+                    "addresses": [
+                        {"type": "InternalIP" if address in node.addresses else MESH_ADDRESS, "address": str(address)}
+                        for address in node.all_addresses
+                    ]
+                }
+            },
+        )
     for pod in cluster.pods.values():
-        yield _manifest(pod, {
-            "spec": {"nodeName": pod.node or "", "hostNetwork": pod.host_network,
-                     "serviceAccountName": pod.labels.get(SERVICE_ACCOUNT_LABEL), "containers": [{"ports": [
-                         {"name": port.name, "containerPort": port.port, "protocol": port.protocol.value}
-                         for port in pod.ports]}]},
-            "status": {"podIPs": [{"ip": str(address)} for address in pod.addresses]}})
+        yield _manifest(
+            pod,
+            {
+                "spec": {
+                    "nodeName": pod.node or "",
+                    "hostNetwork": pod.host_network,
+                    "serviceAccountName": pod.labels.get(SERVICE_ACCOUNT_LABEL),
+                    "containers": [
+                        {
+                            "ports": [
+                                {"name": port.name, "containerPort": port.port, "protocol": port.protocol.value}
+                                for port in pod.ports
+                            ]
+                        }
+                    ],
+                },
+                "status": {"podIPs": [{"ip": str(address)} for address in pod.addresses]},
+            },
+        )
 
 
 def _service_manifests(cluster: Cluster) -> Iterator[object]:
@@ -222,15 +294,25 @@ def _service_manifests(cluster: Cluster) -> Iterator[object]:
     The response to `GET /policy/state` lists these manifests under a separate JSON key, which older CLIs ignore.
     """
     for service in cluster.services.values():
-        yield {"apiVersion": "v1", "kind": "Service",
-               "metadata": {"namespace": service.namespace, "name": service.name, "labels": dict(service.labels)},
-               "spec": {"selector": dict(service.selector), "ports": [
-                   {"protocol": port.protocol.value, "port": port.port, "targetPort": port.target}
-                   for port in service.ports]}}
+        yield {
+            "apiVersion": "v1",
+            "kind": "Service",
+            "metadata": {"namespace": service.namespace, "name": service.name, "labels": dict(service.labels)},
+            "spec": {
+                "selector": dict(service.selector),
+                "ports": [
+                    {"protocol": port.protocol.value, "port": port.port, "targetPort": port.target}
+                    for port in service.ports
+                ],
+            },
+        }
     for one in cluster.endpoint_slices.values():
-        yield {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
-               "metadata": {"namespace": one.namespace, "name": one.name, "labels": {SERVICE_NAME_LABEL: one.service}},
-               "endpoints": [{"addresses": list(map(str, one.addresses))}]}
+        yield {
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": "EndpointSlice",
+            "metadata": {"namespace": one.namespace, "name": one.name, "labels": {SERVICE_NAME_LABEL: one.service}},
+            "endpoints": [{"addresses": list(map(str, one.addresses))}],
+        }
 
 
 def _manifest(value: Namespace | Node | Pod, parts: Mapping[str, object]) -> object:
@@ -244,9 +326,13 @@ def _manifest(value: Namespace | Node | Pod, parts: Mapping[str, object]) -> obj
 def _denials(controller: Controller, counts: Mapping[tuple[str, str], int], request: Request) -> object:
     """Return the recently denied connections, and the HTTP request counts by policy."""
     since_s = float(request.query_params.get("since", KEPT_S))
-    return {"denials": controller.denials.reports(trio.current_time(), since_s),
-            "requests": [{"policy": policy, **{verdict: counts.get((policy, verdict), 0) for verdict in VERDICTS}}
-                         for policy in sorted({policy for policy, _ in counts})]}
+    return {
+        "denials": controller.denials.reports(trio.current_time(), since_s),
+        "requests": [
+            {"policy": policy, **{verdict: counts.get((policy, verdict), 0) for verdict in VERDICTS}}
+            for policy in sorted({policy for policy, _ in counts})
+        ],
+    }
 
 
 def _unmatched(controller: Controller, request: Request) -> object:
@@ -258,19 +344,28 @@ def _unmatched(controller: Controller, request: Request) -> object:
     cluster = Cluster() if controller.placed is None else controller.placed.cluster
     near = set(map(ip_address, filter(None, request.query_params.get("near", "").split(","))))
     namespaces = {pod.namespace for pod in cluster.pods.values() if near & set(pod.addresses)} if near else None
-    return {"unmatched": [{"policy": found.policy, "selector": found.selector}
-                          for found in unmatched(cluster, namespaces)]}
+    return {
+        "unmatched": [{"policy": found.policy, "selector": found.selector} for found in unmatched(cluster, namespaces)]
+    }
 
 
 def _selecting(controller: Controller, request: Request) -> object:
     """Return the policies that select the pod whose IP is `?address=`, by direction and in evaluation order."""
     policies = Policies(Cluster() if controller.placed is None else controller.placed.cluster)
     pod = policies.end(ip_address(request.query_params.get("address", ""))).pod
-    return {"policies": [] if pod is None else [
-        {"policy": name, "direction": direction.value} for direction in Direction for name in (
-            *(policy.name for policy in policies.tier(pod, direction, Tier.ADMIN)),
-            *(f"{policy.namespace}/{policy.name}" for policy in policies.governing(pod, direction)),
-            *(policy.name for policy in policies.tier(pod, direction, Tier.BASELINE)))]}
+    return {
+        "policies": []
+        if pod is None
+        else [
+            {"policy": name, "direction": direction.value}
+            for direction in Direction
+            for name in (
+                *(policy.name for policy in policies.tier(pod, direction, Tier.ADMIN)),
+                *(f"{policy.namespace}/{policy.name}" for policy in policies.governing(pod, direction)),
+                *(policy.name for policy in policies.tier(pod, direction, Tier.BASELINE)),
+            )
+        ]
+    }
 
 
 def _kernel(controller: Controller, request: Request) -> object:
@@ -292,6 +387,10 @@ def _kernel(controller: Controller, request: Request) -> object:
         outcome = trace(rules, FirstPacket(source, destination, protocol, port), direction)
         denial_reasons = [rules.denial_reasons[tag].policy_names for tag in outcome.tags if tag in rules.denial_reasons]
         result[direction.value] = {
-            "here": str(end) in rules.admitted[end.version], "allowed": outcome.allowed, "chain": outcome.profile,
-            "rule": outcome.comment, "refused_by": denial_reasons}
+            "here": str(end) in rules.admitted[end.version],
+            "allowed": outcome.allowed,
+            "chain": outcome.profile,
+            "rule": outcome.comment,
+            "refused_by": denial_reasons,
+        }
     return result

@@ -7,8 +7,10 @@ from starlette.requests import Request
 
 from weave.api.server.rebinding import WRONG_NAME, is_own_name
 
-NOT_HERE = ("the page is served on loopback addresses only; see `weave ui`, or start the router with --ui-token-file "
-            "to serve it here too")
+NOT_HERE = (
+    "the page is served on loopback addresses only; see `weave ui`, or start the router with --ui-token-file "
+    "to serve it here too"
+)
 WRONG_TOKEN = "this needs the token of --ui-token-file, as `Authorization: Bearer TOKEN`"  # noqa: S105 - no secret
 
 

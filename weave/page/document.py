@@ -24,11 +24,20 @@ def document() -> tuple[str, str]:
     script = bundle({path.stem: path.read_text(encoding="utf-8") for path in sorted(STATIC.glob("*.js"))})
     style = (STATIC / "page.css").read_text(encoding="utf-8")
     html = (STATIC / "page.html").read_text(encoding="utf-8").replace("/*style*/", style).replace("/*script*/", script)
-    hashes = {kind: base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
-              for kind, text in (("style", style), ("script", script))}
-    return html, "; ".join([
-        "default-src 'none'", "connect-src 'self'", "base-uri 'none'", "form-action 'none'", "frame-ancestors 'none'",
-        *(f"{kind}-src 'sha256-{found}'" for kind, found in hashes.items())])
+    hashes = {
+        kind: base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
+        for kind, text in (("style", style), ("script", script))
+    }
+    return html, "; ".join(
+        [
+            "default-src 'none'",
+            "connect-src 'self'",
+            "base-uri 'none'",
+            "form-action 'none'",
+            "frame-ancestors 'none'",
+            *(f"{kind}-src 'sha256-{found}'" for kind, found in hashes.items()),
+        ]
+    )
 
 
 def bundle(modules: Mapping[str, str]) -> str:

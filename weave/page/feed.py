@@ -1,11 +1,11 @@
 """The data feeds of the web UI, each with its own refresh interval. All viewers share the same data.
 
-    feed    content
-    report  hosts, containers, addresses and names, as this router knows them
-    hosts   sent instead of `report` if only the hosts' measurements have changed
-    flows   recent connections on all hosts
-    pairs   the same connections in the compact form that the web UI reads; sent instead of `flows` on request
-    check   the findings of `weave check`
+feed    content
+report  hosts, containers, addresses and names, as this router knows them
+hosts   sent instead of `report` if only the hosts' measurements have changed
+flows   recent connections on all hosts
+pairs   the same connections in the compact form that the web UI reads; sent instead of `flows` on request
+check   the findings of `weave check`
 """
 
 import json
@@ -66,8 +66,9 @@ def parts_of(control: Control) -> Mapping[str, PagePart]:
     async def flows() -> Latest:
         found = await control.parts.flows.report(FlowQuery())
         rows = sorted(found["Flows"], key=lambda row: row["Verdict"] != "denied")
-        return Latest(to_json({**found, "Flows": rows[:MAX_FLOWS],
-                               "LeftOut": found["LeftOut"] + max(0, len(rows) - MAX_FLOWS)}))
+        return Latest(
+            to_json({**found, "Flows": rows[:MAX_FLOWS], "LeftOut": found["LeftOut"] + max(0, len(rows) - MAX_FLOWS)})
+        )
 
     async def pairs() -> Latest:
         return Latest(to_json(compact(await control.parts.flows.report(FlowQuery()), overview)))
@@ -76,8 +77,12 @@ def parts_of(control: Control) -> Mapping[str, PagePart]:
         found = await control.parts.diagnosis.check(None, None, None)
         return Latest(to_json({key: found[key] for key in ("Verdict", "Findings", "Summary")}))
 
-    return {"report": PagePart(report, 1.0), "flows": PagePart(flows, 1.5), "pairs": PagePart(pairs, 1.5),
-            "check": PagePart(check, 10.0)}
+    return {
+        "report": PagePart(report, 1.0),
+        "flows": PagePart(flows, 1.5),
+        "pairs": PagePart(pairs, 1.5),
+        "check": PagePart(check, 10.0),
+    }
 
 
 def compact(found: FlowsReport, overview: Overview) -> Mapping[str, object]:
@@ -86,14 +91,33 @@ def compact(found: FlowsReport, overview: Overview) -> Mapping[str, object]:
     An array identifies its source and destination only by IP. The result's key `Ends` maps each IP to its details, such
     as its workload, unless the browser already has that IP from `overview`.
     """
-    ends = {end["Address"]: end for row in found["Flows"] for end in (row["From"], row["To"])
-            if end["Address"] not in overview.listed}
+    ends = {
+        end["Address"]: end
+        for row in found["Flows"]
+        for end in (row["From"], row["To"])
+        if end["Address"] not in overview.listed
+    }
     return {
-        "Pairs": [(row["From"]["Address"], row["To"]["Address"], row["Protocol"], row["Port"], row["Connections"],
-                   row["Bytes"], round(row["SecondsAgo"]), row["Verdict"] == "denied", row["Policy"], row["Host"])
-                  for row in found["Flows"]],
+        "Pairs": [
+            (
+                row["From"]["Address"],
+                row["To"]["Address"],
+                row["Protocol"],
+                row["Port"],
+                row["Connections"],
+                row["Bytes"],
+                round(row["SecondsAgo"]),
+                row["Verdict"] == "denied",
+                row["Policy"],
+                row["Host"],
+            )
+            for row in found["Flows"]
+        ],
         "Ends": {address: {**end, "Workload": workload_at(end, overview.workloads)} for address, end in ends.items()},
-        "Requests": found["Requests"], "Missing": found["Missing"], "LeftOut": found["LeftOut"]}
+        "Requests": found["Requests"],
+        "Missing": found["Missing"],
+        "LeftOut": found["LeftOut"],
+    }
 
 
 def to_json(value: object) -> str:

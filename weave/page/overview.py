@@ -50,8 +50,10 @@ class Overview:
             lists = self._to_json(_lists(report, members, networks))
             self._lists = self._lists if lists == self._lists else lists
         has_password = report["Router"]["Encryption"]
-        hosts = [{**row, "Encrypted": is_encrypted(row["Path"], has_password=has_password) if row["Path"] else None}
-                 for row in host_rows(report, self._counts)]
+        hosts = [
+            {**row, "Encrypted": is_encrypted(row["Path"], has_password=has_password) if row["Path"] else None}
+            for row in host_rows(report, self._counts)
+        ]
         rest = _rest(report)
         steady = self._lists, rest, [(row["Name"], row["State"]) for row in hosts]
         hosts_text = self._to_json(hosts)
@@ -65,26 +67,60 @@ def _rest(report: Report) -> Mapping[str, object]:
     from weave.features.diagnosis.findings.mesh import unreachable_hosts  # loaded when the web UI is opened
 
     return {
-        "Host": report["Router"]["NickName"], "Version": report["Version"],
-        "Unreachable": unreachable_hosts(report), "Drained": report.get("Drained", []),
-        "Ranges": [{"Range": ipam["Range"], "Status": ipam["Status"], "Owners": [
-            {"Host": owner["Nickname"] or owner["Peer"], "Addresses": owner["IPs"], "Percent": owner["Percent"],
-             "InUse": owner["Active"], "Reachable": owner["Reachable"]} for owner in ipam["Owners"]]}
-            for ipam in (report["IPAM"], report["IPAM6"]) if ipam is not None],
-        "Services": [{"Name": row["Name"], "Addresses": row["Addresses"], "Ports": row["Ports"],
-                      "Up": sum(item["State"] == "up" for item in row["Backends"]), "Containers": len(row["Backends"]),
-                      "Of": row["Of"], "Backends": row["Backends"],
-                      "ExternalIPs": [item["Address"] for item in row["Outside"]]}
-                     for row in report["Services"]],
-        "Outside": [{"Address": item["Address"], "For": ", ".join(item["For"]), "Holder": item["Holder"],
-                     "Others": [{"Host": host["NickName"], "State": host["State"], "Reason": host["Reason"]}
-                                for host in item["Hosts"] if host["State"] != "holds"]}
-                    for item in report["Outside"]],
+        "Host": report["Router"]["NickName"],
+        "Version": report["Version"],
+        "Unreachable": unreachable_hosts(report),
+        "Drained": report.get("Drained", []),
+        "Ranges": [
+            {
+                "Range": ipam["Range"],
+                "Status": ipam["Status"],
+                "Owners": [
+                    {
+                        "Host": owner["Nickname"] or owner["Peer"],
+                        "Addresses": owner["IPs"],
+                        "Percent": owner["Percent"],
+                        "InUse": owner["Active"],
+                        "Reachable": owner["Reachable"],
+                    }
+                    for owner in ipam["Owners"]
+                ],
+            }
+            for ipam in (report["IPAM"], report["IPAM6"])
+            if ipam is not None
+        ],
+        "Services": [
+            {
+                "Name": row["Name"],
+                "Addresses": row["Addresses"],
+                "Ports": row["Ports"],
+                "Up": sum(item["State"] == "up" for item in row["Backends"]),
+                "Containers": len(row["Backends"]),
+                "Of": row["Of"],
+                "Backends": row["Backends"],
+                "ExternalIPs": [item["Address"] for item in row["Outside"]],
+            }
+            for row in report["Services"]
+        ],
+        "Outside": [
+            {
+                "Address": item["Address"],
+                "For": ", ".join(item["For"]),
+                "Holder": item["Holder"],
+                "Others": [
+                    {"Host": host["NickName"], "State": host["State"], "Reason": host["Reason"]}
+                    for host in item["Hosts"]
+                    if host["State"] != "holds"
+                ],
+            }
+            for item in report["Outside"]
+        ],
     }
 
 
-def _lists(report: Report, members: Sequence[tuple[EndpointReport, Membership]],
-           networks: Sequence[NetworkReport]) -> Mapping[str, object]:
+def _lists(
+    report: Report, members: Sequence[tuple[EndpointReport, Membership]], networks: Sequence[NetworkReport]
+) -> Mapping[str, object]:
     """Return the container and DNS name lists, truncated to `MAX_ROWS`, with their total counts."""
 
     dns = report["DNS"]
@@ -93,11 +129,26 @@ def _lists(report: Report, members: Sequence[tuple[EndpointReport, Membership]],
     hosts = {peer["Name"]: peer["NickName"] for peer in report["Router"]["Peers"]}
     network_of = _NetworkNames(networks).of
     return {
-        "Containers": [{**_container(row, names, domain), "Title": member.name, "Workload": member.workload,
-                        "Project": member.project, "Network": network_of(row)} for row, member in members[:MAX_ROWS]],
+        "Containers": [
+            {
+                **_container(row, names, domain),
+                "Title": member.name,
+                "Workload": member.workload,
+                "Project": member.project,
+                "Network": network_of(row),
+            }
+            for row, member in members[:MAX_ROWS]
+        ],
         "ContainersInAll": len(members),
-        "Names": [{"Name": row["Hostname"].rstrip("."), "Address": row["Address"], "Reachable": row["Reachable"],
-                   "Host": hosts.get(row["Origin"], row["Origin"])} for row in entries[:MAX_ROWS]],
+        "Names": [
+            {
+                "Name": row["Hostname"].rstrip("."),
+                "Address": row["Address"],
+                "Reachable": row["Reachable"],
+                "Host": hosts.get(row["Origin"], row["Origin"]),
+            }
+            for row in entries[:MAX_ROWS]
+        ],
         "NamesInAll": len(entries),
     }
 
@@ -105,8 +156,13 @@ def _lists(report: Report, members: Sequence[tuple[EndpointReport, Membership]],
 def _container(row: EndpointReport, names: Mapping[str, str], domain: str) -> Mapping[str, object]:
     addresses = addresses_of(row)
     name = next((names[address] for address in addresses if address in names), "")
-    return {"ID": row["ContainerID"], "Host": row["NickName"] or row["Peer"], "Addresses": addresses,
-            "Name": name.removesuffix(f".{domain}").rstrip("."), "Labels": row["Labels"]}
+    return {
+        "ID": row["ContainerID"],
+        "Host": row["NickName"] or row["Peer"],
+        "Addresses": addresses,
+        "Name": name.removesuffix(f".{domain}").rstrip("."),
+        "Labels": row["Labels"],
+    }
 
 
 class _NetworkNames:
@@ -114,7 +170,8 @@ class _NetworkNames:
 
     def __init__(self, networks: Sequence[NetworkReport]) -> None:
         self._names: Mapping[IPNetwork, str] = {
-            ip_network(subnet): row["Name"] for row in networks for subnet in row["Subnets"]}
+            ip_network(subnet): row["Name"] for row in networks for subnet in row["Subnets"]
+        }
         self._subnets: dict[str, str] = {}
         """The result for each prefix seen so far. Parsing every address would block the router."""
 

@@ -36,6 +36,7 @@ MAX_ARGUMENT_CHARACTERS = 64
 
 def query_routes(control: Control, access: Access) -> Sequence[Route]:
     """Return the HTTP routes of the details panel."""
+
     async def check(query: Mapping[str, str]) -> object:
         report = control.report()
         source, destination = _container_ip(report, query.get("from", "")), query.get("to", "")
@@ -47,15 +48,19 @@ def query_routes(control: Control, access: Access) -> Sequence[Route]:
         address = _container_ip(control.report(), query.get("address", ""))
         return {"Policies": await control.parts.diagnosis.policies(address)}
 
-    return [Route("/ui/check", _Query("check the path", check, access, CHECKS_PER_MINUTE).respond, methods=["POST"]),
-            Route("/ui/policies", _Query("list the policies", policies, access, POLICY_QUERIES_PER_MINUTE).respond)]
+    return [
+        Route("/ui/check", _Query("check the path", check, access, CHECKS_PER_MINUTE).respond, methods=["POST"]),
+        Route("/ui/policies", _Query("list the policies", policies, access, POLICY_QUERIES_PER_MINUTE).respond),
+    ]
 
 
 def _container_ip(report: Report, address: str) -> str:
     """Return the address if a container has it; otherwise raise `LocalError`."""
     if not any(row["ContainerID"] != EXPOSE and address in addresses_of(row) for row in report["Endpoints"]):
-        raise LocalError(f"no container has the IP {address!r}; to check a host or an external address, run "
-                         "`weave check FROM TO` in a terminal")
+        raise LocalError(
+            f"no container has the IP {address!r}; to check a host or an external address, run "
+            "`weave check FROM TO` in a terminal"
+        )
     return address
 
 
@@ -84,14 +89,22 @@ class _Query:
         if (refused := self.access.objection(request)) is not None:
             return refusal(refused[0], "refused", refused[1])
         if HEADER not in request.headers or request.headers.get("sec-fetch-site", "same-origin") != "same-origin":
-            return refusal(403, "refused", f"cannot {self.action}: this route accepts only same-origin requests with "
-                           f"the header {HEADER}")
+            return refusal(
+                403,
+                "refused",
+                f"cannot {self.action}: this route accepts only same-origin requests with the header {HEADER}",
+            )
         if any(len(value) > MAX_ARGUMENT_CHARACTERS for value in request.query_params.values()):
-            return refusal(400, "refused", f"cannot {self.action}: an argument is longer than "
-                           f"{MAX_ARGUMENT_CHARACTERS} characters")
+            return refusal(
+                400, "refused", f"cannot {self.action}: an argument is longer than {MAX_ARGUMENT_CHARACTERS} characters"
+            )
         if self.rate.admit(self.action, trio.current_time()) is None:
-            return refusal(429, "busy", f"cannot {self.action}: the web UI allows {self.per_minute} such requests per "
-                           "minute; try again in a minute")
+            return refusal(
+                429,
+                "busy",
+                f"cannot {self.action}: the web UI allows {self.per_minute} such requests per "
+                "minute; try again in a minute",
+            )
         return None
 
     async def _run(self, query: Mapping[str, str]) -> Response:

@@ -37,13 +37,21 @@ _STREAM_HEADERS = [
 
 def page_routes(control: Control, access: Access) -> Sequence[Route]:
     """Return the HTTP routes of the web UI."""
+
     async def page(_: Request) -> Response:
         if not access.is_local and not access.token:
             return refusal(403, "off", NOT_HERE)
         html, policy = document()
-        return Response(html, media_type="text/html", headers={
-            "Content-Security-Policy": policy, "X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer",
-            "Cache-Control": "no-cache"})
+        return Response(
+            html,
+            media_type="text/html",
+            headers={
+                "Content-Security-Policy": policy,
+                "X-Content-Type-Options": "nosniff",
+                "Referrer-Policy": "no-referrer",
+                "Cache-Control": "no-cache",
+            },
+        )
 
     return [Route("/", page), Route("/events", _Events(control, access)), *query_routes(control, access)]
 

@@ -52,8 +52,10 @@ class JoinedClusters:
             from weave.features.clusters.cleanup import cleanup_part
             from weave.features.exports import cleanup
 
-            self.parts = [cleanup.cleanup_part(_clusterset_ips(router), router.disk),
-                          cleanup_part(_cluster_routes(router), router.disk, state.inter_cluster_rows)]
+            self.parts = [
+                cleanup.cleanup_part(_clusterset_ips(router), router.disk),
+                cleanup_part(_cluster_routes(router), router.disk, state.inter_cluster_rows),
+            ]
 
     def containers_changed(self) -> None:
         """Update the exported backends, because a local container has been attached or detached."""
@@ -80,8 +82,9 @@ def _cluster_routes(router: Controllers) -> "ClusterRoutes":
     from weave.features.clusters.kernel_routes import ClusterRoutes, Interface, interfaces_of
 
     def interfaces() -> list[Interface]:
-        bridge = Interface("", router.settings.bridge, router.datapath.bridge_mac,
-                           tuple(router.datapath.bridge_addresses()))
+        bridge = Interface(
+            "", router.settings.bridge, router.datapath.bridge_mac, tuple(router.datapath.bridge_addresses())
+        )
         return [bridge, *interfaces_of(router.containers.attachments())]
 
     return ClusterRoutes(interfaces, router.settings.ipalloc_default_subnet)
@@ -91,12 +94,17 @@ def _dead_links(router: Controllers) -> set[PeerName]:
     """Return the peers that have no link, or whose sleeve tunnel is not established after its start-up period."""
     answering = {name for name, status in router.sleeve.statuses.items() if status.established}
     links, starting = router.link_manager.links, router.link_manager.starting()
-    return {link.peer for link in links if link.mode == MODE_NONE
-            or (link.mode == MODE_SLEEVE and link.peer not in answering and link.peer not in starting)}
+    return {
+        link.peer
+        for link in links
+        if link.mode == MODE_NONE
+        or (link.mode == MODE_SLEEVE and link.peer not in answering and link.peer not in starting)
+    }
 
 
-def _controller(router: Controllers, routes: "ClusterRoutes", networks: Networks, watch: ChangeCounter,
-                balancer: Services) -> "Clusters":
+def _controller(
+    router: Controllers, routes: "ClusterRoutes", networks: Networks, watch: ChangeCounter, balancer: Services
+) -> "Clusters":
     from weave.features.clusters.controller import ClusterHost, Clusters
     from weave.features.clusters.exchange import Imports
 
@@ -108,12 +116,25 @@ def _controller(router: Controllers, routes: "ClusterRoutes", networks: Networks
     settings, links = router.settings, router.link_manager
     assert settings.cluster is not None
     assert router.inter_cluster is not None
-    controller = Clusters(settings.cluster, settings.network_range, settings.cluster_peer, ClusterHost(
-        me=router.me, mesh=router.mesh, inter_cluster=router.inter_cluster, store=router.disk,
-        persister=router.persister, linked=router.linked, routes=routes, network_of=networks.network_of,
-        imports=Imports(links.joined_table, router.catalogue, router.multicast.entries_changed, endpoints_changed),
-        routes_into=router.datapath.routes_into, dead_links=lambda: _dead_links(router),
-        joined_subnets=() if settings.route_subnets else settings.ipalloc_default_subnet))
+    controller = Clusters(
+        settings.cluster,
+        settings.network_range,
+        settings.cluster_peer,
+        ClusterHost(
+            me=router.me,
+            mesh=router.mesh,
+            inter_cluster=router.inter_cluster,
+            store=router.disk,
+            persister=router.persister,
+            linked=router.linked,
+            routes=routes,
+            network_of=networks.network_of,
+            imports=Imports(links.joined_table, router.catalogue, router.multicast.entries_changed, endpoints_changed),
+            routes_into=router.datapath.routes_into,
+            dead_links=lambda: _dead_links(router),
+            joined_subnets=() if settings.route_subnets else settings.ipalloc_default_subnet,
+        ),
+    )
     networks.on_changed.append(lambda: controller.exporter.channel_changed(names.CHANNEL))
     router.exposure.on_addresses.append(lambda _addresses: routes.reconciler.trigger())
     return controller
@@ -131,16 +152,31 @@ def _exports(router: Controllers, clusters: "Clusters", balancer: Services) -> "
 
     def joined_addresses() -> list[IPAddress]:
         reachable = router.linked.reachable()
-        return [address.ip for endpoint in router.link_manager.joined_table.endpoints() if endpoint.peer in reachable
-                for address in endpoint.addresses]
+        return [
+            address.ip
+            for endpoint in router.link_manager.joined_table.endpoints()
+            if endpoint.peer in reachable
+            for address in endpoint.addresses
+        ]
 
     assert router.inter_cluster is not None
-    exports = Exports(ExportHost(
-        me=router.me, cluster=clusters.state.local, default_subnets=router.settings.ipalloc_default_subnet,
-        inter_cluster=router.inter_cluster, store=router.disk, catalogue=router.catalogue, members=clusters.members,
-        joined=lambda: clusters.state.joined, reachable=router.linked.reachable,
-        attached=lambda: [address.ip for endpoint in router.announcer.local() for address in endpoint.addresses],
-        services=balancer.local_services, set_pools=balancer.set_imported), _clusterset_ips(router))
+    exports = Exports(
+        ExportHost(
+            me=router.me,
+            cluster=clusters.state.local,
+            default_subnets=router.settings.ipalloc_default_subnet,
+            inter_cluster=router.inter_cluster,
+            store=router.disk,
+            catalogue=router.catalogue,
+            members=clusters.members,
+            joined=lambda: clusters.state.joined,
+            reachable=router.linked.reachable,
+            attached=lambda: [address.ip for endpoint in router.announcer.local() for address in endpoint.addresses],
+            services=balancer.local_services,
+            set_pools=balancer.set_imported,
+        ),
+        _clusterset_ips(router),
+    )
     clusters.channels[EXPORTS_CHANNEL], clusters.on_members_changed = exports.table.receive, exports.hosts_changed
     balancer.on_changed, balancer.wait_for_imports = exports.publisher.reconciler.trigger, exports.wait_until_synced
     balancer.joined_addresses = joined_addresses

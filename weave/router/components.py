@@ -72,23 +72,59 @@ if TYPE_CHECKING:
 class RouterComponents(Controllers):
     """Owns all components of a running router."""
 
-    def __init__(self, settings: Settings, state: SelfState, store: Store, datapath: Datapath,
-                 psks: tuple[bytes, ...], secure: "SecureLinks | None", prover: VxlanProver) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        state: SelfState,
+        store: Store,
+        datapath: Datapath,
+        psks: tuple[bytes, ...],
+        secure: "SecureLinks | None",
+        prover: VxlanProver,
+    ) -> None:
         super().__init__(settings, state, store, datapath, psks, secure, prover)
         self.networks = Networks(self.disk, self.mesh, self.me)
-        self.isolation = NetworkIsolation(self.networks, self.containers, settings.bridge, datapath.bridge_mac,
-                                          lambda: self.exposure.exposed_subnets)
-        self.vips = Vips(settings, self.mesh, self.me, self.disk, self.exposure, self.synced,
-                         lambda: [*self.announcer.local(), *self.link_manager.endpoints()])
+        self.isolation = NetworkIsolation(
+            self.networks, self.containers, settings.bridge, datapath.bridge_mac, lambda: self.exposure.exposed_subnets
+        )
+        self.vips = Vips(
+            settings,
+            self.mesh,
+            self.me,
+            self.disk,
+            self.exposure,
+            self.synced,
+            lambda: [*self.announcer.local(), *self.link_manager.endpoints()],
+        )
         self.balancer = Services(
-            settings, mesh=self.mesh, me=self.me, store=self.disk, synced=self.synced, datapath=datapath,
-            ipam=self.ipam, addressing=self.addressing, reserve=self.announced_addresses_changed, naming=self.naming,
-            exposure=self.exposure, containers=self.containers, vips=self.vips,
-            endpoints=lambda: [*self.announcer.local(), *self.link_manager.living_endpoints()])
+            settings,
+            mesh=self.mesh,
+            me=self.me,
+            store=self.disk,
+            synced=self.synced,
+            datapath=datapath,
+            ipam=self.ipam,
+            addressing=self.addressing,
+            reserve=self.announced_addresses_changed,
+            naming=self.naming,
+            exposure=self.exposure,
+            containers=self.containers,
+            vips=self.vips,
+            endpoints=lambda: [*self.announcer.local(), *self.link_manager.living_endpoints()],
+        )
         self.egress = Egress(
-            settings, mesh=self.mesh, me=self.me, store=self.disk, synced=self.synced, datapath=datapath,
-            announcer=self.announcer, exposure=self.exposure, containers=self.containers,
-            remote_endpoints=self.link_manager.endpoints, vips=self.vips.controller)
+            settings,
+            mesh=self.mesh,
+            me=self.me,
+            store=self.disk,
+            synced=self.synced,
+            datapath=datapath,
+            announcer=self.announcer,
+            exposure=self.exposure,
+            containers=self.containers,
+            remote_endpoints=self.link_manager.endpoints,
+            vips=self.vips.controller,
+        )
         self.addressing.reserved_idents[EGRESS_IDENT] = "is the egress gateway; use `weave egress`"
         self.clusters = JoinedClusters(self, state, self.networks, self.balancer)
         self.containers.on_attaching, self.containers.on_attached = self.egress.prepare, self._prepare_container
@@ -96,25 +132,40 @@ class RouterComponents(Controllers):
         self.vips.drain.services = self.balancer.reports
         self.vips.drain.on_changed += [self.balancer.drain_host, *([] if self.bgp is None else [self.bgp.drain])]
         plugins = self._cni_plugins()
-        self.extras = ExtraInterfaces(self.disk, plugins, use_gateways, settings.socket, SecondaryLinks(),
-                                      settings.plugin_mount_namespace)
+        self.extras = ExtraInterfaces(
+            self.disk, plugins, use_gateways, settings.socket, SecondaryLinks(), settings.plugin_mount_namespace
+        )
         self.pods = PodInterfaces(self.disk, settings.nickname, expects_agent=settings.expect_agent)
         self.clusters.share_labels(self.pods)
         pod_plugin = PodPlugin(plugins["weave-net"], self.extras, self.pods)
         self.ports = PublishedPorts(self.disk, self.announcer, datapath, settings)
-        self.podman = PodmanNetworks(self.containers, self.announcer, settings.ipalloc_default_subnet,
-                                     self.networks.replace_podman)
+        self.podman = PodmanNetworks(
+            self.containers, self.announcer, settings.ipalloc_default_subnet, self.networks.replace_podman
+        )
         netavark = NetavarkPlugin(self._cni_settings(), plugins["weave-net"], self.addressing, self.ports)
         self.cni = CniServer({**plugins, "weave-net": pod_plugin}, self.spool.forget, netavark.perform)
         self.docker = None if settings.docker is None else self._serve_docker(settings.docker)
         self._diagnosis = LazyDiagnosis(self._diagnosis_service)
         self.flow_cache = FlowCache(datapath.ports, settings.vxlan_port, enabled=settings.flow_cache)
-        self.flows = Flows(self.mesh, settings.nickname, None if settings.no_flows else self._counting(),
-                           settings.dns_domain, self.balancer.reports)
+        self.flows = Flows(
+            self.mesh,
+            settings.nickname,
+            None if settings.no_flows else self._counting(),
+            settings.dns_domain,
+            self.balancer.reports,
+        )
         self.policy_changes = PolicyChanges(journal_file(settings.database))
-        self.hosts = Hosts(self.mesh, self.me, settings.bridge, targets=self.targets, store=self.disk,
-                           persister=self.persister, synced=self.synced, ring_owners=self._ring_owners,
-                           on_changed=self.endpoint_watch.advance)
+        self.hosts = Hosts(
+            self.mesh,
+            self.me,
+            settings.bridge,
+            targets=self.targets,
+            store=self.disk,
+            persister=self.persister,
+            synced=self.synced,
+            ring_owners=self._ring_owners,
+            on_changed=self.endpoint_watch.advance,
+        )
         self.revocations = self._revocations() if settings.passwords else None
         self._name_rows = NameRows()
         self.ready = False
@@ -138,16 +189,28 @@ class RouterComponents(Controllers):
         from weave.features.bgp.sources import RouteSources
 
         sources = RouteSources(self.ipam, self.announcer, self.exposure, self.balancer, self.vips)
-        return BgpSpeaker(self.settings.bgp, self.settings.bgp_asn, self.me, routes=sources.routes,
-                          host_addresses=self.datapath.addresses_by_stability, rng=SystemRandom(),
-                          ready=sources.wait_until_ready, anycast=Anycast(self.mesh, self.me))
+        return BgpSpeaker(
+            self.settings.bgp,
+            self.settings.bgp_asn,
+            self.me,
+            routes=sources.routes,
+            host_addresses=self.datapath.addresses_by_stability,
+            rng=SystemRandom(),
+            ready=sources.wait_until_ready,
+            anycast=Anycast(self.mesh, self.me),
+        )
 
     def _revocations(self) -> "Revocations":
         from weave.features.revocation.controller import Revocations, Tunnels  # imported late: needs a password
 
         return Revocations(
-            self.me, self.settings.passwords, [self.mesh, *filter(None, [self.inter_cluster])], self.disk,
-            Tunnels(self.link_manager.set_psks, self.link_manager.remove_unknown), former_hosts=self.hosts.nicknames)
+            self.me,
+            self.settings.passwords,
+            [self.mesh, *filter(None, [self.inter_cluster])],
+            self.disk,
+            Tunnels(self.link_manager.set_psks, self.link_manager.remove_unknown),
+            former_hosts=self.hosts.nicknames,
+        )
 
     def _ring_owners(self) -> set[PeerName]:
         return {owner.peer for view in ([] if self.ipam is None else self.ipam.views()) for owner in view.owners}
@@ -156,10 +219,21 @@ class RouterComponents(Controllers):
         from weave.features.docker.controller import build_service
 
         return build_service(
-            api_socket, self.settings, me=self.me, store=self.disk, datapath=self.datapath,
-            addressing=self.addressing, containers=self.containers, naming=self.naming, networks=self.networks,
-            isolation=self.isolation, extras=self.extras, used_addresses=self._used_addresses,
-            gateways=lambda: self.exposure.gateways, define_service=partial(self.balancer.add, from_label=True))
+            api_socket,
+            self.settings,
+            me=self.me,
+            store=self.disk,
+            datapath=self.datapath,
+            addressing=self.addressing,
+            containers=self.containers,
+            naming=self.naming,
+            networks=self.networks,
+            isolation=self.isolation,
+            extras=self.extras,
+            used_addresses=self._used_addresses,
+            gateways=lambda: self.exposure.gateways,
+            define_service=partial(self.balancer.add, from_label=True),
+        )
 
     async def remove_networks(self, force: bool) -> list[str]:
         """Remove this host's weave networks from Docker; return a message for the user about each network."""
@@ -173,26 +247,41 @@ class RouterComponents(Controllers):
     def _diagnosis_service(self) -> "DiagnosisService":
         from weave.features.diagnosis.service import DiagnosisService
 
-        return DiagnosisService(self.settings, self.mesh, self.linked, self.datapath, self.containers, self.report,
-                                lambda: self.exposure.is_gateway, self._flows_now, self.extras.attachments,
-                                self.all_parts)
+        return DiagnosisService(
+            self.settings,
+            self.mesh,
+            self.linked,
+            self.datapath,
+            self.containers,
+            self.report,
+            lambda: self.exposure.is_gateway,
+            self._flows_now,
+            self.extras.attachments,
+            self.all_parts,
+        )
 
     async def _flows_now(self, query: FlowQuery) -> Sequence[FlowReport]:
         return (await self.flows.report(query))["Flows"]
 
     def _counting(self) -> FlowCollector:
         settings, catalogue = self.settings, self.catalogue
-        ends = EndpointNames(settings.ipalloc_range, settings.dns_domain,
-                             None if catalogue is None else catalogue.names)
+        ends = EndpointNames(
+            settings.ipalloc_range, settings.dns_domain, None if catalogue is None else catalogue.names
+        )
         if catalogue is not None:
             catalogue.on_named = ends.renamed
             if settings.cluster is not None:
                 ends.joined_names = lambda address: sorted(catalogue.joined.names(reverse_of(address)))
-        return FlowCollector(ends=ends,
-                        endpoints=self.all_endpoints,
-                        changes=self.endpoint_watch, nickname=settings.nickname, file=flows_file(settings.socket),
-                        memory=HistoryFile(history_path(settings.database), settings.nickname),
-                        policy_socket=settings.socket.with_name(NPC_SOCKET_NAME), cached=self.flow_cache.take_bytes)
+        return FlowCollector(
+            ends=ends,
+            endpoints=self.all_endpoints,
+            changes=self.endpoint_watch,
+            nickname=settings.nickname,
+            file=flows_file(settings.socket),
+            memory=HistoryFile(history_path(settings.database), settings.nickname),
+            policy_socket=settings.socket.with_name(NPC_SOCKET_NAME),
+            cached=self.flow_cache.take_bytes,
+        )
 
     def _other_parts(self) -> Sequence[Part]:
         """Return the components that start after `_base_parts`. They recover their state and start in list order."""
@@ -202,12 +291,19 @@ class RouterComponents(Controllers):
             self.naming.part,
             self.service_names.part,
             self.networks.part,
-            Part(name="host on the network", recover=self.exposure.recover,
-                 tasks=(self.exposure.claim_unrecorded, self._masquerade_exemptions.run)),
+            Part(
+                name="host on the network",
+                recover=self.exposure.recover,
+                tasks=(self.exposure.claim_unrecorded, self._masquerade_exemptions.run),
+            ),
             Part(name="kernel", tasks=(self.datapath.run,), metrics=partial(kernel_metrics, self.datapath)),
-            Part(name="containers", recover=self.containers.recovery.recover,
-                 tasks=(self.containers.collector.run, self.containers.recovery.claim_orphans),
-                 channels={endpoints.CHANNEL: self._endpoints_changed}, findings=self.containers.findings),
+            Part(
+                name="containers",
+                recover=self.containers.recovery.recover,
+                tasks=(self.containers.collector.run, self.containers.recovery.claim_orphans),
+                channels={endpoints.CHANNEL: self._endpoints_changed},
+                findings=self.containers.findings,
+            ),
             self.isolation.part,
             *self.vips.parts,
             self.balancer.part,
@@ -223,8 +319,12 @@ class RouterComponents(Controllers):
             Part(name="proof of plain VXLAN", tasks=(self.prover.run,), features={PROVES: True}),
             self._direct_part(),
             self.multicast.part,
-            Part(name="sleeve", tasks=(self.sleeve.run,), metrics=partial(sleeve_metrics, self.sleeve),
-                 warnings=lambda: [] if self.sleeve.failure is None else [self.sleeve.failure]),
+            Part(
+                name="sleeve",
+                tasks=(self.sleeve.run,),
+                metrics=partial(sleeve_metrics, self.sleeve),
+                warnings=lambda: [] if self.sleeve.failure is None else [self.sleeve.failure],
+            ),
             *([] if self.revocations is None else [self.revocations.part]),
             Part(name="routes", tasks=(self.range_watch.reconciler.run,), warnings=lambda: self.range_watch.warnings),
             self._diagnosis.part,
@@ -252,7 +352,6 @@ class RouterComponents(Controllers):
         self._peers_changed()
         await _start_tasks(nursery, other_parts)
 
-
     def report(self) -> Report:
         """Return the router's status report."""
         now, nicknames = trio.current_time(), self.mesh.core.nicknames()
@@ -260,20 +359,41 @@ class RouterComponents(Controllers):
         tunnels = {} if self.secure is None else self.secure.qualities()
         rings = [] if self.ipam is None else [report.ipam_report(view) for view in self.ipam.views()]
         return {
-            "Ready": self.ready, "Version": __version__,
-            "Router": report.router_report(self.settings, self.mesh, self.link_manager, name=self.me, uid=self.uid,
-                                           mtu=mtu, refused=self.all_parts.refused(),
-                                           warnings=self.all_parts.warnings(), now=now),
-            "IPAM": rings[0] if rings else None, "IPAM6": rings[1] if len(rings) > 1 else None,
-            "DNS": None if self.name_servers is None or self.catalogue is None else report.dns_report(
-                self.name_servers.server, self.catalogue, self.settings, self._name_rows.rows(self.catalogue)),
+            "Ready": self.ready,
+            "Version": __version__,
+            "Router": report.router_report(
+                self.settings,
+                self.mesh,
+                self.link_manager,
+                name=self.me,
+                uid=self.uid,
+                mtu=mtu,
+                refused=self.all_parts.refused(),
+                warnings=self.all_parts.warnings(),
+                now=now,
+            ),
+            "IPAM": rings[0] if rings else None,
+            "IPAM6": rings[1] if len(rings) > 1 else None,
+            "DNS": None
+            if self.name_servers is None or self.catalogue is None
+            else report.dns_report(
+                self.name_servers.server, self.catalogue, self.settings, self._name_rows.rows(self.catalogue)
+            ),
             "Endpoints": self.all_endpoints(),
-            "Links": report.link_reports(self.link_manager.shown_links(), self.sleeve.statuses, tunnels, mtu,
-                                         self.link_manager.mtu, self.link_manager.starting()),
+            "Links": report.link_reports(
+                self.link_manager.shown_links(),
+                self.sleeve.statuses,
+                tunnels,
+                mtu,
+                self.link_manager.mtu,
+                self.link_manager.starting(),
+            ),
             "Bridge": report.bridge_report(self.datapath, self.link_manager.mtu.explain(nicknames, now)),
             "FlowCache": self.flow_cache.report(),
-            "SlowPaths": report.slow_paths(None if self.name_servers is None else self.name_servers.server,
-                                           has_fast_sleeve=self.sleeve.has_fast_path),
+            "SlowPaths": report.slow_paths(
+                None if self.name_servers is None else self.name_servers.server,
+                has_fast_sleeve=self.sleeve.has_fast_path,
+            ),
             "BGP": [] if self.bgp is None else self.bgp.reports(),
             "Services": self.balancer.reports(),
             "Outside": self.vips.controller.reports(),
@@ -286,7 +406,8 @@ class RouterComponents(Controllers):
         super()._connect()
         self.mesh.join_settings = lambda: join_settings(
             replace(self.settings, passwords=() if self.revocations is None else self.revocations.passwords),
-            self.mesh.core.peers()).encode()
+            self.mesh.core.peers(),
+        ).encode()
         if self.catalogue is not None:
             self.catalogue.network_of = self.networks.network_of
             self.networks.on_changed.append(self.catalogue.networks_changed)
@@ -307,13 +428,17 @@ class RouterComponents(Controllers):
 
 def feature_operations(parts: RouterComponents) -> Sequence[Operation]:
     """Return the API operations of all features."""
-    return [*flow_routes.operations(parts.flows), *policy_routes.operations(parts.policy_changes),
-            *service_routes.operations(parts.balancer),
-            *vip_routes.operations(parts.vips.load_balancers, parts.vips.drain),
-            *egress_routes.operations(parts.egress), *cluster_routes.operations(parts.clusters.controller),
-            *revocation_routes.operations(parts.revocations, parts.mesh.invitations, parts.clusters.controller),
-            *export_routes.operations(parts.clusters.exports),
-            *docker_routes.operations(parts.networks.reports, parts.remove_networks)]
+    return [
+        *flow_routes.operations(parts.flows),
+        *policy_routes.operations(parts.policy_changes),
+        *service_routes.operations(parts.balancer),
+        *vip_routes.operations(parts.vips.load_balancers, parts.vips.drain),
+        *egress_routes.operations(parts.egress),
+        *cluster_routes.operations(parts.clusters.controller),
+        *revocation_routes.operations(parts.revocations, parts.mesh.invitations, parts.clusters.controller),
+        *export_routes.operations(parts.clusters.exports),
+        *docker_routes.operations(parts.networks.reports, parts.remove_networks),
+    ]
 
 
 async def _start_tasks(nursery: trio.Nursery, parts: Sequence[Part]) -> None:

@@ -60,8 +60,7 @@ class RouterControl:
         """Add or replace the connection targets (peer addresses to dial), and persist the list."""
         self.parts.mesh.connect(targets, replace=replace)
         async with self._storing_targets:
-            await remember_targets(self.parts.disk, targets, (), port=self.parts.settings.port,
-                                   replace=replace)
+            await remember_targets(self.parts.disk, targets, (), port=self.parts.settings.port, replace=replace)
 
     async def forget(self, targets: Sequence[str]) -> None:
         """Stop dialling these peer addresses. Unknown addresses are ignored; an invalid address fails the call."""
@@ -88,9 +87,16 @@ class RouterControl:
         owners = {owner.peer: owner.nickname for owner in view}
         known = {name: nick for name, nick in self.parts.hosts.nicknames().items() if name in owners}
         known |= self.parts.mesh.core.nicknames() | {name: nick for name, nick in owners.items() if nick}
-        found = sorted({*(name for name, nickname in known.items()
-                          if peer.removesuffix(".") in (name, nickname.removesuffix("."))),
-                        *(name for name in owners if name == peer)})
+        found = sorted(
+            {
+                *(
+                    name
+                    for name, nickname in known.items()
+                    if peer.removesuffix(".") in (name, nickname.removesuffix("."))
+                ),
+                *(name for name in owners if name == peer),
+            }
+        )
         if not found:
             raise NotFound(f"there is no peer {peer}; `weave status peers` and `weave status ipam` list them")
         dead = [name for name in found if name in {owner.peer for owner in view if not owner.reachable}]
@@ -103,9 +109,11 @@ class RouterControl:
     async def hand_over(self) -> None:
         """Hand this peer's IPAM ranges over to another peer. Refuse while another machine runs with this peer's key."""
         if self.parts.mesh.core.has_clone():
-            raise Conflict(f"another machine runs with the key of this peer ({self.parts.me}) and allocates the same "
-                           "addresses, so the IP ranges cannot be handed over; `weave reset --force` removes this "
-                           "router without a handover")
+            raise Conflict(
+                f"another machine runs with the key of this peer ({self.parts.me}) and allocates the same "
+                "addresses, so the IP ranges cannot be handed over; `weave reset --force` removes this "
+                "router without a handover"
+            )
         if self.parts.ipam is not None:
             await self.parts.ipam.hand_over()
 
@@ -152,9 +160,15 @@ class RouterControl:
     def cluster(self) -> LocalCluster | None:
         """Return the name and the ranges of the local cluster; None without `--cluster-name`."""
         settings = self.parts.settings
-        return None if settings.cluster is None else {
-            "name": settings.cluster.name, "ranges": list(map(str, settings.cluster.ranges)),
-            "network_ranges": list(map(str, settings.network_range))}
+        return (
+            None
+            if settings.cluster is None
+            else {
+                "name": settings.cluster.name,
+                "ranges": list(map(str, settings.cluster.ranges)),
+                "network_ranges": list(map(str, settings.network_range)),
+            }
+        )
 
     async def joined_generation(self, after: int | None) -> int:
         """Long poll for other clusters' endpoints: return their change counter once it differs from `after`."""
@@ -171,8 +185,10 @@ class RouterControl:
         addresses = (address.ip for address in self.parts.datapath.bridge_addresses())
         found = next(addresses, None) if bridge is None else bridge.ip
         if found is None:
-            raise NotReady("the bridge has no address, and this router allocates none (--ipalloc-range none); "
-                           "assign one with `weave expose ADDRESS`")
+            raise NotReady(
+                "the bridge has no address, and this router allocates none (--ipalloc-range none); "
+                "assign one with `weave expose ADDRESS`"
+            )
         return found
 
     async def remove_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:

@@ -93,10 +93,14 @@ GENERATION_BITS = 48
 def sleeve_config(settings: Settings, state: SelfState, datapath: Datapath, psks: Sequence[bytes]) -> SleeveConfig:
     """Return the configuration of the sleeve process. Its socket is in the same directory as the control socket."""
     return SleeveConfig(
-        socket=settings.sleeve_socket, device=DatapathConfig(state.identity.public.name).sleeve,
-        listen=settings.host, port=settings.port, most=datapath.largest_payload,
+        socket=settings.sleeve_socket,
+        device=DatapathConfig(state.identity.public.name).sleeve,
+        listen=settings.host,
+        port=settings.port,
+        most=datapath.largest_payload,
         keys=Keys(state.identity.static_private, tuple(sleeve_psk(psk) for psk in psks)),
-        is_apart=settings.sleeve_apart)
+        is_apart=settings.sleeve_apart,
+    )
 
 
 def ability(settings: Settings) -> Ability:
@@ -104,34 +108,70 @@ def ability(settings: Settings) -> Ability:
     return Ability(sleeve=has_tap(), vxlan=not settings.no_vxlan)
 
 
-def mesh_core(settings: Settings, state: SelfState, uid: int, datapath: Datapath,
-              secure: "SecureLinks | None", *, is_inter_cluster: bool = False) -> MeshCore:
+def mesh_core(
+    settings: Settings,
+    state: SelfState,
+    uid: int,
+    datapath: Datapath,
+    secure: "SecureLinks | None",
+    *,
+    is_inter_cluster: bool = False,
+) -> MeshCore:
     """Create the mesh state machine for the local cluster or, with `is_inter_cluster`, for the inter-cluster mesh."""
     public = state.identity.public
     config = MeshConfig(discovery=not settings.no_discovery, conn_limit=settings.conn_limit, default_port=settings.port)
     if is_inter_cluster:
-        config = replace(config, channels=(REGISTRY_CHANNEL, EXPORTS_CHANNEL, *SHARED_CHANNELS),
-                         durable=frozenset({REGISTRY_CHANNEL}), full_mesh_peers=INTER_CLUSTER_FULL_MESH_PEERS)
+        config = replace(
+            config,
+            channels=(REGISTRY_CHANNEL, EXPORTS_CHANNEL, *SHARED_CHANNELS),
+            durable=frozenset({REGISTRY_CHANNEL}),
+            full_mesh_peers=INTER_CLUSTER_FULL_MESH_PEERS,
+        )
     addresses = settings.advertise_address or datapath.underlay_addresses()[:MAX_ADDRESSES]
     return MeshCore(
         me=LocalPeer(
-            name=public.name, identity=public.encode(), nickname=settings.nickname, uid=uid,
-            incarnation=state.incarnation, control_port=settings.port,
-            addresses=tuple(str(address) for address in addresses), version=__version__,
-            features={ENCRYPTED: bool(settings.passwords), CAN_SLEEVE: has_tap(), CAN_VXLAN: not settings.no_vxlan,
-                      CARRIES: datapath.carries, ANSWERS_NAMES: not settings.no_dns,
-                      COUNTS_FLOWS: not settings.no_flows, KEEPS_FLOW_HISTORY: not settings.no_flows,
-                      **({} if secure is None else features_of(secure.claim))},
-            trusted_subnets=tuple(str(subnet) for subnet in settings.trusted_subnets)),
-        signer=state.identity, verifier=KeyVerifier(), config=config, rng=random.SystemRandom(),
-        now=trio.current_time(), restored=state.inter_cluster_rows if is_inter_cluster else state.mesh_rows)
+            name=public.name,
+            identity=public.encode(),
+            nickname=settings.nickname,
+            uid=uid,
+            incarnation=state.incarnation,
+            control_port=settings.port,
+            addresses=tuple(str(address) for address in addresses),
+            version=__version__,
+            features={
+                ENCRYPTED: bool(settings.passwords),
+                CAN_SLEEVE: has_tap(),
+                CAN_VXLAN: not settings.no_vxlan,
+                CARRIES: datapath.carries,
+                ANSWERS_NAMES: not settings.no_dns,
+                COUNTS_FLOWS: not settings.no_flows,
+                KEEPS_FLOW_HISTORY: not settings.no_flows,
+                **({} if secure is None else features_of(secure.claim)),
+            },
+            trusted_subnets=tuple(str(subnet) for subnet in settings.trusted_subnets),
+        ),
+        signer=state.identity,
+        verifier=KeyVerifier(),
+        config=config,
+        rng=random.SystemRandom(),
+        now=trio.current_time(),
+        restored=state.inter_cluster_rows if is_inter_cluster else state.mesh_rows,
+    )
 
 
 class Controllers:
     """Owns the mesh, IPAM, DNS, the datapath, and the controllers that connect them."""
 
-    def __init__(self, settings: Settings, state: SelfState, store: Store, datapath: Datapath,
-                 psks: tuple[bytes, ...], secure: "SecureLinks | None", prover: VxlanProver) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        state: SelfState,
+        store: Store,
+        datapath: Datapath,
+        psks: tuple[bytes, ...],
+        secure: "SecureLinks | None",
+        prover: VxlanProver,
+    ) -> None:
         self.settings = settings
         self.me = me = state.identity.public.name
         self.uid = uid = secrets.randbits(UID_BITS)
@@ -139,56 +179,117 @@ class Controllers:
         self.disk = store = Disk(store)
         self.datapath, self.secure, self.prover = datapath, secure, prover
         self.persister = Persister(store)
-        self.mesh = MeshService(state.identity, mesh_core(settings, state, uid, datapath, secure), ServiceConfig(
-            listen=settings.host, port=settings.port, psks=psks, nickname=settings.nickname, uid=uid,
-            trusted_subnets=settings.trusted_subnets))
-        self.inter_cluster = None if settings.cluster is None else InterClusterService(
-            self.mesh, mesh_core(settings, state, uid, datapath, secure, is_inter_cluster=True))
+        self.mesh = MeshService(
+            state.identity,
+            mesh_core(settings, state, uid, datapath, secure),
+            ServiceConfig(
+                listen=settings.host,
+                port=settings.port,
+                psks=psks,
+                nickname=settings.nickname,
+                uid=uid,
+                trusted_subnets=settings.trusted_subnets,
+            ),
+        )
+        self.inter_cluster = (
+            None
+            if settings.cluster is None
+            else InterClusterService(
+                self.mesh, mesh_core(settings, state, uid, datapath, secure, is_inter_cluster=True)
+            )
+        )
         self.linked = LinkedPeers(self.mesh)
         ranges = settings.ipalloc_range
-        self.ipam = None if not ranges else Allocators.for_ranges(
-            dict(zip(ranges, settings.ipalloc_default_subnet, strict=True)), me=me, init=settings.ipalloc_init,
-            store=store, publish=partial(self.mesh.publish, IPAM_CHANNEL), send=self._send_ipam,
-            is_copied=state.is_copied, before_request=self.mesh.check_suspension)
-        self.catalogue = None if settings.no_dns else Catalogue(
-            me=me, domain=settings.dns_domain, ranges=ranges, ttl=settings.dns_ttl,
-            cluster_name="" if settings.cluster is None else settings.cluster.name)
+        self.ipam = (
+            None
+            if not ranges
+            else Allocators.for_ranges(
+                dict(zip(ranges, settings.ipalloc_default_subnet, strict=True)),
+                me=me,
+                init=settings.ipalloc_init,
+                store=store,
+                publish=partial(self.mesh.publish, IPAM_CHANNEL),
+                send=self._send_ipam,
+                is_copied=state.is_copied,
+                before_request=self.mesh.check_suspension,
+            )
+        )
+        self.catalogue = (
+            None
+            if settings.no_dns
+            else Catalogue(
+                me=me,
+                domain=settings.dns_domain,
+                ranges=ranges,
+                ttl=settings.dns_ttl,
+                cluster_name="" if settings.cluster is None else settings.cluster.name,
+            )
+        )
         self.sleeve = SleeveClient(sleeve_config(settings, state, datapath, psks))
         self.multicast = Multicast(me, self.mesh, datapath)
-        self.link_manager = LinkManager(settings, self.linked, datapath, self.sleeve, ability(settings),
-                                        self.multicast, prover, secure, self._direct_paths())
+        self.link_manager = LinkManager(
+            settings,
+            self.linked,
+            datapath,
+            self.sleeve,
+            ability(settings),
+            self.multicast,
+            prover,
+            secure,
+            self._direct_paths(),
+        )
         remote_endpoints = RemoteEndpoints(self.link_manager.living_endpoints, self.mesh.core.nicknames)
         self.announced = AnnouncedAddresses(self.announced_addresses_changed)
-        self.addressing = Addressing(self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints,
-                                     settings.network_range)
+        self.addressing = Addressing(
+            self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints, settings.network_range
+        )
         self.naming = Naming(store=store, mesh=self.mesh, catalogue=self.catalogue, me=me)
         self.announcer = Announcer(self.mesh, me)
         self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
         self.announcer.on_changed = self._local_endpoints_changed
-        self.exposure = HostExposure(store=store, datapath=datapath, addressing=self.addressing, naming=self.naming,
-                                     announcer=self.announcer, remote_endpoints=remote_endpoints)
-        self.containers = Containers(store=store, datapath=datapath, addressing=self.addressing, naming=self.naming,
-                                     announcer=self.announcer, admission=Admission(datapath),
-                                     remote_endpoints=remote_endpoints)
+        self.exposure = HostExposure(
+            store=store,
+            datapath=datapath,
+            addressing=self.addressing,
+            naming=self.naming,
+            announcer=self.announcer,
+            remote_endpoints=remote_endpoints,
+        )
+        self.containers = Containers(
+            store=store,
+            datapath=datapath,
+            addressing=self.addressing,
+            naming=self.naming,
+            announcer=self.announcer,
+            admission=Admission(datapath),
+            remote_endpoints=remote_endpoints,
+        )
         cluster = settings.dns_cluster_domain
         self.service_names = ServiceNames(store, self.catalogue, ClusterZone(cluster, ranges) if cluster else None)
         self.synced = Synced(me, expects_peers=bool(self.targets))
-        self.name_servers = None if self.catalogue is None else NameServers(
-            settings, self.catalogue, self.mesh, me, self.link_manager.living_endpoints, self.synced)
+        self.name_servers = (
+            None
+            if self.catalogue is None
+            else NameServers(settings, self.catalogue, self.mesh, me, self.link_manager.living_endpoints, self.synced)
+        )
         self.leases = Leases(store, self.addressing)
         self.range_watch = RangeWatch(datapath, ranges, self.addressing.held)
         self.spool = Spool(settings.socket.parent / spool.DIRECTORY)
         self._masquerade_exemptions = Reconciler(
-            "masquerade", partial(datapath.keep_sources, wanted=settings.no_masq_local),
-            impact="--no-masq-local is not applied to new containers", debounce_s=MASQUERADE_DEBOUNCE_S)
+            "masquerade",
+            partial(datapath.keep_sources, wanted=settings.no_masq_local),
+            impact="--no-masq-local is not applied to new containers",
+            debounce_s=MASQUERADE_DEBOUNCE_S,
+        )
         self._endpoint_rows = EndpointRows(me)
         self.all_parts = Parts(())
         """Set at start-up."""
 
     def all_endpoints(self) -> list[EndpointReport]:
         """Return the status report's rows for the container interfaces of all hosts."""
-        return self._endpoint_rows.rows(self.announcer.local(), self.link_manager.endpoints(),
-                                        self.mesh.core.nicknames())
+        return self._endpoint_rows.rows(
+            self.announcer.local(), self.link_manager.endpoints(), self.mesh.core.nicknames()
+        )
 
     def _direct_paths(self) -> "DirectPaths | None":
         settings = self.settings
@@ -196,23 +297,34 @@ class Controllers:
             return None
         from weave.controllers.links.direct import DirectPaths
 
-        return DirectPaths(settings.direct_subnets, settings.ipalloc_range,
-                           self.datapath.direct_links(settings.ipalloc_range))
+        return DirectPaths(
+            settings.direct_subnets, settings.ipalloc_range, self.datapath.direct_links(settings.ipalloc_range)
+        )
 
     def _cni_settings(self) -> CniSettings:
         settings = self.settings
-        return CniSettings(bridge=settings.bridge, ranges=settings.ipalloc_range,
-                           default_subnets=settings.ipalloc_default_subnet,
-                           domain="" if settings.no_dns else settings.dns_domain)
+        return CniSettings(
+            bridge=settings.bridge,
+            ranges=settings.ipalloc_range,
+            default_subnets=settings.ipalloc_default_subnet,
+            domain="" if settings.no_dns else settings.dns_domain,
+        )
 
     def _cni_plugins(self) -> Mapping[str, Plugin]:
         settings, host = self.settings, self._cni_settings()
-        readiness = Readiness(self.addressing, lambda: self.link_manager.failure,
-                              lambda: not settings.expect_npc or is_guarded())
+        readiness = Readiness(
+            self.addressing, lambda: self.link_manager.failure, lambda: not settings.expect_npc or is_guarded()
+        )
         return {
-            "weave-net": NetPlugin(host=host, datapath=self.datapath, addressing=self.addressing,
-                                   exposure=self.exposure, containers=self.containers, readiness=readiness,
-                                   mount_namespace=settings.plugin_mount_namespace),
+            "weave-net": NetPlugin(
+                host=host,
+                datapath=self.datapath,
+                addressing=self.addressing,
+                exposure=self.exposure,
+                containers=self.containers,
+                readiness=readiness,
+                mount_namespace=settings.plugin_mount_namespace,
+            ),
             "weave-ipam": IpamPlugin(host=host, addressing=self.addressing, leases=self.leases, readiness=readiness),
         }
 
@@ -228,10 +340,14 @@ class Controllers:
         return [
             Part(name="disk", tasks=(self.persister.reconciler.run,), warnings=lambda: self.disk.warnings),
             Part(name="encrypted links", messages=keys, tasks=() if self.secure is None else (self.secure.run,)),
-            Part(name="addresses", messages=ring,
-                 tasks=() if self.ipam is None else (self.ipam.run,), channels={IPAM_CHANNEL: self._ring_changed},
-                 peers_changed=self._update_ipam_peers,
-                 refused=lambda: Counter() if self.ipam is None else self.ipam.refused()),
+            Part(
+                name="addresses",
+                messages=ring,
+                tasks=() if self.ipam is None else (self.ipam.run,),
+                channels={IPAM_CHANNEL: self._ring_changed},
+                peers_changed=self._update_ipam_peers,
+                refused=lambda: Counter() if self.ipam is None else self.ipam.refused(),
+            ),
             *([] if self.name_servers is None else [self.name_servers.part]),
             Part(name="mesh", tasks=(self.mesh.run,), metrics=partial(mesh_metrics, self.mesh)),
             Part(name="announcements", tasks=(self.announcer.reconciler.run,)),
@@ -243,9 +359,9 @@ class Controllers:
         If direct links are disabled, the returned component only removes their stale rules.
         """
         direct = self.link_manager.direct
-        return direct.part if direct is not None else Part(
-            name="direct links",
-            tasks=(self.datapath.remove_direct_links,))
+        return (
+            direct.part if direct is not None else Part(name="direct links", tasks=(self.datapath.remove_direct_links,))
+        )
 
     def _connect(self) -> None:
         """Register the handlers for events of the mesh, the tunnels and the controllers, before any task starts."""
@@ -287,8 +403,9 @@ class Controllers:
 
     def _update_ipam_peers(self, reachable: frozenset[PeerName]) -> None:
         if self.ipam is not None:
-            self.ipam.targets_changed(frozenset(
-                target.peer for target in self.mesh.core.targets() if target.user and target.peer is not None))
+            self.ipam.targets_changed(
+                frozenset(target.peer for target in self.mesh.core.targets() if target.user and target.peer is not None)
+            )
             self.ipam.peers_changed(reachable, self.mesh.core.nicknames())
 
     def _peers_changed(self) -> None:

@@ -31,8 +31,12 @@ Found = Mapping[str, frozenset[IPAddress]]
 """The addresses of each named peer."""
 
 
-async def prepare(settings: Settings, store: Store, own: Mapping[IPAddress, str],
-                  routes_into: Callable[[IPNetwork], Sequence[ForeignRoute]]) -> Settings:
+async def prepare(
+    settings: Settings,
+    store: Store,
+    own: Mapping[IPAddress, str],
+    routes_into: Callable[[IPNetwork], Sequence[ForeignRoute]],
+) -> Settings:
     """Validate the IPAM range at a host's first start; return the settings with the initial IPAM host count.
 
     Raise `LocalError` if the range contains an IP of this host or of a configured peer, or if the range is the default
@@ -58,20 +62,28 @@ def refuse_routed(ranges: Sequence[IPNetwork], routes_into: Callable[[IPNetwork]
     for range_ in ranges:
         routes = ", ".join(str(route) for route in routes_into(range_) if is_inside(route, range_))
         if routes:
-            raise LocalError(f"the default range {range_} overlaps routes of this host ({routes}); "
-                             "choose another range with --ipalloc-range, and use it on all hosts")
+            raise LocalError(
+                f"the default range {range_} overlaps routes of this host ({routes}); "
+                "choose another range with --ipalloc-range, and use it on all hosts"
+            )
 
 
 def refuse_taken(ranges: Sequence[IPNetwork], own: Mapping[IPAddress, str], found: Found) -> None:
     """Raise `LocalError` if the IPAM range contains an IP address of this host or of a configured peer."""
     hosts = {address: f"an address of this host ({device})" for address, device in own.items()}
-    hosts |= {address: f"the address of the peer {target}"
-              for target, addresses in found.items() for address in addresses if address not in own}
+    hosts |= {
+        address: f"the address of the peer {target}"
+        for target, addresses in found.items()
+        for address in addresses
+        if address not in own
+    }
     for range_ in ranges:
         for address, owner in hosts.items():
             if address in range_:
-                raise LocalError(f"--ipalloc-range {range_} contains {address}, {owner}; choose a range that "
-                                 "overlaps no host network, and use it on all hosts")
+                raise LocalError(
+                    f"--ipalloc-range {range_} contains {address}, {owner}; choose a range that "
+                    "overlaps no host network, and use it on all hosts"
+                )
 
 
 def refuse_network_range(networks: Sequence[IPNetwork], own: Mapping[IPAddress, str]) -> None:
@@ -82,8 +94,10 @@ def refuse_network_range(networks: Sequence[IPNetwork], own: Mapping[IPAddress, 
     for network in networks:
         for address, device in own.items():
             if address in network:
-                raise LocalError(f"--network-range {network} contains {address}, an address of this host ({device}); "
-                                 "choose a range that overlaps no host network, and use it in all clusters")
+                raise LocalError(
+                    f"--network-range {network} contains {address}, an address of this host ({device}); "
+                    "choose a range that overlaps no host network, and use it in all clusters"
+                )
 
 
 def count_hosts(settings: Settings, own: Mapping[IPAddress, str], found: Found) -> Settings:

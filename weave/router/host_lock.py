@@ -58,8 +58,10 @@ class HostLock:
     def _warnings(self) -> list[str]:
         if trio.current_time() - self._refused_at > WARN_S:
             return []
-        return ["a second router tried to start on this host and was refused; if a service or container keeps "
-                "starting that router, stop it"]
+        return [
+            "a second router tried to start on this host and was refused; if a service or container keeps "
+            "starting that router, stop it"
+        ]
 
 
 @asynccontextmanager
@@ -73,11 +75,15 @@ async def host_lock(name: bytes = NAME) -> AsyncIterator[HostLock]:
     pid = await _pid_of_owner(name)
     if pid is not None:
         process = f"pid {pid}" if pid else "in another PID namespace"
-        raise LocalError(f"another router ({process}) is already running on this host, and two routers would "
-                         "overwrite each other's bridge and nftables rules; stop the other router first")
+        raise LocalError(
+            f"another router ({process}) is already running on this host, and two routers would "
+            "overwrite each other's bridge and nftables rules; stop the other router first"
+        )
     # Abstract sockets have no permissions. An unprivileged process must not be able to keep the router down.
-    log.warning("a process that is not a router has bound the socket @weave-router, so a second router on this host "
-                "would not be detected; `ss -xap` shows the process")
+    log.warning(
+        "a process that is not a router has bound the socket @weave-router, so a second router on this host "
+        "would not be detected; `ss -xap` shows the process"
+    )
     yield HostLock(None)
 
 

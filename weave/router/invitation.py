@@ -13,21 +13,30 @@ from weave.mesh.views import PeerView
 def invitation(settings: Settings, peers: Iterable[PeerView], token: str) -> Invitation:
     """Return an invitation that contains the token and this host's address, for the new host to connect to."""
     own = next((_address(peer) for peer in peers if peer.is_self and peer.addresses), settings.nickname)
-    return Invitation(token=token, host=own, valid_s=round(VALID_S), has_password=bool(settings.passwords),
-                      id=key_id(token_psk(token)))
+    return Invitation(
+        token=token,
+        host=own,
+        valid_s=round(VALID_S),
+        has_password=bool(settings.passwords),
+        id=key_id(token_psk(token)),
+    )
 
 
 def join_settings(settings: Settings, peers: Iterable[PeerView]) -> JoinSettings:
     """Return the settings that an invited host needs to join: the password, other peers and shared options."""
     addresses = [_address(peer) for peer in peers if peer.reachable and not peer.is_self and peer.addresses]
-    return JoinSettings(password=settings.passwords[0] if settings.passwords else "", peers=tuple(addresses),
-                        options=shared_options(settings))
+    return JoinSettings(
+        password=settings.passwords[0] if settings.passwords else "",
+        peers=tuple(addresses),
+        options=shared_options(settings),
+    )
 
 
 def shared_options(settings: Settings) -> dict[str, str]:
     """Return the network-wide options that differ from their defaults."""
-    ranges, subnets = (",".join(map(str, networks)) for networks in (
-        settings.ipalloc_range, settings.ipalloc_default_subnet))
+    ranges, subnets = (
+        ",".join(map(str, networks)) for networks in (settings.ipalloc_range, settings.ipalloc_default_subnet)
+    )
     chosen = {
         "--ipalloc-range": (ranges or "none") if settings.range_is_chosen else "",
         "--ipalloc-default-subnet": subnets if subnets != ranges else "",

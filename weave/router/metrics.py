@@ -29,19 +29,25 @@ def mesh_metrics(mesh: MeshService) -> Iterator[Sample]:
     yield from _gossip(mesh)
     yield from _links(mesh)
     for reason, count in sorted(mesh.handshake_failures.items()):
-        yield Sample("weave_handshake_failures_total", "Connections that failed in the handshake.", SampleKind.COUNTER,
-                     count, (("reason", reason),))
+        yield Sample(
+            "weave_handshake_failures_total",
+            "Connections that failed in the handshake.",
+            SampleKind.COUNTER,
+            count,
+            (("reason", reason),),
+        )
 
 
 def _gossip(mesh: MeshService) -> Iterator[Sample]:
     for view in mesh.core.counters():
         labels = (("channel", view.channel),)
-        yield Sample("weave_gossip_entries", "Entries in a gossip channel.", SampleKind.GAUGE, view.entries,
-                     labels)
-        yield Sample("weave_gossip_merges_total", "New entries that were merged.", SampleKind.COUNTER, view.merges,
-                     labels)
-        yield Sample("weave_gossip_sent_bytes_total", "Bytes of gossip sent.", SampleKind.COUNTER, view.sent_bytes,
-                     labels)
+        yield Sample("weave_gossip_entries", "Entries in a gossip channel.", SampleKind.GAUGE, view.entries, labels)
+        yield Sample(
+            "weave_gossip_merges_total", "New entries that were merged.", SampleKind.COUNTER, view.merges, labels
+        )
+        yield Sample(
+            "weave_gossip_sent_bytes_total", "Bytes of gossip sent.", SampleKind.COUNTER, view.sent_bytes, labels
+        )
 
 
 def _links(mesh: MeshService) -> Iterator[Sample]:
@@ -49,13 +55,24 @@ def _links(mesh: MeshService) -> Iterator[Sample]:
         link = mesh.link(view.conn)
         labels = (("peer", view.peer), ("nickname", view.nickname))
         if view.rtt_s is not None:
-            yield Sample("weave_connection_rtt_seconds", "Round trip of heartbeats.", SampleKind.GAUGE, view.rtt_s,
-                         labels)
+            yield Sample(
+                "weave_connection_rtt_seconds", "Round trip of heartbeats.", SampleKind.GAUGE, view.rtt_s, labels
+            )
         if link is not None:
-            yield Sample("weave_connection_sent_bytes_total", "Bytes sent on open control connections.",
-                         SampleKind.COUNTER, link.sent_bytes, labels)
-            yield Sample("weave_connection_received_bytes_total", "Bytes received on open control connections.",
-                         SampleKind.COUNTER, link.received_bytes, labels)
+            yield Sample(
+                "weave_connection_sent_bytes_total",
+                "Bytes sent on open control connections.",
+                SampleKind.COUNTER,
+                link.sent_bytes,
+                labels,
+            )
+            yield Sample(
+                "weave_connection_received_bytes_total",
+                "Bytes received on open control connections.",
+                SampleKind.COUNTER,
+                link.received_bytes,
+                labels,
+            )
 
 
 def sleeve_metrics(sleeve: SleeveClient) -> Iterator[Sample]:
@@ -63,20 +80,41 @@ def sleeve_metrics(sleeve: SleeveClient) -> Iterator[Sample]:
     for name, status in sorted(sleeve.statuses.items()):
         labels = (("peer", name),)
         if status.rtt_s is not None:
-            yield Sample("weave_sleeve_rtt_seconds", "Round trip on an encrypted path.", SampleKind.GAUGE, status.rtt_s,
-                         labels)
-        yield Sample("weave_sleeve_loss_ratio", "Share of lost probes on an encrypted path.", SampleKind.GAUGE,
-                     status.loss, labels)
-        yield Sample("weave_sleeve_sent_bytes_total", "Bytes of containers' frames sent.", SampleKind.COUNTER,
-                     status.sent,
-                     labels)
-        yield Sample("weave_sleeve_received_bytes_total", "Bytes of containers' frames received.", SampleKind.COUNTER,
-                     status.received, labels)
+            yield Sample(
+                "weave_sleeve_rtt_seconds", "Round trip on an encrypted path.", SampleKind.GAUGE, status.rtt_s, labels
+            )
+        yield Sample(
+            "weave_sleeve_loss_ratio",
+            "Share of lost probes on an encrypted path.",
+            SampleKind.GAUGE,
+            status.loss,
+            labels,
+        )
+        yield Sample(
+            "weave_sleeve_sent_bytes_total",
+            "Bytes of containers' frames sent.",
+            SampleKind.COUNTER,
+            status.sent,
+            labels,
+        )
+        yield Sample(
+            "weave_sleeve_received_bytes_total",
+            "Bytes of containers' frames received.",
+            SampleKind.COUNTER,
+            status.received,
+            labels,
+        )
     for event, count in sorted(sleeve.counters.items()):
-        yield Sample("weave_sleeve_events_total", "Drops, rejections and retransmissions of the sleeve.",
-                     SampleKind.COUNTER, count, (("event", event),))
-    yield Sample("weave_sleeve_starts_total", "Sleeve processes started by this router.", SampleKind.COUNTER,
-                 sleeve.starts)
+        yield Sample(
+            "weave_sleeve_events_total",
+            "Drops, rejections and retransmissions of the sleeve.",
+            SampleKind.COUNTER,
+            count,
+            (("event", event),),
+        )
+    yield Sample(
+        "weave_sleeve_starts_total", "Sleeve processes started by this router.", SampleKind.COUNTER, sleeve.starts
+    )
 
 
 def kernel_metrics(datapath: Datapath) -> Iterator[Sample]:

@@ -41,31 +41,50 @@ REFUSAL_SHOWN_S = 120.0
 """How long a refused inbound connection is shown in `weave status connections`."""
 
 
-def router_report(settings: Settings, mesh: MeshService, link_manager: LinkManager, *, name: PeerName, uid: int,
-                  mtu: int, refused: Mapping[str, int], warnings: Sequence[str], now: float) -> RouterReport:
+def router_report(
+    settings: Settings,
+    mesh: MeshService,
+    link_manager: LinkManager,
+    *,
+    name: PeerName,
+    uid: int,
+    mtu: int,
+    refused: Mapping[str, int],
+    warnings: Sequence[str],
+    now: float,
+) -> RouterReport:
     """Return the mesh section of the status report."""
     core = mesh.core
     return {
-        "Protocol": "weave", "ProtocolMinVersion": PROTOCOL_MIN, "ProtocolMaxVersion": PROTOCOL_MAX,
-        "Name": name, "NickName": settings.nickname, "UID": uid, "Port": settings.port,
-        "Encryption": bool(settings.passwords), "PeerDiscovery": not settings.no_discovery,
+        "Protocol": "weave",
+        "ProtocolMinVersion": PROTOCOL_MIN,
+        "ProtocolMaxVersion": PROTOCOL_MAX,
+        "Name": name,
+        "NickName": settings.nickname,
+        "UID": uid,
+        "Port": settings.port,
+        "Encryption": bool(settings.passwords),
+        "PeerDiscovery": not settings.no_discovery,
         "Targets": sorted(target.address for target in core.targets() if target.user),
         "TrustedSubnets": [str(subnet) for subnet in settings.trusted_subnets],
-        "TerminationCount": mesh.terminations, "ConnLimit": settings.conn_limit,
+        "TerminationCount": mesh.terminations,
+        "ConnLimit": settings.conn_limit,
         "MetricsAddress": "" if settings.metrics_addr is None else join_host_port(*settings.metrics_addr),
         "Connections": _connections(settings, mesh, link_manager, mtu, now),
         "ClusterConnections": cluster_connections(settings, mesh, link_manager.shown_links(), mtu, now),
         "Peers": _peers(mesh),
         "UnicastRoutes": [{"Dest": route.destination, "Via": route.via} for route in core.unicast_routes()],
         "BroadcastRoutes": [{"Source": route.source, "Via": list(route.via)} for route in core.broadcast_routes()],
-        "Refused": dict(sorted((core.refused + link_manager.refused + mesh.handshake_failures
-                                + Counter(refused)).items())),
+        "Refused": dict(
+            sorted((core.refused + link_manager.refused + mesh.handshake_failures + Counter(refused)).items())
+        ),
         "Warnings": [*core.warnings(), *warnings],
     }
 
 
-def _connections(settings: Settings, mesh: MeshService, link_manager: LinkManager, mtu: int,
-                 now: float) -> list[ConnectionReport]:
+def _connections(
+    settings: Settings, mesh: MeshService, link_manager: LinkManager, mtu: int, now: float
+) -> list[ConnectionReport]:
     """Return the rows for open connections, unconnected targets and refused inbound connections, in that order."""
     links = {link.peer: link for link in link_manager.shown_links()}
     live = mesh.core.connections()
@@ -76,13 +95,23 @@ def _connections(settings: Settings, mesh: MeshService, link_manager: LinkManage
         host = refusal.address.rpartition(":")[0]
         if now - refusal.at <= REFUSAL_SHOWN_S and host not in shown:
             shown.add(host)
-            rows.append({"Address": refusal.address, "Outbound": False, "State": "failed", "Info": refusal.reason,
-                         "Name": None, "NickName": None, "Attrs": {}})
+            rows.append(
+                {
+                    "Address": refusal.address,
+                    "Outbound": False,
+                    "State": "failed",
+                    "Info": refusal.reason,
+                    "Name": None,
+                    "NickName": None,
+                    "Attrs": {},
+                }
+            )
     return rows
 
 
-def cluster_connections(settings: Settings, mesh: MeshService, links: Iterable[LinkDecision], mtu: int,
-                        now: float) -> list[ConnectionReport]:
+def cluster_connections(
+    settings: Settings, mesh: MeshService, links: Iterable[LinkDecision], mtu: int, now: float
+) -> list[ConnectionReport]:
     """Return the rows for open connections to other clusters, and for unconnected `--cluster-peer` addresses."""
     if mesh.inter_cluster is None:
         return []
@@ -92,8 +121,11 @@ def cluster_connections(settings: Settings, mesh: MeshService, links: Iterable[L
         if (cluster := view.features.get(CLUSTER)) != mesh.hello_features.get(CLUSTER):
             row = _live(settings, view, by_peer.get(view.peer), mtu)
             rows.append({**row, "Attrs": {**row["Attrs"], "cluster": str(cluster).partition(" ")[0]}})
-    return rows + [_waiting(target, now) for target in core.targets()
-                   if target.state != "connected" and target.address in settings.cluster_peer]
+    return rows + [
+        _waiting(target, now)
+        for target in core.targets()
+        if target.state != "connected" and target.address in settings.cluster_peer
+    ]
 
 
 def _live(settings: Settings, view: ConnectionView, link: LinkDecision | None, mtu: int) -> ConnectionReport:
@@ -104,44 +136,89 @@ def _live(settings: Settings, view: ConnectionView, link: LinkDecision | None, m
         attributes["encrypted"] = is_sealed
     if view.rtt_s is not None:
         attributes["rtt_ms"] = round(view.rtt_s * 1000, 2)
-    return {"Address": view.address, "Outbound": view.outbound,
-            "State": "established" if view.established else "pending",
-            "Info": link.reason if link is not None and link.mode == MODE_NONE else "",
-            "Name": view.peer, "NickName": view.nickname, "Attrs": attributes}
+    return {
+        "Address": view.address,
+        "Outbound": view.outbound,
+        "State": "established" if view.established else "pending",
+        "Info": link.reason if link is not None and link.mode == MODE_NONE else "",
+        "Name": view.peer,
+        "NickName": view.nickname,
+        "Attrs": attributes,
+    }
 
 
 def _waiting(target: TargetView, now: float) -> ConnectionReport:
-    return {"Address": target.address, "Outbound": True, "State": target.state, "Info": target.describe(now),
-            "Name": None, "NickName": None, "Attrs": {} if target.peer is None else {"peer": target.peer}}
+    return {
+        "Address": target.address,
+        "Outbound": True,
+        "State": target.state,
+        "Info": target.describe(now),
+        "Name": None,
+        "NickName": None,
+        "Attrs": {} if target.peer is None else {"peer": target.peer},
+    }
 
 
 def _peers(mesh: MeshService) -> list[PeerReport]:
     return [
-        {"Name": peer.name, "NickName": peer.nickname, "UID": peer.uid, "Version": peer.protocol_max,
-         "Reachable": peer.reachable, "Connections": [
-             PeerConnectionReport(Name=link.peer, NickName=link.nickname, Address=link.address,
-                                  Outbound=link.outbound, Established=link.established)
-             for link in peer.links]}
+        {
+            "Name": peer.name,
+            "NickName": peer.nickname,
+            "UID": peer.uid,
+            "Version": peer.protocol_max,
+            "Reachable": peer.reachable,
+            "Connections": [
+                PeerConnectionReport(
+                    Name=link.peer,
+                    NickName=link.nickname,
+                    Address=link.address,
+                    Outbound=link.outbound,
+                    Established=link.established,
+                )
+                for link in peer.links
+            ],
+        }
         for peer in mesh.core.peers()
     ]
 
 
-def link_reports(links: Iterable[LinkDecision], statuses: Mapping[str, PeerStatus],
-                 tunnels: Mapping[PeerName, TunnelQuality], mtu: int, sizes: SegmentMtu,
-                 starting: Collection[PeerName] = ()) -> list[LinkReport]:
+def link_reports(
+    links: Iterable[LinkDecision],
+    statuses: Mapping[str, PeerStatus],
+    tunnels: Mapping[PeerName, TunnelQuality],
+    mtu: int,
+    sizes: SegmentMtu,
+    starting: Collection[PeerName] = (),
+) -> list[LinkReport]:
     """Return the link rows of the status report, one per peer. `statuses` has the state of each sleeve tunnel."""
     known = list(links)
     nicknames = {str(link.peer): link.nickname for link in known}
-    rows = [_link(link, statuses.get(link.peer) if link.mode == MODE_SLEEVE else None, tunnels.get(link.peer),
-                  nicknames, mtu, is_starting=link.peer in starting) for link in known]
+    rows = [
+        _link(
+            link,
+            statuses.get(link.peer) if link.mode == MODE_SLEEVE else None,
+            tunnels.get(link.peer),
+            nicknames,
+            mtu,
+            is_starting=link.peer in starting,
+        )
+        for link in known
+    ]
     for row in rows:
         if row["Peer"] == sizes.weakest:
             row["Reason"] += f"; that host limits the MTU of the network; this host supports {sizes.own}"
     return rows
 
 
-def _link(link: LinkDecision, status: PeerStatus | None, tunnel: TunnelQuality | None, nicknames: Mapping[str, str],
-          mtu: int, *, is_starting: bool) -> LinkReport:
+def _link(
+    link: LinkDecision,
+    status: PeerStatus | None,
+    tunnel: TunnelQuality | None,
+    nicknames: Mapping[str, str],
+    mtu: int,
+    *,
+    is_starting: bool,
+) -> LinkReport:
     address = str(link.address) if link.address is not None else ""
     if status is not None and status.helper:
         helper = nicknames.get(status.helper) or status.helper
@@ -158,8 +235,15 @@ def _link(link: LinkDecision, status: PeerStatus | None, tunnel: TunnelQuality |
     elif status is not None and status.helper:
         reason = f"{_why_not_direct(status, helper)}; {reason}"
     measured = status or tunnel
-    return {"Peer": link.peer, "NickName": link.nickname, "Mode": link.mode, "MTU": mtu, "Address": address,
-            "Reason": reason, "Quality": None if measured is None else _quality(measured)}
+    return {
+        "Peer": link.peer,
+        "NickName": link.nickname,
+        "Mode": link.mode,
+        "MTU": mtu,
+        "Address": address,
+        "Reason": reason,
+        "Quality": None if measured is None else _quality(measured),
+    }
 
 
 def _why_not_direct(status: PeerStatus, helper: str) -> str:
@@ -173,16 +257,25 @@ def _why_not_direct(status: PeerStatus, helper: str) -> str:
 
 
 def _quality(status: PeerStatus | TunnelQuality) -> QualityReport:
-    return {"RTTms": None if status.rtt_s is None else round(status.rtt_s * 1000, 3),
-            "LossPercent": round(status.loss * 100, 2), "DatagramBytes": status.size,
-            "SentBytes": status.sent, "ReceivedBytes": status.received}
+    return {
+        "RTTms": None if status.rtt_s is None else round(status.rtt_s * 1000, 3),
+        "LossPercent": round(status.loss * 100, 2),
+        "DatagramBytes": status.size,
+        "SentBytes": status.sent,
+        "ReceivedBytes": status.received,
+    }
 
 
 def bridge_report(datapath: Datapath, why_mtu: str) -> BridgeReport:
     """Return the bridge section of the status report."""
     state = datapath.bridge_state()
-    return {"Name": state.name, "MAC": state.mac, "MTU": state.mtu, "MTUReason": why_mtu,
-            "Addresses": [str(address) for address in state.addresses]}
+    return {
+        "Name": state.name,
+        "MAC": state.mac,
+        "MTU": state.mtu,
+        "MTUReason": why_mtu,
+        "Addresses": [str(address) for address in state.addresses],
+    }
 
 
 def slow_paths(server: DnsServer | None, *, has_fast_sleeve: bool) -> list[str]:
@@ -197,29 +290,58 @@ def dns_report(server: DnsServer, catalogue: Catalogue, settings: Settings, name
     bound = sorted(server.bound.items(), key=lambda item: (item[0] in shared, item[0].version, item[0]))
     places = [join_host_port(str(address), port) for address, port in bound]
     return {
-        "Domain": catalogue.domain, "Upstream": list(server.upstreams), "Address": places[0] if places else "",
+        "Domain": catalogue.domain,
+        "Upstream": list(server.upstreams),
+        "Address": places[0] if places else "",
         "SharedAddresses": [str(address) for address in shared if address in server.bound],
         "ClusterDomain": settings.dns_cluster_domain,
         "Services": 0 if catalogue.cluster is None else catalogue.cluster.services,
-        "TTL": settings.dns_ttl, "Counters": server.counters(), "Entries": names,
+        "TTL": settings.dns_ttl,
+        "Counters": server.counters(),
+        "Entries": names,
     }
 
 
 def ipam_report(view: IpamView) -> IpamReport:
     """Return the IPAM section of the status report."""
     return {
-        "Status": view.status, "Range": str(view.network), "RangeNumIPs": view.network.num_addresses,
-        "ActiveIPs": view.active, "DefaultSubnet": str(view.default_subnet),
-        "Paxos": None if view.paxos is None else {
-            "Elector": view.paxos.elector, "KnownNodes": view.paxos.known, "Quorum": view.paxos.quorum,
-            "Expected": view.paxos.expected},
+        "Status": view.status,
+        "Range": str(view.network),
+        "RangeNumIPs": view.network.num_addresses,
+        "ActiveIPs": view.active,
+        "DefaultSubnet": str(view.default_subnet),
+        "Paxos": None
+        if view.paxos is None
+        else {
+            "Elector": view.paxos.elector,
+            "KnownNodes": view.paxos.known,
+            "Quorum": view.paxos.quorum,
+            "Expected": view.paxos.expected,
+        },
         "Entries": [
-            {"Token": str(range_.token), "Size": range_.size, "Peer": range_.peer, "Nickname": range_.nickname,
-             "IsKnownPeer": range_.is_known, "Version": range_.version} for range_ in view.ranges],
+            {
+                "Token": str(range_.token),
+                "Size": range_.size,
+                "Peer": range_.peer,
+                "Nickname": range_.nickname,
+                "IsKnownPeer": range_.is_known,
+                "Version": range_.version,
+            }
+            for range_ in view.ranges
+        ],
         "Owners": [
-            {"Peer": owner.peer, "Nickname": owner.nickname, "IPs": owner.size, "Percent": owner.percent,
-             "Active": owner.active, "Reachable": owner.reachable} for owner in view.owners],
+            {
+                "Peer": owner.peer,
+                "Nickname": owner.nickname,
+                "IPs": owner.size,
+                "Percent": owner.percent,
+                "Active": owner.active,
+                "Reachable": owner.reachable,
+            }
+            for owner in view.owners
+        ],
         "PendingAllocates": list(view.pending_allocates),
         "PendingClaims": [{"Ident": ident, "CIDR": cidr} for ident, cidr in view.pending_claims],
-        "Conflicts": list(view.conflicts), "AwaitedPeers": list(view.awaited),
+        "Conflicts": list(view.conflicts),
+        "AwaitedPeers": list(view.awaited),
     }

@@ -25,8 +25,9 @@ class EndpointRows:
         self._nicknames: Mapping[PeerName, str] = {}
         self._rows: list[EndpointReport] = []
 
-    def rows(self, local: Sequence[Endpoint], remote: Sequence[Endpoint],
-             nicknames: Mapping[PeerName, str]) -> list[EndpointReport]:
+    def rows(
+        self, local: Sequence[Endpoint], remote: Sequence[Endpoint], nicknames: Mapping[PeerName, str]
+    ) -> list[EndpointReport]:
         """Return every container interface of the network, local interfaces first."""
         if nicknames != self._nicknames:
             self._cache, self._nicknames = {}, nicknames
@@ -58,6 +59,13 @@ class NameRows:
         if catalogue.generation != self._generation:
             self._generation = catalogue.generation
             self._rows = [
-                {"Hostname": entry.fqdn, "Origin": entry.origin, "ContainerID": entry.container,
-                 "Address": str(entry.address), "Reachable": entry.is_reachable} for entry in catalogue.entries()]
+                {
+                    "Hostname": entry.fqdn,
+                    "Origin": entry.origin,
+                    "ContainerID": entry.container,
+                    "Address": str(entry.address),
+                    "Reachable": entry.is_reachable,
+                }
+                for entry in catalogue.entries()
+            ]
         return self._rows

@@ -56,8 +56,9 @@ LEAVE_S = 2.0
 CONTENTS = "the identity of this peer and its allocated addresses"
 
 
-async def wipe(settings: Settings, config: DatapathConfig, datapath: Datapath,
-               containers: Sequence[ContainerAttachment]) -> None:
+async def wipe(
+    settings: Settings, config: DatapathConfig, datapath: Datapath, containers: Sequence[ContainerAttachment]
+) -> None:
     """Remove weave's kernel objects and files. Every step is idempotent.
 
     The state file is not removed, because the router still has it open.
@@ -88,8 +89,9 @@ def remove_state(settings: Settings) -> None:
         leftover.unlink()
 
 
-async def serve_clients(nursery: trio.Nursery, control: Control, features: Sequence[Operation],
-                        settings: Settings) -> None:
+async def serve_clients(
+    nursery: trio.Nursery, control: Control, features: Sequence[Operation], settings: Settings
+) -> None:
     """Start the control API, web UI and metrics servers; return once they are listening."""
     statistics = Statistics()
     pages = page_routes(control, Access(is_local=True))
@@ -97,14 +99,20 @@ async def serve_clients(nursery: trio.Nursery, control: Control, features: Seque
     if settings.metrics_addr is not None:
         host, port = settings.metrics_addr
         access = Access(is_local=ip_address(host).is_loopback, token=settings.ui_token)
-        await nursery.start(partial(serve_public, control, host, port, page_routes(control, access),
-                                    statistics=statistics))
+        await nursery.start(
+            partial(serve_public, control, host, port, page_routes(control, access), statistics=statistics)
+        )
     if settings.prometheus_addr is not None:
         await nursery.start(_serve_metrics, control, *settings.prometheus_addr, statistics)
 
 
-async def _serve_metrics(control: Control, host: str, port: int, statistics: Statistics,
-                         task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
+async def _serve_metrics(
+    control: Control,
+    host: str,
+    port: int,
+    statistics: Statistics,
+    task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
+) -> None:
     """Serve `/metrics` on its own port. If that port cannot be opened, log an error and run without the listener."""
     try:
         await serve_public(control, host, port, only="/metrics", statistics=statistics, task_status=task_status)
@@ -155,15 +163,24 @@ class Router:
         remove_state(self._settings)
 
     def _datapath_config(self, me: PeerName, ability: "KernelAbility | None" = None) -> DatapathConfig:
-        return DatapathConfig(peer=me, bridge=self._settings.bridge, mtu=self._settings.mtu,
-                              port=self._settings.vxlan_port, guard_sources=not self._settings.no_source_guard,
-                              joined_ranges=tuple((whole, own) for whole, own in zip(
-                                  self._settings.container_ranges, self._settings.ipalloc_range, strict=True)
-                                  if whole != own),
-                              route_subnets=self._settings.route_subnets, advertise=self._settings.advertise_address,
-                              ipv6=any(range_.version == 6 for range_ in self._settings.ipalloc_range),
-                              host_firewall=not self._settings.no_host_firewall, services=open_ports(self._settings),
-                              sealing=0 if ability is None else ability.overhead)
+        return DatapathConfig(
+            peer=me,
+            bridge=self._settings.bridge,
+            mtu=self._settings.mtu,
+            port=self._settings.vxlan_port,
+            guard_sources=not self._settings.no_source_guard,
+            joined_ranges=tuple(
+                (whole, own)
+                for whole, own in zip(self._settings.container_ranges, self._settings.ipalloc_range, strict=True)
+                if whole != own
+            ),
+            route_subnets=self._settings.route_subnets,
+            advertise=self._settings.advertise_address,
+            ipv6=any(range_.version == 6 for range_ in self._settings.ipalloc_range),
+            host_firewall=not self._settings.no_host_firewall,
+            services=open_ports(self._settings),
+            sealing=0 if ability is None else ability.overhead,
+        )
 
     def _ability(self) -> "KernelAbility | None":
         """Probe the kernel's encryption support; return None if no password is set or VXLAN is disabled."""
@@ -192,8 +209,9 @@ class Router:
             components = RouterComponents(settings, state, store, datapath, psks, secure, prover)
             async with trio.open_nursery() as nursery:
                 await components.start(nursery, lock.part)
-                await serve_clients(nursery, RouterControl(components, self.stop), feature_operations(components),
-                                    settings)
+                await serve_clients(
+                    nursery, RouterControl(components, self.stop), feature_operations(components), settings
+                )
                 components.ready = True
                 log.info("ready", extra=fields(version=__version__, peer=me, nickname=self._settings.nickname))
                 notify(READY)
@@ -214,14 +232,23 @@ class Router:
                 await wipe(self._settings, config, datapath, await read_attachments(store))
 
 
-def _open_links(config: DatapathConfig, state: SelfState, psks: tuple[bytes, ...], datapath: Datapath,
-                ability: "KernelAbility") -> AbstractAsyncContextManager["SecureLinks"]:
+def _open_links(
+    config: DatapathConfig, state: SelfState, psks: tuple[bytes, ...], datapath: Datapath, ability: "KernelAbility"
+) -> AbstractAsyncContextManager["SecureLinks"]:
     """Return the context manager that sets up the encrypted kernel tunnels and yields their `SecureLinks`."""
     from weave.net import CryptConfig, SecureLinks
 
-    return SecureLinks.open(CryptConfig(
-        datapath=config, static=state.identity.static_keys, incarnation=state.incarnation, password_keys=psks,
-        segment_mtu=datapath.mtu, underlay_mtu=datapath.underlay_mtu, ability=ability))
+    return SecureLinks.open(
+        CryptConfig(
+            datapath=config,
+            static=state.identity.static_keys,
+            incarnation=state.incarnation,
+            password_keys=psks,
+            segment_mtu=datapath.mtu,
+            underlay_mtu=datapath.underlay_mtu,
+            ability=ability,
+        )
+    )
 
 
 async def _stretch_all(passwords: Sequence[str]) -> tuple[bytes, ...]:

@@ -109,8 +109,10 @@ async def load_self(store: Store, database: Path | None = None) -> SelfState:
     rows = await store.read(SELF_TABLE)
     seed = rows.get(SEED_KEY) or secrets.token_bytes(SEED_BYTES)
     if len(seed) != SEED_BYTES:
-        raise LocalError("the identity in the state file is damaged; restore the file from a backup, or move it away "
-                         "to start as a new peer (`weave rmpeer` then reclaims the old peer's addresses)")
+        raise LocalError(
+            "the identity in the state file is damaged; restore the file from a backup, or move it away "
+            "to start as a new peer (`weave rmpeer` then reclaims the old peer's addresses)"
+        )
     identity, incarnation = Identity.from_seed(seed), int.from_bytes(rows.get(INCARNATION_KEY, b""))
     note = None if database is None else read_note(database)
     was_copied = database is not None and NOTED_KEY in rows and is_copied(note, identity.public.name, incarnation)
@@ -130,8 +132,9 @@ def incarnation_row(incarnation: int) -> Put:
     return Put(SELF_TABLE, INCARNATION_KEY, incarnation.to_bytes(INCARNATION_BYTES))
 
 
-async def remember_targets(store: Store, added: Iterable[str], dropped: Iterable[str], *, port: int,
-                           replace: bool = False) -> None:
+async def remember_targets(
+    store: Store, added: Iterable[str], dropped: Iterable[str], *, port: int, replace: bool = False
+) -> None:
     """Persist the peer addresses that a user added or removed. Only one call may run at a time.
 
     An address has several spellings, such as with or without the default port. Removing an address removes
@@ -141,7 +144,9 @@ async def remember_targets(store: Store, added: Iterable[str], dropped: Iterable
     texts = {dial_key(text, port): text.strip() for text in added}
     superseded = {*texts, *(dial_key(text, port) for text in dropped)}
     stored = [key.decode() for key in sorted(await store.read(TARGETS_TABLE))]
-    await store.commit([
-        *(Delete(TARGETS_TABLE, text.encode()) for text in stored if replace or dial_key(text, port) in superseded),
-        *(Put(TARGETS_TABLE, text.encode(), b"") for text in texts.values()),
-    ])
+    await store.commit(
+        [
+            *(Delete(TARGETS_TABLE, text.encode()) for text in stored if replace or dial_key(text, port) in superseded),
+            *(Put(TARGETS_TABLE, text.encode(), b"") for text in texts.values()),
+        ]
+    )

@@ -60,8 +60,9 @@ def is_supported_machine() -> bool:
 
 def _call(command: int, attributes: bytes) -> int:
     buffer = ctypes.create_string_buffer(attributes.ljust(_ATTRIBUTE_BYTES, b"\0"))
-    result: int = _libc.syscall(ctypes.c_long(_SYSCALLS[platform.machine()]), ctypes.c_long(command), buffer,
-                                ctypes.c_long(len(buffer) - 1))
+    result: int = _libc.syscall(
+        ctypes.c_long(_SYSCALLS[platform.machine()]), ctypes.c_long(command), buffer, ctypes.c_long(len(buffer) - 1)
+    )
     if result < 0:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))
@@ -122,7 +123,7 @@ class RingReader:
                 (length,) = _RECORD.unpack_from(self._producer, start - _RECORD.size)
                 if length & _IS_BUSY:
                     break
-                records.append(self._producer[start:start + length])
+                records.append(self._producer[start : start + length])
                 position += _RECORD.size + length + -length % 8
             consumer[0] = position
         return records
@@ -139,8 +140,18 @@ def load_program(name: str, kind: ProgramType, code: bytes, maps: Iterable[tuple
     licence, log = ctypes.create_string_buffer(b"Apache-2.0"), ctypes.create_string_buffer(_LOG_BYTES)
 
     def load(*logging: int) -> int:
-        return _call(_PROG_LOAD, pack("=IIQQIIQ8x15sx", kind, len(code) // 8, ctypes.addressof(instructions),
-                                      ctypes.addressof(licence), *logging, name.encode()))
+        return _call(
+            _PROG_LOAD,
+            pack(
+                "=IIQQIIQ8x15sx",
+                kind,
+                len(code) // 8,
+                ctypes.addressof(instructions),
+                ctypes.addressof(licence),
+                *logging,
+                name.encode(),
+            ),
+        )
 
     try:
         return load(0, 0, 0)

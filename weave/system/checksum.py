@@ -13,7 +13,7 @@ def with_checksum(data: bytes, *, at: int, pseudo: bytes = b"") -> bytes:
 
     The checksum field in `data` must be zero.
     """
-    return data[:at] + checksum(pseudo + data).to_bytes(2) + data[at + 2:]
+    return data[:at] + checksum(pseudo + data).to_bytes(2) + data[at + 2 :]
 
 
 def ones_complement_sum(data: bytes) -> int:

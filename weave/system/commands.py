@@ -26,9 +26,14 @@ class _Started:
         self.on_started(process.pid)
 
 
-async def run_program(command: Sequence[str], stdin: bytes, namespace: int | None, advice: str,
-                      deadline_s: float | None = None,
-                      started: Callable[[int], None] = lambda _: None) -> CompletedProcess[bytes]:
+async def run_program(
+    command: Sequence[str],
+    stdin: bytes,
+    namespace: int | None,
+    advice: str,
+    deadline_s: float | None = None,
+    started: Callable[[int], None] = lambda _: None,
+) -> CompletedProcess[bytes]:
     """Run a command and return its output and exit status.
 
     `advice` says how to install the program; `started` is called with the PID.
@@ -37,8 +42,16 @@ async def run_program(command: Sequence[str], stdin: bytes, namespace: int | Non
     program, passed = command[0], (() if namespace is None else (namespace,))
     if namespace is not None:
         command = ["nsenter", f"--net=/proc/self/fd/{namespace}", *command]
-    start = partial(trio.run_process, command, stdin=stdin, capture_stdout=True, capture_stderr=True,
-                    check=False, pass_fds=passed, task_status=_Started(started))
+    start = partial(
+        trio.run_process,
+        command,
+        stdin=stdin,
+        capture_stdout=True,
+        capture_stderr=True,
+        check=False,
+        pass_fds=passed,
+        task_status=_Started(started),
+    )
     try:
         with trio.fail_after(deadline_s):
             return await start()

@@ -1,6 +1,6 @@
 """Bindings for recvmmsg(2) and sendmmsg(2), which receive or send a batch of datagrams.
 
-    A batch is an array of `struct mmsghdr`. Each element points to a socket address and to one datagram's buffers.
+A batch is an array of `struct mmsghdr`. Each element points to a socket address and to one datagram's buffers.
 """
 
 import ctypes
@@ -9,9 +9,15 @@ import ctypes
 class Msghdr(ctypes.Structure):
     """The kernel's `struct msghdr`."""
 
-    _fields_ = [("name", ctypes.c_void_p), ("namelen", ctypes.c_uint32), ("iov", ctypes.c_void_p),
-                ("iovlen", ctypes.c_size_t), ("control", ctypes.c_void_p), ("controllen", ctypes.c_size_t),
-                ("flags", ctypes.c_int)]
+    _fields_ = [
+        ("name", ctypes.c_void_p),
+        ("namelen", ctypes.c_uint32),
+        ("iov", ctypes.c_void_p),
+        ("iovlen", ctypes.c_size_t),
+        ("control", ctypes.c_void_p),
+        ("controllen", ctypes.c_size_t),
+        ("flags", ctypes.c_int),
+    ]
 
 
 class Mmsghdr(ctypes.Structure):

@@ -64,8 +64,9 @@ def loading_modules() -> Iterator[None]:
     gc.freeze()
 
 
-async def stop_at_signal(stop: Callable[[signal.Signals], None],
-                         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+async def stop_at_signal(
+    stop: Callable[[signal.Signals], None], task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+) -> None:
     """Call `stop` at the first SIGTERM or SIGINT; a second signal ends the process at once."""
     with trio.open_signal_receiver(*STOPPING_SIGNALS) as signals:
         task_status.started()

@@ -37,9 +37,18 @@ def running_reconcilers() -> tuple["Reconciler", ...]:
 class Reconciler:
     """Runs `reconcile` serially. A trigger during a run schedules another run, so no change is missed."""
 
-    def __init__(self, name: str, reconcile: Callable[[], Awaitable[object]], *, impact: str, debounce_s: float = 0.0,
-                 resync_s: float = inf, on_resync: Callable[[], None] | None = None,
-                 watch: Callable[[], Awaitable[object]] | None = None, max_backoff_s: float = MAX_BACKOFF_S) -> None:
+    def __init__(
+        self,
+        name: str,
+        reconcile: Callable[[], Awaitable[object]],
+        *,
+        impact: str,
+        debounce_s: float = 0.0,
+        resync_s: float = inf,
+        on_resync: Callable[[], None] | None = None,
+        watch: Callable[[], Awaitable[object]] | None = None,
+        max_backoff_s: float = MAX_BACKOFF_S,
+    ) -> None:
         """Configure the loop. `reconcile` is not called before `run` or `reconcile_now`.
 
         * `name` labels the loop's metrics.

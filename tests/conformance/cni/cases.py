@@ -294,17 +294,20 @@ def tell_version(plugin: Plugin, version: str) -> None:
 
 def missing_variable(name: str, command: str) -> Check:
     """Return the check that a call without this variable is refused with code 4, naming it."""
+
     def run(plugin: Plugin, version: str) -> None:
         with container(plugin, version) as made:
             response = made.call(command, **{name: None}).check_failure(4)
             assert name in response.value["msg"]
+
     return run
 
 
 def missing_variables(plugin: Plugin, version: str) -> None:
     response = plugin.call({"CNI_COMMAND": "ADD"}, json.dumps(plugin.conf(version))).check_failure(4)
-    assert [name for name in ("CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME", "CNI_PATH")
-            if name not in response.value["msg"]] == []
+    assert [
+        name for name in ("CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME", "CNI_PATH") if name not in response.value["msg"]
+    ] == []
 
 
 def unknown_command(plugin: Plugin, version: str) -> None:
@@ -371,10 +374,14 @@ CASES = (
     Case("GC of another network, and of what is unknown", collect_nothing_of_others, COLLECTING),
     Case("GC without a list", collect_without_a_list, COLLECTING),
     Case("VERSION", tell_version, ("0.1.0", "1.0.0", "1.1.0")),
-    *(Case(f"ADD without {name}", missing_variable(name, "ADD"), NEWEST)
-      for name in ("CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME", "CNI_PATH")),
-    *(Case(f"DEL without {name}", missing_variable(name, "DEL"), NEWEST)
-      for name in ("CNI_CONTAINERID", "CNI_IFNAME", "CNI_PATH")),
+    *(
+        Case(f"ADD without {name}", missing_variable(name, "ADD"), NEWEST)
+        for name in ("CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME", "CNI_PATH")
+    ),
+    *(
+        Case(f"DEL without {name}", missing_variable(name, "DEL"), NEWEST)
+        for name in ("CNI_CONTAINERID", "CNI_IFNAME", "CNI_PATH")
+    ),
     Case("ADD without any variable", missing_variables, NEWEST),
     Case("an unknown command", unknown_command, NEWEST),
     Case("input that is not JSON", bad_json, NEWEST),

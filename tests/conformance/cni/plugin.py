@@ -87,8 +87,12 @@ class Plugin:
         octets = stdin if isinstance(stdin, bytes) else stdin.encode()
         variables = {"PATH": os.environ.get("PATH", ""), **self.environment, **environment}
         with (kernel.NETNS_DIR / self.host).open("rb") as where:
-            done = run_there(where.fileno(), lambda: subprocess.run(
-                [self.program], env=variables, input=octets, capture_output=True, check=False, timeout=DEADLINE_S))
+            done = run_there(
+                where.fileno(),
+                lambda: subprocess.run(
+                    [self.program], env=variables, input=octets, capture_output=True, check=False, timeout=DEADLINE_S
+                ),
+            )
         return Output(done.returncode, done.stdout.decode(), done.stderr.decode(errors="replace"))
 
 
@@ -108,8 +112,15 @@ class Container:
     def environment(self, command: str, **changes: str | None) -> dict[str, str]:
         """Return the variables of a call; None leaves one out."""
         path = None if self.netns is None else str(kernel.NETNS_DIR / self.netns)
-        given = {"CNI_COMMAND": command, "CNI_CONTAINERID": self.ident, "CNI_NETNS": path,
-                 "CNI_IFNAME": self.interface, "CNI_PATH": self.plugin.path, "CNI_ARGS": self.args or None, **changes}
+        given = {
+            "CNI_COMMAND": command,
+            "CNI_CONTAINERID": self.ident,
+            "CNI_NETNS": path,
+            "CNI_IFNAME": self.interface,
+            "CNI_PATH": self.plugin.path,
+            "CNI_ARGS": self.args or None,
+            **changes,
+        }
         return {name: value for name, value in given.items() if value is not None}
 
     def call(self, command: str, conf: Mapping[str, Any] | None = None, **changes: str | None) -> Output:
@@ -171,4 +182,3 @@ def sweep_namespaces() -> None:
         owner = name.removeprefix(PREFIX).partition("-")[0]
         if not Path(f"/proc/{owner}").exists():
             kernel.delete_namespace(name)
-

@@ -1,9 +1,9 @@
 """The plugins under test: Debian's reference plugins, which validate the cases, and weave's.
 
-    bare host                      lab host h1
-    bridge + host-local            router <- weave-net (script), weave-net (C)
-    ptp + host-local                         weave-net + host-local
-    bridge + weave-ipam  ------------------> weave-ipam
+bare host                      lab host h1
+bridge + host-local            router <- weave-net (script), weave-net (C)
+ptp + host-local                         weave-net + host-local
+bridge + weave-ipam  ------------------> weave-ipam
 """
 
 import os
@@ -70,11 +70,19 @@ def reference(host: str, place: Path) -> list[Plugin]:
     """Return Debian's plugins."""
     subnets = {"bridge": "10.71.0.0/16", "ptp": "10.72.0.0/16"}
     more: dict[str, dict[str, Any]] = {"bridge": {"bridge": "cni0", "isGateway": True}, "ptp": {}}
-    return [Plugin(name=f"{kind} + host-local", program=REFERENCE / kind, host=host, versions=REFERENCE_VERSIONS,
-                   can_twice=kind != "ptp", held=_files(place / kind, "conf"), path=str(REFERENCE),
-                   configuration={"name": "conf", "type": kind, **more[kind],
-                                  "ipam": _host_local(place / kind, subnet)})
-            for kind, subnet in subnets.items()]
+    return [
+        Plugin(
+            name=f"{kind} + host-local",
+            program=REFERENCE / kind,
+            host=host,
+            versions=REFERENCE_VERSIONS,
+            can_twice=kind != "ptp",
+            held=_files(place / kind, "conf"),
+            path=str(REFERENCE),
+            configuration={"name": "conf", "type": kind, **more[kind], "ipam": _host_local(place / kind, subnet)},
+        )
+        for kind, subnet in subnets.items()
+    ]
 
 
 def ours(lab: Lab, place: Path, bare: str) -> list[Plugin]:
@@ -99,34 +107,66 @@ def ours(lab: Lab, place: Path, bare: str) -> list[Plugin]:
     environment = {"WEAVE_SOCKET": str(lab.socket("h1"))}
     host = namespace(lab.name, "h1")
 
-    def made(name: str, program: Path, conf: dict[str, Any], versions: Sequence[str], count: Callable[[], int],
-             **more: Any) -> Plugin:
+    def made(
+        name: str, program: Path, conf: dict[str, Any], versions: Sequence[str], count: Callable[[], int], **more: Any
+    ) -> Plugin:
         path = f"{place / 'script'}:{REFERENCE}"
-        return Plugin(name=name, program=program, configuration={"name": "conf", **conf}, held=count,
-                      versions=versions, path=path, **{"environment": environment, "host": host, **more})
+        return Plugin(
+            name=name,
+            program=program,
+            configuration={"name": "conf", **conf},
+            held=count,
+            versions=versions,
+            path=path,
+            **{"environment": environment, "host": host, **more},
+        )
 
     everything = ("0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0")
     default_route = [{"dst": "0.0.0.0/0"}]
     return [
         made("weave-net, script", place / "script" / "weave-net", {"type": "weave-net"}, everything, held, down=down),
         made("weave-net, C", place / "c" / "weave-net", {"type": "weave-net"}, everything, held, down=down),
-        made("bridge + weave-ipam", REFERENCE / "bridge", {
-            "type": "bridge", "bridge": "cni1", "isGateway": True,
-            "ipam": {"type": "weave-ipam", "gateway": "10.32.0.1", "routes": default_route}}, REFERENCE_VERSIONS, held,
-            host=bare),
-        made("weave-net + host-local", place / "script" / "weave-net", {
-            "type": "weave-net", "ipam": _host_local(place / "delegated", "10.73.0.0/16")}, REFERENCE_VERSIONS,
-            _files(place / "delegated", "conf")),
-        made("weave-net + macvlan", place / "script" / "weave-net", {"type": "weave-net"}, everything,
-             lambda: held() + _files(place / "extra", "lan")(), can_twice=False,
-             environment={**environment, "CNI_ARGS": _selecting_pod(client, place / "extra")}),
+        made(
+            "bridge + weave-ipam",
+            REFERENCE / "bridge",
+            {
+                "type": "bridge",
+                "bridge": "cni1",
+                "isGateway": True,
+                "ipam": {"type": "weave-ipam", "gateway": "10.32.0.1", "routes": default_route},
+            },
+            REFERENCE_VERSIONS,
+            held,
+            host=bare,
+        ),
+        made(
+            "weave-net + host-local",
+            place / "script" / "weave-net",
+            {"type": "weave-net", "ipam": _host_local(place / "delegated", "10.73.0.0/16")},
+            REFERENCE_VERSIONS,
+            _files(place / "delegated", "conf"),
+        ),
+        made(
+            "weave-net + macvlan",
+            place / "script" / "weave-net",
+            {"type": "weave-net"},
+            everything,
+            lambda: held() + _files(place / "extra", "lan")(),
+            can_twice=False,
+            environment={**environment, "CNI_ARGS": _selecting_pod(client, place / "extra")},
+        ),
     ]
 
 
 def _selecting_pod(client: Client, place: Path) -> str:
     """Register a pod with a secondary network at the router, as the agent does; return the pod's arguments."""
-    lan = {"cniVersion": "1.0.0", "name": "lan", "type": "macvlan", "master": "eth0",
-           "ipam": {**_host_local(place, "10.74.0.0/16"), "routes": []}}
+    lan = {
+        "cniVersion": "1.0.0",
+        "name": "lan",
+        "type": "macvlan",
+        "master": "eth0",
+        "ipam": {**_host_local(place, "10.74.0.0/16"), "routes": []},
+    }
     pod = {"pod": "conf/pod", "uid": "1-1", "interfaces": [{"interface": "net1", "configuration": lan}]}
     client.value("POST", "pods", body={"changed": [pod], "used": True, "begins": True, "ends": True})
     return "K8S_POD_NAMESPACE=conf;K8S_POD_NAME=pod;K8S_POD_UID=1-1"

@@ -20,13 +20,17 @@ SHOWN_PROBES = 5
 
 def report(case: Case, failures: Sequence[Failure]) -> None:
     for failure in failures:
-        print(f"FAILED {case.suite} / {case.category} / {case.name}, step {failure.step}: {len(failure.wrong)} probes:",
-              *(f"{one.source}->{one.destination} {one.protocol}/{one.port}" for one in failure.wrong[:SHOWN_PROBES]))
+        print(
+            f"FAILED {case.suite} / {case.category} / {case.name}, step {failure.step}: {len(failure.wrong)} probes:",
+            *(f"{one.source}->{one.destination} {one.protocol}/{one.port}" for one in failure.wrong[:SHOWN_PROBES]),
+        )
 
 
 def main(words: Sequence[str]) -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.conformance.policy",
-                                     description="Print how many cases of each category every engine passes.")
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.conformance.policy",
+        description="Print how many cases of each category every engine passes.",
+    )
     parser.add_argument("--kernel", action="store_true", help="send every probe between containers too (as root)")
     parser.add_argument("engines", nargs="*", metavar="ENGINE", help=f"of {', '.join(ENGINES)}; default: all of them")
     given = parser.parse_args(words)
@@ -42,16 +46,21 @@ def main(words: Sequence[str]) -> int:
 def show(engines: Mapping[str, Engine]) -> int:
     results = {name: tally(cases(), engine, report) for name, engine in engines.items()}
     first = next(iter(results.values()))
-    print(f"{'suite':<15} {'category':<24} {'cases':>5} {'steps':>5} {'probes':>7} ",
-          *(f"{name:>14}" for name in engines))
+    print(
+        f"{'suite':<15} {'category':<24} {'cases':>5} {'steps':>5} {'probes':>7} ", *(f"{name:>14}" for name in engines)
+    )
     for (suite, category), row in first.items():
         passed = [results[name][suite, category].passed for name in engines]
-        print(f"{suite:<15} {category:<24} {row.cases:>5} {row.steps:>5} {row.probes:>7} ",
-              *(f"{f'{count} passed':>14}" for count in passed))
+        print(
+            f"{suite:<15} {category:<24} {row.cases:>5} {row.steps:>5} {row.probes:>7} ",
+            *(f"{f'{count} passed':>14}" for count in passed),
+        )
     rows = list(first.values())
-    print(f"{'all':<40} {sum(row.cases for row in rows):>5} {sum(row.steps for row in rows):>5} "
-          f"{sum(row.probes for row in rows):>7} ",
-          *(f"{f'{sum(row.passed for row in results[name].values())} passed':>14}" for name in engines))
+    print(
+        f"{'all':<40} {sum(row.cases for row in rows):>5} {sum(row.steps for row in rows):>5} "
+        f"{sum(row.probes for row in rows):>7} ",
+        *(f"{f'{sum(row.passed for row in results[name].values())} passed':>14}" for name in engines),
+    )
     return int(any(row.passed < row.cases for rows in results.values() for row in rows.values()))
 
 

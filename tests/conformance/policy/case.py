@@ -76,8 +76,12 @@ def apply(step: Step, world: World) -> World:
 def probes(world: World) -> list[Probe]:
     """Return every connection between two pods, over every port that the destination has."""
     pods = sorted(named(world, "Pod"), key=lambda pair: pair[0])
-    return [Probe(source, destination, protocol, port) for source, _ in pods for destination, manifest in pods
-            for protocol, port in ports(manifest)]
+    return [
+        Probe(source, destination, protocol, port)
+        for source, _ in pods
+        for destination, manifest in pods
+        for protocol, port in ports(manifest)
+    ]
 
 
 def named(world: World, kind: str) -> Iterator[tuple[str, Manifest]]:
@@ -88,13 +92,19 @@ def named(world: World, kind: str) -> Iterator[tuple[str, Manifest]]:
 
 
 def ports(pod: Manifest) -> list[tuple[str, int]]:
-    return [(port["protocol"], port["containerPort"])
-            for container in pod["spec"]["containers"] for port in container["ports"]]
+    return [
+        (port["protocol"], port["containerPort"])
+        for container in pod["spec"]["containers"]
+        for port in container["ports"]
+    ]
 
 
 def expected(step: Step, world: World) -> dict[Probe, bool]:
     """Return what must happen in the world after a step."""
     if step.expected is not None:
         return dict(step.expected)
-    return {probe: allows(world.values(), probe.source, probe.destination, probe.protocol, probe.port)
-            for probe in probes(world) if step.only in (None, (probe.protocol, probe.port))}
+    return {
+        probe: allows(world.values(), probe.source, probe.destination, probe.protocol, probe.port)
+        for probe in probes(world)
+        if step.only in (None, (probe.protocol, probe.port))
+    }

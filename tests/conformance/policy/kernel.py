@@ -76,9 +76,13 @@ class KernelEngine:
         pods = {name: manifest for name, manifest in named(world, "Pod") if not manifest["spec"].get("hostNetwork")}
         for host, agent in self.agents.items():
             here = {name: self.addresses[name] for name in self.where if self.where[name] == host}
-            agent.ask({"manifests": list(world.values()),
-                       "pods": {name: address for name, address in here.items() if name in pods},
-                       "others": [address for name, address in here.items() if name not in pods]})
+            agent.ask(
+                {
+                    "manifests": list(world.values()),
+                    "pods": {name: address for name, address in here.items() if name in pods},
+                    "others": [address for name, address in here.items() if name not in pods],
+                }
+            )
         for agent in self.agents.values():
             agent.answer()
 
@@ -87,10 +91,17 @@ class KernelEngine:
         for probe in probes:
             by_source.setdefault(probe.source, []).append(probe)
         for source, mine in by_source.items():
-            self.probers[source].ask({"wait": wait_s, "probe": [
-                [self.addresses[probe.destination], probe.protocol, probe.port] for probe in mine]})
-        return {probe: bool(passed) for source, mine in by_source.items()
-                for probe, passed in zip(mine, self.probers[source].answer(), strict=True)}
+            self.probers[source].ask(
+                {
+                    "wait": wait_s,
+                    "probe": [[self.addresses[probe.destination], probe.protocol, probe.port] for probe in mine],
+                }
+            )
+        return {
+            probe: bool(passed)
+            for source, mine in by_source.items()
+            for probe, passed in zip(mine, self.probers[source].answer(), strict=True)
+        }
 
     def add(self, name: str, host: str, address: str, ports: Sequence[Sequence[object]]) -> None:
         container = f"p{len(self.where)}"
@@ -118,13 +129,17 @@ def kernel_engine(*, grid: bool = True, houses: bool = True) -> Iterator[KernelE
             for host in [f"h{number}" for number in range(1, HOSTS + 1)]:
                 netns = namespace(lab.lab.name, host)
                 engine.agents[host] = Talker(
-                    _start(netns, sys.executable, "-m", "tests.conformance.policy.kernel_agent"))
+                    _start(netns, sys.executable, "-m", "tests.conformance.policy.kernel_agent")
+                )
             for name in (*GRID, *EXTRA) if grid else ():
                 engine.add(name, f"h{'abcd'.index(name[-1]) % HOSTS + 1}", some_addresses(name), GRID_PORTS)
             for name, manifest in named(cluster_policy.start(), "Pod") if houses else ():
                 [status] = manifest["status"]["podIPs"]
-                ports = [[port["protocol"], port["containerPort"]]
-                         for container in manifest["spec"]["containers"] for port in container["ports"]]
+                ports = [
+                    [port["protocol"], port["containerPort"]]
+                    for container in manifest["spec"]["containers"]
+                    for port in container["ports"]
+                ]
                 engine.add(name, f"h{len(engine.where) % HOSTS + 1}", status["ip"], ports)
             yield engine
         finally:
@@ -132,5 +147,6 @@ def kernel_engine(*, grid: bool = True, houses: bool = True) -> Iterator[KernelE
 
 
 def _start(netns: str, *words: str) -> "subprocess.Popen[str]":
-    return subprocess.Popen(kernel.inside(netns, *words), cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-                            text=True)
+    return subprocess.Popen(
+        kernel.inside(netns, *words), cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    )

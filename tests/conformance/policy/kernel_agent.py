@@ -24,10 +24,16 @@ async def main() -> None:
         async for line in trio.wrap_file(sys.stdin):
             asked = json.loads(line)
             reported = {identify(manifest): manifest for manifest in asked["manifests"]}
-            store.apply([*(changed(identity, manifest) for identity, manifest in reported.items()),
-                         *(ObjectRemoved(identity) for identity in list(store.values) if identity not in reported)])
-            local = LocalPods({Key(*key.split("/")): (ip_address(address),) for key, address in asked["pods"].items()},
-                          frozenset(map(ip_address, asked["others"])))
+            store.apply(
+                [
+                    *(changed(identity, manifest) for identity, manifest in reported.items()),
+                    *(ObjectRemoved(identity) for identity in list(store.values) if identity not in reported),
+                ]
+            )
+            local = LocalPods(
+                {Key(*key.split("/")): (ip_address(address),) for key, address in asked["pods"].items()},
+                frozenset(map(ip_address, asked["others"])),
+            )
             await enforcer.enforce(compiler.compile(store.cluster, local))
             print(json.dumps({"errors": enforcer.counts.errors, "full": enforcer.counts.full_loads}), flush=True)
 

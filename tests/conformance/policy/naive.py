@@ -16,8 +16,9 @@ def allows(manifests: Iterable[Manifest], source: str, destination: str, protoco
     client, server = pods[source], pods[destination]
     if source == destination:
         return True
-    return (_open(world, client, server, "egress", "to", server, protocol, port)
-            and _open(world, server, client, "ingress", "from", server, protocol, port))
+    return _open(world, client, server, "egress", "to", server, protocol, port) and _open(
+        world, server, client, "ingress", "from", server, protocol, port
+    )
 
 
 def _open(world, subject, peer, direction, peers, server, protocol, port):
@@ -28,13 +29,20 @@ def _open(world, subject, peer, direction, peers, server, protocol, port):
     admin = _tier(world, "Admin", subject, peer, direction, peers, server, protocol, port)
     if admin in ("Accept", "Deny"):
         return admin == "Accept"
-    governing = [policy for policy in world if policy["kind"] == "NetworkPolicy"
-                 and policy["metadata"]["namespace"] == subject["metadata"]["namespace"]
-                 and direction.capitalize() in _types(policy["spec"])
-                 and _selects(policy["spec"].get("podSelector"), subject["metadata"].get("labels"))]
+    governing = [
+        policy
+        for policy in world
+        if policy["kind"] == "NetworkPolicy"
+        and policy["metadata"]["namespace"] == subject["metadata"]["namespace"]
+        and direction.capitalize() in _types(policy["spec"])
+        and _selects(policy["spec"].get("podSelector"), subject["metadata"].get("labels"))
+    ]
     if governing:
-        return any(_rule_opens(world, policy, rule, peers, peer, server, protocol, port)
-                   for policy in governing for rule in policy["spec"].get(direction) or [])
+        return any(
+            _rule_opens(world, policy, rule, peers, peer, server, protocol, port)
+            for policy in governing
+            for rule in policy["spec"].get(direction) or []
+        )
     return _tier(world, "Baseline", subject, peer, direction, peers, server, protocol, port) != "Deny"
 
 
@@ -43,8 +51,9 @@ def _types(spec):
 
 
 def _rule_opens(world, policy, rule, peers, peer, server, protocol, port):
-    return ((not rule.get(peers) or any(_is_peer(world, policy, one, peer) for one in rule[peers]))
-            and (not rule.get("ports") or any(_is_port(one, server, protocol, port) for one in rule["ports"])))
+    return (not rule.get(peers) or any(_is_peer(world, policy, one, peer) for one in rule[peers])) and (
+        not rule.get("ports") or any(_is_port(one, server, protocol, port) for one in rule["ports"])
+    )
 
 
 def _is_peer(world, policy, wanted, peer):
@@ -72,18 +81,26 @@ def _named(server):
     """Ports of the host network have no names: they belong to the node, whichever process listens."""
     if server["spec"].get("hostNetwork"):
         return []
-    return [(one.get("name"), one.get("protocol", "TCP"), one["containerPort"])
-            for container in server["spec"]["containers"] for one in container["ports"]]
+    return [
+        (one.get("name"), one.get("protocol", "TCP"), one["containerPort"])
+        for container in server["spec"]["containers"]
+        for one in container["ports"]
+    ]
 
 
 def _tier(world, tier, subject, peer, direction, peers, server, protocol, port):
-    policies = [one for one in world if one["kind"] == "ClusterNetworkPolicy" and one["spec"]["tier"] == tier
-                and _is_meant(world, one["spec"]["subject"], subject)]
+    policies = [
+        one
+        for one in world
+        if one["kind"] == "ClusterNetworkPolicy"
+        and one["spec"]["tier"] == tier
+        and _is_meant(world, one["spec"]["subject"], subject)
+    ]
     for policy in sorted(policies, key=lambda one: (one["spec"]["priority"], one["metadata"]["name"])):
         for rule in policy["spec"].get(direction) or []:
             if any(_is_meant(world, one, peer) for one in rule[peers]) and (
-                    "protocols" not in rule
-                    or any(_is_protocol(one, server, protocol, port) for one in rule["protocols"])):
+                "protocols" not in rule or any(_is_protocol(one, server, protocol, port) for one in rule["protocols"])
+            ):
                 return rule["action"]
     return None
 
@@ -92,14 +109,18 @@ def _is_meant(world, wanted, pod):
     if "networks" in wanted:
         return any(_in(pod, block) for block in wanted["networks"])
     if "nodes" in wanted:
-        return any(pod["status"]["podIP"] == address["address"] for node in world if node["kind"] == "Node"
-                   and _selects(wanted["nodes"], node["metadata"]["labels"])
-                   for address in node["status"]["addresses"])
+        return any(
+            pod["status"]["podIP"] == address["address"]
+            for node in world
+            if node["kind"] == "Node" and _selects(wanted["nodes"], node["metadata"]["labels"])
+            for address in node["status"]["addresses"]
+        )
     if pod["spec"].get("hostNetwork"):
         return False
     pods = wanted.get("pods", {"namespaceSelector": wanted.get("namespaces")})
-    return (_selects(pods.get("namespaceSelector"), _namespace_labels(world, pod))
-            and _selects(pods.get("podSelector"), pod["metadata"].get("labels")))
+    return _selects(pods.get("namespaceSelector"), _namespace_labels(world, pod)) and _selects(
+        pods.get("podSelector"), pod["metadata"].get("labels")
+    )
 
 
 def _is_protocol(wanted, server, protocol, port):
@@ -112,9 +133,13 @@ def _is_protocol(wanted, server, protocol, port):
 
 
 def _is_node_of(world, pod, peer):
-    return any(pod["spec"].get("nodeName") == node["metadata"]["name"] and peer["spec"].get("hostNetwork")
-               and peer["status"]["podIP"] in [address["address"] for address in node["status"]["addresses"]]
-               for node in world if node["kind"] == "Node")
+    return any(
+        pod["spec"].get("nodeName") == node["metadata"]["name"]
+        and peer["spec"].get("hostNetwork")
+        and peer["status"]["podIP"] in [address["address"] for address in node["status"]["addresses"]]
+        for node in world
+        if node["kind"] == "Node"
+    )
 
 
 def _namespace_labels(world, pod):
@@ -125,12 +150,15 @@ def _namespace_labels(world, pod):
 
 def _selects(selector, labels):
     selector, labels = selector or {}, labels or {}
-    return (all(labels.get(key) == value for key, value in (selector.get("matchLabels") or {}).items())
-            and all({"In": labels.get(one["key"]) in one.get("values", []),
-                     "NotIn": labels.get(one["key"]) not in one.get("values", []),
-                     "Exists": one["key"] in labels,
-                     "DoesNotExist": one["key"] not in labels}[one["operator"]]
-                    for one in selector.get("matchExpressions") or []))
+    return all(labels.get(key) == value for key, value in (selector.get("matchLabels") or {}).items()) and all(
+        {
+            "In": labels.get(one["key"]) in one.get("values", []),
+            "NotIn": labels.get(one["key"]) not in one.get("values", []),
+            "Exists": one["key"] in labels,
+            "DoesNotExist": one["key"] not in labels,
+        }[one["operator"]]
+        for one in selector.get("matchExpressions") or []
+    )
 
 
 def _in(pod, block):

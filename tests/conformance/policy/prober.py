@@ -36,7 +36,8 @@ def checksum(data):
 
 def packet(source, destination, tag, chunk, own_tag):
     body = struct.pack(">HHI4x", source, destination, tag) + struct.pack(
-        ">BBHIIHHI", chunk, 0, 20, own_tag, 65535, 1, 1, own_tag)
+        ">BBHIIHHI", chunk, 0, 20, own_tag, 65535, 1, 1, own_tag
+    )
     return body[:8] + checksum(body) + body[12:]
 
 
@@ -70,7 +71,7 @@ def serve_sctp(ports):
     opened = socket.socket(socket.AF_INET, socket.SOCK_RAW, SCTP)
     while True:
         data, (peer, _) = opened.recvfrom(2048)
-        data = data[(data[0] & 15) * 4:]
+        data = data[(data[0] & 15) * 4 :]
         if len(data) < 32 or data[12] != INIT:
             continue
         source, destination = struct.unpack_from(">HH", data)
@@ -94,8 +95,11 @@ def probe(targets, wait):
     for index, (address, protocol, port) in enumerate(targets):
         if protocol == "SCTP":
             associations[address, port, base + index] = index
-            again.append(lambda address=address, port=port, index=index: raw.sendto(
-                packet(base + index, port, 0, INIT, 1 + index), (address, 0)))
+            again.append(
+                lambda address=address, port=port, index=index: raw.sendto(
+                    packet(base + index, port, 0, INIT, 1 + index), (address, 0)
+                )
+            )
             continue
         opened = socket.socket(socket.AF_INET, socket.SOCK_STREAM if protocol == "TCP" else socket.SOCK_DGRAM)
         opened.setblocking(False)
@@ -152,7 +156,7 @@ def take_sctp(raw, associations, found):
             data, (peer, _) = raw.recvfrom(2048)
         except BlockingIOError:
             return taken
-        data = data[(data[0] & 15) * 4:]
+        data = data[(data[0] & 15) * 4 :]
         if len(data) < 32 or data[12] != INIT_ACK:
             continue
         source, destination = struct.unpack_from(">HH", data)

@@ -35,8 +35,9 @@ def by_evaluator(world: World, probes: Iterable[Probe]) -> Mapping[Probe, bool]:
 
 
 def by_naive_matcher(world: World, probes: Iterable[Probe]) -> Mapping[Probe, bool]:
-    return {probe: allows(world.values(), probe.source, probe.destination, probe.protocol, probe.port)
-            for probe in probes}
+    return {
+        probe: allows(world.values(), probe.source, probe.destination, probe.protocol, probe.port) for probe in probes
+    }
 
 
 def by_compiler(world: World, probes: Iterable[Probe]) -> Mapping[Probe, bool]:
@@ -47,8 +48,12 @@ def by_compiler(world: World, probes: Iterable[Probe]) -> Mapping[Probe, bool]:
     def address(end: str) -> IPAddress:
         return known.pods[Key(*end.split("/"))].addresses[0]
 
-    return {probe: passes(rules, FirstPacket(address(probe.source), address(probe.destination),
-                                             Protocol(probe.protocol), probe.port)) for probe in probes}
+    return {
+        probe: passes(
+            rules, FirstPacket(address(probe.source), address(probe.destination), Protocol(probe.protocol), probe.port)
+        )
+        for probe in probes
+    }
 
 
 ENGINES: Mapping[str, Engine] = {"evaluator": by_evaluator, "naive matcher": by_naive_matcher, "compiler": by_compiler}
@@ -87,9 +92,11 @@ class Tally:
     probes: int = 0
 
 
-def tally(cases: Iterable[Case], engine: Engine,
-          report: Callable[[Case, Sequence[Failure]], None] = lambda _case, _failures: None,
-          ) -> dict[tuple[str, str], Tally]:
+def tally(
+    cases: Iterable[Case],
+    engine: Engine,
+    report: Callable[[Case, Sequence[Failure]], None] = lambda _case, _failures: None,
+) -> dict[tuple[str, str], Tally]:
     """Return the tallies of the categories."""
     found: dict[tuple[str, str], Tally] = {}
     for case in cases:

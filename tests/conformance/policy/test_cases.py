@@ -20,13 +20,18 @@ def test_suites_are_complete():
 
 @pytest.mark.parametrize(("suite", "category"), CATEGORIES)
 def test_evaluator_agrees(suite, category):
-    failed = {case.name: failures for case in CASES if (case.suite, case.category) == (suite, category)
-              if (failures := run(case, by_evaluator)[1])}
+    failed = {
+        case.name: failures
+        for case in CASES
+        if (case.suite, case.category) == (suite, category)
+        if (failures := run(case, by_evaluator)[1])
+    }
     assert not failed
 
 
 @pytest.mark.parametrize("suite", ["netpol", "cluster policy"])
 def test_naive_matcher_agrees_with_the_suites_own_expectations(suite):
-    failed = {case.name: failures for case in CASES if case.suite == suite
-              if (failures := run(case, by_naive_matcher)[1])}
+    failed = {
+        case.name: failures for case in CASES if case.suite == suite if (failures := run(case, by_naive_matcher)[1])
+    }
     assert not failed

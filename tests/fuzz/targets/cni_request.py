@@ -40,8 +40,10 @@ def target(data: bytes) -> None:
         return
 
 
-_ENVIRONMENT = (b"CNI_ARGS=IgnoreUnknown=1;K8S_POD_NAME=a;K8S_POD_NAMESPACE=b;IP=10.32.0.5\0CNI_COMMAND=ADD\0"
-                b"CNI_CONTAINERID=c0ffee\0CNI_IFNAME=eth0\0CNI_NETNS=/run/netns/a\0CNI_PATH=/opt/cni/bin\0\0")
+_ENVIRONMENT = (
+    b"CNI_ARGS=IgnoreUnknown=1;K8S_POD_NAME=a;K8S_POD_NAMESPACE=b;IP=10.32.0.5\0CNI_COMMAND=ADD\0"
+    b"CNI_CONTAINERID=c0ffee\0CNI_IFNAME=eth0\0CNI_NETNS=/run/netns/a\0CNI_PATH=/opt/cni/bin\0\0"
+)
 SEEDS: list[bytes] = [
     _ENVIRONMENT + b'{"cniVersion": "1.1.0", "name": "weave", "type": "weave-net"}',
     _ENVIRONMENT + b'{"cniVersion": "0.4.0", "name": "n", "ipam": {"subnet": "10.33.0.0/16", "gateway": "10.33.0.1", '

@@ -24,14 +24,19 @@ RANGES = (ip_network("10.32.0.0/12"), ip_network("fd00:32::/64"))
 DATAGRAM, STREAM, REPLY, ENTRY = range(4)
 HEADER_BYTES = 12
 
-QUERY = bytes.fromhex("1234 0120 0001 0000 0000 0001 02 6331 05 7765617665 05 6c6f63616c 00 0001 0001"
-                      "00 0029 04d0 0000 8000 0000")
+QUERY = bytes.fromhex(
+    "1234 0120 0001 0000 0000 0001 02 6331 05 7765617665 05 6c6f63616c 00 0001 000100 0029 04d0 0000 8000 0000"
+)
 FOREIGN = bytes.fromhex("1234 0100 0001 0000 0000 0000 01 61 07 6578616d706c65 00 0001 0001")
-ANSWER = bytes.fromhex("1234 8180 0001 0002 0000 0001 01 61 07 6578616d706c65 00 0001 0001"
-                       "c00c 0005 0001 0000003c 0004 01 62 c00e c027 0001 0001 0000003c 0004 c0000201"
-                       "00 0029 04d0 0000 0000 0000")
-NEGATIVE = bytes.fromhex("1234 8183 0001 0000 0001 0000 01 61 07 6578616d706c65 00 0001 0001"
-                         "c00e 0006 0001 00000e10 0016 c00e c00e 00000001 00000002 00000003 00000004 00000005")
+ANSWER = bytes.fromhex(
+    "1234 8180 0001 0002 0000 0001 01 61 07 6578616d706c65 00 0001 0001"
+    "c00c 0005 0001 0000003c 0004 01 62 c00e c027 0001 0001 0000003c 0004 c0000201"
+    "00 0029 04d0 0000 0000 0000"
+)
+NEGATIVE = bytes.fromhex(
+    "1234 8183 0001 0000 0001 0000 01 61 07 6578616d706c65 00 0001 0001"
+    "c00e 0006 0001 00000e10 0016 c00e c00e 00000001 00000002 00000003 00000004 00000005"
+)
 
 
 def make() -> tuple[Catalogue, Responder]:
@@ -92,7 +97,7 @@ def hand_on(data: bytes) -> None:
             assert len(handed) <= limit
             assert not reply.is_truncated or handed[2] & TC >> 8 or handed[3] & RCODE == SERVFAIL
             assert handed[:2] == FOREIGN[:2]
-            assert handed[12:12 + len(query.question)] == query.question
+            assert handed[12 : 12 + len(query.question)] == query.question
 
 
 SEEDS: list[bytes] = [

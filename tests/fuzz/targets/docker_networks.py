@@ -14,7 +14,13 @@ def target(data: bytes) -> None:
 
 
 SEEDS: list[bytes] = [
-    encode_network(DockerNetwork("shop_back", (parse_network("10.40.1.0/24"), parse_network("fd00:32::/80")),
-                                 (parse_address("10.40.1.7"),), (("db", "0123456789ab"),))),
+    encode_network(
+        DockerNetwork(
+            "shop_back",
+            (parse_network("10.40.1.0/24"), parse_network("fd00:32::/80")),
+            (parse_address("10.40.1.7"),),
+            (("db", "0123456789ab"),),
+        )
+    ),
     pack({"n": "", "s": ["10.40.1.0/33"]}),
 ]

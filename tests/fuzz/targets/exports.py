@@ -30,6 +30,17 @@ def target(data: bytes) -> None:
     ClusterZone("clusterset.local", (), is_clusterset=True).put(KEY, state.dns_data(KEY, service, [ADDRESS], HOSTS))
 
 
-SEEDS: list[bytes] = [CLUSTERSET_IPS.encode(Versioned(2, (ADDRESS,))), *(EXPORTS.encode(Export(
-    (Port("http", "tcp", 80), Port("", "udp", 70, 72)), is_headless=is_headless, labels={"a": "b"},
-    backends=(Backend(ADDRESS, "web-0", (8080, 70)),))) for is_headless in (False, True))]
+SEEDS: list[bytes] = [
+    CLUSTERSET_IPS.encode(Versioned(2, (ADDRESS,))),
+    *(
+        EXPORTS.encode(
+            Export(
+                (Port("http", "tcp", 80), Port("", "udp", 70, 72)),
+                is_headless=is_headless,
+                labels={"a": "b"},
+                backends=(Backend(ADDRESS, "web-0", (8080, 70)),),
+            )
+        )
+        for is_headless in (False, True)
+    ),
+]

@@ -28,6 +28,13 @@ def target(data: bytes) -> None:
 _END = ["web", "10.32.0.1", "h1", "c0ffee"]
 SEEDS: list[bytes] = [
     pack(encode_query(FlowQuery("web", "10.32.0.0/16", "tcp/80", 60))),
-    pack({"e": [_END, ["10.0.0.1", "10.0.0.1", "", ""]], "n": 0, "w": "", "r": [["x/y", 7, 1]],
-          "f": [[0, 1, "tcp", 80, 7, 900, 12, False, ""], [1, 0, "udp", 53, 1, None, 0, True, "x/y"]]}),
+    pack(
+        {
+            "e": [_END, ["10.0.0.1", "10.0.0.1", "", ""]],
+            "n": 0,
+            "w": "",
+            "r": [["x/y", 7, 1]],
+            "f": [[0, 1, "tcp", 80, 7, 900, 12, False, ""], [1, 0, "udp", 53, 1, None, 0, True, "x/y"]],
+        }
+    ),
 ]

@@ -76,12 +76,23 @@ def _seeds() -> list[bytes]:
     base = address_range.start
     remote, local = Range(Block(base + 128, 64), OTHER, 4, OTHER), Range(Block(base, 32), OTHER, 1, ME)
     vote = Vote(3, True, Ballot(5, OTHER), Ballot(4, OTHER), (ME, OTHER))
-    sent = [RequestSpace(7, base + 1, base + 9), GrantSpace(8, (local,)), DenySpace(9, Denial.IN_USE, "c1", (remote,)),
-            ViewRequest(10, OTHER), View(11, (local, remote)), HandoverMessage(12, (local,)),
-            RequestSpace(13, base + 3, base + 5, is_in_use=True), View(14, (remote,), ((base, base + 2),))]
+    sent = [
+        RequestSpace(7, base + 1, base + 9),
+        GrantSpace(8, (local,)),
+        DenySpace(9, Denial.IN_USE, "c1", (remote,)),
+        ViewRequest(10, OTHER),
+        View(11, (local, remote)),
+        HandoverMessage(12, (local,)),
+        RequestSpace(13, base + 3, base + 5, is_in_use=True),
+        View(14, (remote,), ((base, base + 2),)),
+    ]
     published = [(keys.range(each.block), entries.encode_range(RING, each)) for each in (remote, local)]
-    published += [(keys.initial, encode_initial_allocation(DIVISION)), (keys.vote, encode_vote(RANGE, vote)),
-                  (keys.observer, entries.encode_observer(RANGE)), (keys.hint, entries.encode_hint(RING, 5))]
+    published += [
+        (keys.initial, encode_initial_allocation(DIVISION)),
+        (keys.vote, encode_vote(RANGE, vote)),
+        (keys.observer, entries.encode_observer(RANGE)),
+        (keys.hint, entries.encode_hint(RING, 5)),
+    ]
     return [
         *(_seed(MESSAGE, messages.encode(address_range, RING, message)) for message in sent),
         *(_seed(kind, *entry) for kind in (ENTRY, OWN_ENTRY) for entry in published),

@@ -20,9 +20,13 @@ from weave.kube.reflector import Reflector
 LINE, PAGE, NODE, RECORD, NOTE, KUBECONFIG = range(6)
 
 OBJECT = {"metadata": {"name": "a", "namespace": "x", "resourceVersion": "1"}}
-NODE_OBJECT = {"metadata": {"name": "n1"}, "status": {
-    "addresses": [{"type": "InternalIP", "address": "192.0.2.1"}],
-    "conditions": [{"type": "NetworkUnavailable", "status": "False", "reason": "WeaveIsUp"}]}}
+NODE_OBJECT = {
+    "metadata": {"name": "n1"},
+    "status": {
+        "addresses": [{"type": "InternalIP", "address": "192.0.2.1"}],
+        "conditions": [{"type": "NetworkUnavailable", "status": "False", "reason": "WeaveIsUp"}],
+    },
+}
 SOUND = claim(seal(admit(admit(found("b", "10.32.0.0/12"), "p1", "n1"), "p2", "n2"), {"n1", "n2"}), "p2", "p1")
 
 
@@ -38,9 +42,15 @@ SEEDS = [
     _seed(NODE, NODE_OBJECT),
     _seed(RECORD, encode(SOUND).encode()),
     _seed(NOTE, {"format": 1, "peer": "p", "seed": ["p"], "range": "10.32.0.0/12", "birth": "b"}),
-    _seed(KUBECONFIG, {"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "k", "user": "u"}}],
-                       "clusters": [{"name": "k", "cluster": {"server": "https://192.0.2.1"}}],
-                       "users": [{"name": "u", "user": {"token": "t"}}]}),
+    _seed(
+        KUBECONFIG,
+        {
+            "current-context": "c",
+            "contexts": [{"name": "c", "context": {"cluster": "k", "user": "u"}}],
+            "clusters": [{"name": "k", "cluster": {"server": "https://192.0.2.1"}}],
+            "users": [{"name": "u", "user": {"token": "t"}}],
+        },
+    ),
 ]
 
 

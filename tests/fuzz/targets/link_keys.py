@@ -27,8 +27,14 @@ _PAIR = AddressPair(ip_address("192.0.2.1"), ip_address("192.0.2.2"))
 
 def _end(name: PeerName, other: PeerName, pair: AddressPair) -> KeyExchange:
     rng = Random(1)
-    key_exchange = KeyExchange(Party(name, _STATIC[name], 1, (b"p" * 32,)), other, _STATIC[other].public, rng=rng,
-                               entropy=rng.randbytes, now=0.0)
+    key_exchange = KeyExchange(
+        Party(name, _STATIC[name], 1, (b"p" * 32,)),
+        other,
+        _STATIC[other].public,
+        rng=rng,
+        entropy=rng.randbytes,
+        now=0.0,
+    )
     key_exchange.set_pair(pair, 0.0)
     return key_exchange
 
@@ -42,8 +48,9 @@ def _conversation() -> tuple[dict[PeerName, KeyExchange], list[tuple[PeerName, b
         name, payload = queue.pop(0)
         messages.append((name, payload))
         other = LOW if name == HIGH else HIGH
-        queue += [(other, effect.payload) for effect in ends[name].message(payload, 2.0)
-                  if isinstance(effect, SendMessage)]
+        queue += [
+            (other, effect.payload) for effect in ends[name].message(payload, 2.0) if isinstance(effect, SendMessage)
+        ]
     return ends, messages
 
 

@@ -1,6 +1,5 @@
 """Fuzz the decoder of mesh messages and of the topology's records: one error type, and what decodes survives again."""
 
-
 from weave.mesh.gossip.channel import Summary
 from weave.mesh.gossip.entries import Entry
 from weave.mesh.messages import (
@@ -39,10 +38,7 @@ EXAMPLES: tuple[Message, ...] = (
     Unicast(_ONE, _TWO, 3, "ipam", b"payload"),
     Disconnect("no longer needed"),
 )
-SEEDS: list[bytes] = [
-    *map(encode, EXAMPLES),
-    encode_links((LinkRecord(_ONE, True, "10.0.0.1:6783", True),)),
-]
+SEEDS: list[bytes] = [*map(encode, EXAMPLES), encode_links((LinkRecord(_ONE, True, "10.0.0.1:6783", True),))]
 
 
 def target(data: bytes) -> None:
@@ -59,5 +55,3 @@ def target(data: bytes) -> None:
             read(data)
         except WireError:
             continue
-
-

@@ -10,9 +10,20 @@ from weave.netlink import codec, generic, messages, replies, wireguard, xfrm
 from weave.netlink import constants as nl
 from weave.netlink.codec import GarbledNetlink, KernelReply
 
-READERS = (replies.read_link, replies.read_address, replies.read_forward, replies.read_neighbour,
-           replies.read_route, replies.read_namespace_id, generic.read_family, wireguard.read_device,
-           xfrm.read_association, xfrm.read_policy, xfrm.read_expire, xfrm.read_acquire)
+READERS = (
+    replies.read_link,
+    replies.read_address,
+    replies.read_forward,
+    replies.read_neighbour,
+    replies.read_route,
+    replies.read_namespace_id,
+    generic.read_family,
+    wireguard.read_device,
+    xfrm.read_association,
+    xfrm.read_policy,
+    xfrm.read_expire,
+    xfrm.read_acquire,
+)
 MAC = bytes.fromhex("021122334455")
 
 
@@ -34,12 +45,14 @@ def target(data: bytes) -> None:
         return
 
 
-_LINK = messages.create_veth("vethwe1", "02:00:00:00:00:07", master=3, mtu=1450, peer="eth0",
-                             peer_mac="02:11:22:33:44:55", namespace=4).body
+_LINK = messages.create_veth(
+    "vethwe1", "02:00:00:00:00:07", master=3, mtu=1450, peer="eth0", peer_mac="02:11:22:33:44:55", namespace=4
+).body
 _POLICY = xfrm.PolicyKey(True, ip_address("192.0.2.1"), ip_address("192.0.2.2"), 6784)
 _ASSOCIATION = xfrm.add_association(xfrm.Association(_POLICY.source, _POLICY.destination, 256, bytes(36))).body
-_PEER = wireguard.WireGuardPeer(b"k" * 32, endpoint=(_POLICY.source, 6785),
-                                allowed=frozenset({ip_network("fd77::7/128")}))
+_PEER = wireguard.WireGuardPeer(
+    b"k" * 32, endpoint=(_POLICY.source, 6785), allowed=frozenset({ip_network("fd77::7/128")})
+)
 _WORDS = codec.text(nl.NLMSGERR_ATTR_MSG, "no")
 _ERROR = bytes(4) + codec.HEADER.pack(20, 16, 0, 1, 0) + _WORDS
 SEEDS: list[bytes] = [
@@ -51,7 +64,7 @@ SEEDS: list[bytes] = [
     b"\7" + wireguard.set_peers(33, "weave-wg", [_PEER])[0].body,
     b"\x08" + _ASSOCIATION,
     b"\x09" + xfrm.set_policy(_POLICY, 256).body,
-    b"\x0a" + _ASSOCIATION[:xfrm.STATE_BYTES] + bytes(8),
+    b"\x0a" + _ASSOCIATION[: xfrm.STATE_BYTES] + bytes(8),
     b"\x0b" + bytes(xfrm.ACQUIRE_BYTES),
     b"\x0c" + codec.HEADER.pack(16 + len(_LINK), nl.RTM_NEWLINK, 0, 1, 0) + _LINK,
     b"\x0d" + (nl.NLM_F_ACK_TLVS | nl.NLM_F_CAPPED).to_bytes(2) + _ERROR,

@@ -18,8 +18,12 @@ from weave.npc.policy.model import ClusterPolicy, CombinedPolicy, NetworkPolicy,
 from weave.npc.policy.selectors import describe
 
 MUTATIONS = 1500
-POLICIES = (("networking.k8s.io/v1", "NetworkPolicy"), ("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy"),
-            ("cilium.io/v2", "CiliumNetworkPolicy"), ("cilium.io/v2", "CiliumClusterwideNetworkPolicy"))
+POLICIES = (
+    ("networking.k8s.io/v1", "NetworkPolicy"),
+    ("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy"),
+    ("cilium.io/v2", "CiliumNetworkPolicy"),
+    ("cilium.io/v2", "CiliumClusterwideNetworkPolicy"),
+)
 TOP_FIELDS = {"apiVersion", "kind", "metadata", "spec", "status"}
 """Other fields beside `spec` are in the wrong place. A person has to correct that."""
 SOMEBODY = Pod("x", "a", {"app": "a"}, (ip_address("10.0.0.1"),))
@@ -49,10 +53,13 @@ def target(data: bytes) -> None:
 def expect_right_to_refuse(manifest: object, reason: str) -> None:
     assert reason.isprintable()
     is_named_policy = (
-        isinstance(manifest, dict) and (manifest.get("apiVersion"), manifest.get("kind")) in POLICIES
+        isinstance(manifest, dict)
+        and (manifest.get("apiVersion"), manifest.get("kind")) in POLICIES
         and manifest.keys() <= TOP_FIELDS
-        and isinstance(manifest.get("metadata"), dict) and isinstance(manifest["metadata"].get("name"), str)
-        and can_be_a_namespace(manifest["metadata"].get("namespace")))
+        and isinstance(manifest.get("metadata"), dict)
+        and isinstance(manifest["metadata"].get("name"), str)
+        and can_be_a_namespace(manifest["metadata"].get("namespace"))
+    )
     assert not is_named_policy, reason
 
 
@@ -62,44 +69,146 @@ def can_be_a_namespace(value: object) -> bool:
 
 def _seed(kind: int, spec: object) -> bytes:
     version, name = POLICIES[kind]
-    return json.dumps({"apiVersion": version, "kind": name, "metadata": {"name": "n", "namespace": "x"},
-                       "spec": spec}).encode()
+    return json.dumps(
+        {"apiVersion": version, "kind": name, "metadata": {"name": "n", "namespace": "x"}, "spec": spec}
+    ).encode()
 
 
 SELECTOR = {"matchLabels": {"app": "a"}, "matchExpressions": [{"key": "b", "operator": "In", "values": ["c"]}]}
 SEEDS: list[bytes] = [
-    json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "x", "labels": {"a": "b"}},
-                "spec": {"nodeName": "n", "containers": [{"ports": [{"name": "web", "containerPort": 80}]}],
-                         "initContainers": [{"restartPolicy": "Always", "ports": []}]},
-                "status": {"phase": "Running", "podIPs": [{"ip": "10.0.0.2"}, {"ip": "fd00::2"}]}}).encode(),
+    json.dumps(
+        {
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {"name": "p", "namespace": "x", "labels": {"a": "b"}},
+            "spec": {
+                "nodeName": "n",
+                "containers": [{"ports": [{"name": "web", "containerPort": 80}]}],
+                "initContainers": [{"restartPolicy": "Always", "ports": []}],
+            },
+            "status": {"phase": "Running", "podIPs": [{"ip": "10.0.0.2"}, {"ip": "fd00::2"}]},
+        }
+    ).encode(),
     json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "x", "labels": {"a": "b"}}}).encode(),
-    json.dumps({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n"},
-                "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]}}).encode(),
-    _seed(0, {"podSelector": SELECTOR, "policyTypes": ["Ingress", "Egress"],
-              "ingress": [{"from": [{"podSelector": {}}, {"namespaceSelector": SELECTOR}],
-                           "ports": [{"port": 80, "endPort": 90}, {"port": "web", "protocol": "UDP"}]}],
-              "egress": [{"to": [{"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}}]}, {}]}),
-    _seed(1, {"tier": "Admin", "priority": 5, "subject": {"pods": {"namespaceSelector": {}, "podSelector": SELECTOR}},
-              "ingress": [{"name": "a", "action": "Deny", "from": [{"namespaces": SELECTOR}],
-                           "protocols": [{"destinationNamedPort": "web"}]}],
-              "egress": [{"action": "Pass", "to": [{"networks": ["10.0.0.0/8", "::/0"]}, {"nodes": {}}],
-                          "protocols": [{"tcp": {"destinationPort": {"range": {"start": 1, "end": 9}}}},
-                                        {"udp": {"destinationPort": {"number": 53}}}]}]}),
-    _seed(2, {"endpointSelector": SELECTOR, "ingress": [{}, {
-        "fromEndpoints": [{"matchLabels": {"k8s:io.kubernetes.pod.namespace": "x"}}],
-        "toPorts": [{"ports": [{"port": "80", "protocol": "TCP"}, {"port": "web"}], "rules": {"http": [
-            {"method": "GET|PUT", "path": "/a/[^/]*$", "host": r"a\.b", "headers": ["X-A: b", "X-B"]}]}}]}],
-        "egress": [{"toEntities": ["all"], "toPorts": [{"ports": [{"port": "1", "endPort": 9}]}]}]}),
+    json.dumps(
+        {
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": {"name": "n"},
+            "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]},
+        }
+    ).encode(),
+    _seed(
+        0,
+        {
+            "podSelector": SELECTOR,
+            "policyTypes": ["Ingress", "Egress"],
+            "ingress": [
+                {
+                    "from": [{"podSelector": {}}, {"namespaceSelector": SELECTOR}],
+                    "ports": [{"port": 80, "endPort": 90}, {"port": "web", "protocol": "UDP"}],
+                }
+            ],
+            "egress": [{"to": [{"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}}]}, {}],
+        },
+    ),
+    _seed(
+        1,
+        {
+            "tier": "Admin",
+            "priority": 5,
+            "subject": {"pods": {"namespaceSelector": {}, "podSelector": SELECTOR}},
+            "ingress": [
+                {
+                    "name": "a",
+                    "action": "Deny",
+                    "from": [{"namespaces": SELECTOR}],
+                    "protocols": [{"destinationNamedPort": "web"}],
+                }
+            ],
+            "egress": [
+                {
+                    "action": "Pass",
+                    "to": [{"networks": ["10.0.0.0/8", "::/0"]}, {"nodes": {}}],
+                    "protocols": [
+                        {"tcp": {"destinationPort": {"range": {"start": 1, "end": 9}}}},
+                        {"udp": {"destinationPort": {"number": 53}}},
+                    ],
+                }
+            ],
+        },
+    ),
+    _seed(
+        2,
+        {
+            "endpointSelector": SELECTOR,
+            "ingress": [
+                {},
+                {
+                    "fromEndpoints": [{"matchLabels": {"k8s:io.kubernetes.pod.namespace": "x"}}],
+                    "toPorts": [
+                        {
+                            "ports": [{"port": "80", "protocol": "TCP"}, {"port": "web"}],
+                            "rules": {
+                                "http": [
+                                    {
+                                        "method": "GET|PUT",
+                                        "path": "/a/[^/]*$",
+                                        "host": r"a\.b",
+                                        "headers": ["X-A: b", "X-B"],
+                                    }
+                                ]
+                            },
+                        }
+                    ],
+                },
+            ],
+            "egress": [{"toEntities": ["all"], "toPorts": [{"ports": [{"port": "1", "endPort": 9}]}]}],
+        },
+    ),
     _seed(2, {"endpointSelector": {}, "egressDeny": [{}]}),
-    _seed(3, {"endpointSelector": SELECTOR, "enableDefaultDeny": {"ingress": False}, "ingress": [{"toPorts": [
-        {"ports": [{"port": "80"}], "rules": {"http": [{"headerMatches": [{"name": "A", "value": "b"}]}]}}]}],
-        "ingressDeny": [{"fromEntities": ["cluster", "world"], "toPorts": [{"ports": [{"port": "1"}]}]}]}),
-    _seed(2, {"endpointSelector": {"matchLabels": {"io.cilium.k8s.policy.serviceaccount": "a"}}, **{field: [
-        {"toServices": [{"k8sService": {"serviceName": "a", "namespace": "x"}},
-                        {"k8sServiceSelector": {"selector": SELECTOR}}]},
-        {"toEntities": ["host", "ingress"], "icmps": [{"fields": [{"type": 8}, {"type": "3", "family": "IPv6"}]}]},
-        {"toFQDNs": [{"matchPattern": "**.a-*.example"}]}, {"toNodes": [SELECTOR]}, {"toCIDR": ["10.0.0.0/8"]},
-    ] for field in ("egress", "egressDeny")}}),
+    _seed(
+        3,
+        {
+            "endpointSelector": SELECTOR,
+            "enableDefaultDeny": {"ingress": False},
+            "ingress": [
+                {
+                    "toPorts": [
+                        {
+                            "ports": [{"port": "80"}],
+                            "rules": {"http": [{"headerMatches": [{"name": "A", "value": "b"}]}]},
+                        }
+                    ]
+                }
+            ],
+            "ingressDeny": [{"fromEntities": ["cluster", "world"], "toPorts": [{"ports": [{"port": "1"}]}]}],
+        },
+    ),
+    _seed(
+        2,
+        {
+            "endpointSelector": {"matchLabels": {"io.cilium.k8s.policy.serviceaccount": "a"}},
+            **{
+                field: [
+                    {
+                        "toServices": [
+                            {"k8sService": {"serviceName": "a", "namespace": "x"}},
+                            {"k8sServiceSelector": {"selector": SELECTOR}},
+                        ]
+                    },
+                    {
+                        "toEntities": ["host", "ingress"],
+                        "icmps": [{"fields": [{"type": 8}, {"type": "3", "family": "IPv6"}]}],
+                    },
+                    {"toFQDNs": [{"matchPattern": "**.a-*.example"}]},
+                    {"toNodes": [SELECTOR]},
+                    {"toCIDR": ["10.0.0.0/8"]},
+                ]
+                for field in ("egress", "egressDeny")
+            },
+        },
+    ),
     _seed(0, [1]),
     _seed(1, "x"),
 ]

@@ -46,15 +46,33 @@ def read_json(body: bytes) -> None:
         assert endpoint.key.name == endpoint.container or endpoint.pod
 
 
-_BATCH = b"".join(frame(message, number) for number, message in enumerate(transaction(
-    [], [Element(NFPROTO_BRIDGE, "weave-npc", "admitted4", bytes([10, 32, 0, 1]))])))
-_PACKET = bytes.fromhex("4500003c0000400040060000" "0a2000010a200002" "c3500050")
+_BATCH = b"".join(
+    frame(message, number)
+    for number, message in enumerate(
+        transaction([], [Element(NFPROTO_BRIDGE, "weave-npc", "admitted4", bytes([10, 32, 0, 1]))])
+    )
+)
+_PACKET = bytes.fromhex("4500003c00004000400600000a2000010a200002c3500050")
 SEEDS: list[bytes] = [
     bytes([NOTICES]) + _BATCH,
     bytes([NOTICES]) + frame(Message(2, 0, b"\xfe\xff\xff\xff"), 1),
-    bytes([REPORTS]) + frame(Message(ULOG_PACKET, 0, bytes(4) + attribute(PREFIX, b"tag\0")
-                                     + attribute(PAYLOAD, _PACKET)), 0),
-    bytes([ENDPOINTS]) + json.dumps({"generation": 1, "endpoints": [{
-        "mac": "02:00:00:00:00:01", "container": "c", "addresses": ["10.32.0.1/12", "fd00::1/64"], "nickname": "h",
-        "peer": "p", "local": True, "labels": {"app": "web"}}]}).encode(),
+    bytes([REPORTS])
+    + frame(Message(ULOG_PACKET, 0, bytes(4) + attribute(PREFIX, b"tag\0") + attribute(PAYLOAD, _PACKET)), 0),
+    bytes([ENDPOINTS])
+    + json.dumps(
+        {
+            "generation": 1,
+            "endpoints": [
+                {
+                    "mac": "02:00:00:00:00:01",
+                    "container": "c",
+                    "addresses": ["10.32.0.1/12", "fd00::1/64"],
+                    "nickname": "h",
+                    "peer": "p",
+                    "local": True,
+                    "labels": {"app": "web"},
+                }
+            ],
+        }
+    ).encode(),
 ]

@@ -19,4 +19,5 @@ def target(data: bytes) -> None:
 
 
 SEEDS: list[bytes] = [
-    KEYRING.revoke([PeerName("02:00:00:00:00:01")], [b"a", b"b"], Secret("new", b"n" * 32), bytes(16)).encode()]
+    KEYRING.revoke([PeerName("02:00:00:00:00:01")], [b"a", b"b"], Secret("new", b"n" * 32), bytes(16)).encode()
+]

@@ -32,14 +32,31 @@ def target(data: bytes) -> None:
 
 
 SEEDS: list[bytes] = [
-    encode_definition(Versioned(2, Service(parse_label("shop 80:8080 53/udp http:/health near"),
-                                           (parse_interface("10.32.0.9/12"), parse_interface("fd00::9/64"))))),
-    encode_definition(Versioned(2, Service(parse_label("rtp 443 10000-20000/udp https:/ check-host=a.example"),
-                                           (parse_interface("10.32.0.9/12"),)))),
+    encode_definition(
+        Versioned(
+            2,
+            Service(
+                parse_label("shop 80:8080 53/udp http:/health near"),
+                (parse_interface("10.32.0.9/12"), parse_interface("fd00::9/64")),
+            ),
+        )
+    ),
+    encode_definition(
+        Versioned(
+            2,
+            Service(
+                parse_label("rtp 443 10000-20000/udp https:/ check-host=a.example"), (parse_interface("10.32.0.9/12"),)
+            ),
+        )
+    ),
     encode_definition(Versioned(3, None)),
     encode_drain(Versioned(1, True)),
     encode_backends([Backend(parse_address("10.32.0.2"), State.DRAINING)]),
-    encode_backends([Backend(parse_address("10.32.0.2"), State.UP),
-                     Backend(parse_address("fd00::2"), State.DOWN, "connection refused")]),
+    encode_backends(
+        [
+            Backend(parse_address("10.32.0.2"), State.UP),
+            Backend(parse_address("fd00::2"), State.DOWN, "connection refused"),
+        ]
+    ),
     pack({"v": 1, "a": ["10.40.1.0/33"]}),
 ]

@@ -53,7 +53,7 @@ def _datagram(data: bytes) -> None:
     core = SleeveCore(OWN, [PSK], Random(1).randbytes, 1472)
     core.set_peers([PeerConfig("02:00:00:00:00:02", Key(OTHER.public), (ADDRESS,))], 1.0)
     if data[:1] == bytes([Kind.INITIATION]) and len(data) == INITIATION_BYTES:
-        body = data[:-2 * TAG_BYTES]
+        body = data[: -2 * TAG_BYTES]
         data = body + tag(tag_key(PSK, Key(OWN.public)), body) + data[-TAG_BYTES:]
     core.datagram(data, ADDRESS, 1.0)
     assert core.relaying.take(data, ADDRESS) is None, "no peer is authenticated yet"
@@ -92,17 +92,31 @@ def _fragments(data: bytes) -> None:
 
 def _seeds() -> list[bytes]:
     key = Key(OTHER.public)
-    status = PeerStatus("h2", True, ADDRESS, 0.001, 0.5, 1472, 10, 20, "h3", PathQuality(0.5, None),
-                        PathQuality(0.0, 0.001))
+    status = PeerStatus(
+        "h2", True, ADDRESS, 0.001, 0.5, 1472, 10, 20, "h3", PathQuality(0.5, None), PathQuality(0.0, 0.001)
+    )
     begun = initiate(OTHER, Key(OWN.public), PSK, local=7, ephemeral=b"e" * 32, cookie=None, now=0.0)
-    controls = [Probe(1472, 3, 9), Probe(0, 3, 9, is_trial=True), Echo(0, 3, ADDRESS), Echo(0, 3, None),
-                Nack((MissingUnit(5, 0), MissingUnit(6, 0b1010))), LocateRequest(key), Hint(key, ("2001:db8::1", 6783))]
-    messages = [Keys(b"s" * 32, (PSK,)), Peers((PeerConfig("h2", key, (ADDRESS,)),), is_all=True),
-            Macs(((b"\2\0\0\0\0\1", "h2"),), is_fresh=True), Status((status,), {"lost": 1})]
+    controls = [
+        Probe(1472, 3, 9),
+        Probe(0, 3, 9, is_trial=True),
+        Echo(0, 3, ADDRESS),
+        Echo(0, 3, None),
+        Nack((MissingUnit(5, 0), MissingUnit(6, 0b1010))),
+        LocateRequest(key),
+        Hint(key, ("2001:db8::1", 6783)),
+    ]
+    messages = [
+        Keys(b"s" * 32, (PSK,)),
+        Peers((PeerConfig("h2", key, (ADDRESS,)),), is_all=True),
+        Macs(((b"\2\0\0\0\0\1", "h2"),), is_fresh=True),
+        Status((status,), {"lost": 1}),
+    ]
     fragments = b"".join(_FRAGMENT.pack(3, 3, index, 200) for index in range(4))
     return [
-        b"\0" + begun.datagram, *(b"\0" + bytes([kind]) + bytes(75) for kind in Kind),
-        *(b"\1" + encode_control(message) for message in controls), *(b"\2" + frame(message) for message in messages),
+        b"\0" + begun.datagram,
+        *(b"\0" + bytes([kind]) + bytes(75) for kind in Kind),
+        *(b"\1" + encode_control(message) for message in controls),
+        *(b"\2" + frame(message) for message in messages),
         b"\3" + fragments,
     ]
 

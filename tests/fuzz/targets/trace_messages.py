@@ -27,15 +27,27 @@ def target(data: bytes) -> None:
     with suppress(WireError):
         steps = decode_steps(body)
         assert decode_steps(dict(encode_steps(steps))) == steps
-        shown = render_trace({"From": _EMPTY_END, "To": _EMPTY_END, "Legs": [  # type: ignore[typeddict-item]
-            {"Peer": "", "NickName": "", "Steps": steps}]})
+        shown = render_trace(
+            {
+                "From": _EMPTY_END,
+                "To": _EMPTY_END,
+                "Legs": [  # type: ignore[typeddict-item]
+                    {"Peer": "", "NickName": "", "Steps": steps}
+                ],
+            }
+        )
         assert shown.replace("\n", "").isprintable()
 
 
 SEEDS: list[bytes] = [
     pack(encode_request(TraceRequest(ip_address("10.32.0.1"), ip_address("10.40.0.1")))),
     pack(encode_request(TraceRequest(ip_address("fd00::1"), ip_address("fd00::2")))),
-    pack(encode_steps((
-        {"Step": "container", "State": "ok", "Text": "ethwe is up"},
-        {"Step": "link", "State": "broken", "Text": "there is no link"}))),
+    pack(
+        encode_steps(
+            (
+                {"Step": "container", "State": "ok", "Text": "ethwe is up"},
+                {"Step": "link", "State": "broken", "Text": "there is no link"},
+            )
+        )
+    ),
 ]

@@ -94,28 +94,39 @@ class Site:
     def start_pods(self) -> None:
         """Start CoreDNS, and the service `shop/web`. The names of the pods contain the name of the site."""
         self.cluster.kubectl("create", "namespace", NAMESPACE)
-        self.cluster.kubectl("-n", NAMESPACE, "apply", "-f", "-",
-                             stdin=WEB.replace("{name: web, labels:", f"{{name: web-{self.name}, labels:"))
+        self.cluster.kubectl(
+            "-n",
+            NAMESPACE,
+            "apply",
+            "-f",
+            "-",
+            stdin=WEB.replace("{name: web, labels:", f"{{name: web-{self.name}, labels:"),
+        )
         cluster_dns.start(self.cluster)
 
     def pods(self, selector: str = "app=web", count: int | None = None, namespace: str = NAMESPACE) -> list[Pod]:
         """Wait for `count` ready pods (default: one for each node), and return them sorted by node."""
-        found = wait_for(lambda: self.cluster.objects("pods", "-n", namespace, "-l", selector),
-                         lambda pods: len(pods) == (count or len(self.cluster.nodes)) and all(map(is_ready, pods)),
-                         f"the pods {selector} of {self.name} are not ready", START_DEADLINE_S)
+        found = wait_for(
+            lambda: self.cluster.objects("pods", "-n", namespace, "-l", selector),
+            lambda pods: len(pods) == (count or len(self.cluster.nodes)) and all(map(is_ready, pods)),
+            f"the pods {selector} of {self.name} are not ready",
+            START_DEADLINE_S,
+        )
         return sorted(map(self._pod, found), key=lambda pod: (pod.node, pod.name))
 
     def _pod(self, item: Mapping[str, Any]) -> Pod:
         node = item["spec"]["nodeName"]
         container = item["status"]["containerStatuses"][0]["containerID"].removeprefix("containerd://")
-        tasks = dict(line.split()[:2] for line in self.cluster.on(node, "ctr", "-n", "k8s.io", "tasks", "ls")
-                     .splitlines())
+        tasks = dict(
+            line.split()[:2] for line in self.cluster.on(node, "ctr", "-n", "k8s.io", "tasks", "ls").splitlines()
+        )
         return Pod(self.cluster, item["metadata"]["name"], node, item["status"]["podIP"], container, tasks[container])
 
     def weave(self, *words: str) -> str:
         """Run a `weave` command in one of the cluster's routers."""
-        return self.cluster.inside("ds/weave-net", "weave", *words, container="weave", namespace="kube-system",
-                                   deadline_s=60)
+        return self.cluster.inside(
+            "ds/weave-net", "weave", *words, container="weave", namespace="kube-system", deadline_s=60
+        )
 
     def report(self, node: str = "n1") -> dict[str, Any]:
         """Return the report of a node's router."""
@@ -127,18 +138,33 @@ class Site:
         blocks = [textwrap.dedent(block) for block in re.findall(r"(?m)(?:^    .*\n)+", section)]
         script = "".join(next(block for block in blocks if fragment in block) for fragment in fragments)
         script = f'kubectl() {{ {self.cluster.scripts / "k.sh"} "$@"; }}\n{script}'
-        done = subprocess.run(["bash", "-ec", script.replace("relay.example.com", RELAY_ADDRESS)], input=stdin,
-                              env=self.cluster.environment, capture_output=True, text=True, timeout=CONVERGE_S,
-                              check=False)
+        done = subprocess.run(
+            ["bash", "-ec", script.replace("relay.example.com", RELAY_ADDRESS)],
+            input=stdin,
+            env=self.cluster.environment,
+            capture_output=True,
+            text=True,
+            timeout=CONVERGE_S,
+            check=False,
+        )
         if done.returncode:
             raise KubernetesError(f"the commands of docs/clusters.md failed in {self.name}: {done.stderr.strip()}")
         return done.stdout
 
 
 def _site(name: str, range_: str, gateway_number: int, nodes: tuple[str, ...], cluster_cidr: str) -> Site:
-    return Site(name, range_, gateway_number, Cluster(
-        nodes, scripts=WORK / f"scripts-{name}", state=WORK / name, lab=f"{LAB}{name[0]}",
-        extra={"PODCIDR": cluster_cidr, "KCM_OPTS": "--node-monitor-grace-period=90s"}))  # two clusters share the CPUs
+    return Site(
+        name,
+        range_,
+        gateway_number,
+        Cluster(
+            nodes,
+            scripts=WORK / f"scripts-{name}",
+            state=WORK / name,
+            lab=f"{LAB}{name[0]}",
+            extra={"PODCIDR": cluster_cidr, "KCM_OPTS": "--node-monitor-grace-period=90s"},
+        ),
+    )  # two clusters share the CPUs
 
 
 class Sites:
@@ -159,8 +185,15 @@ class Sites:
     def up(self, image: Path) -> None:
         """Start the relay and both clusters. Only `east` is joined to the relay."""
         self.down()
-        self.internet.up(1, options=[f"--password={PASSWORD}", "--ipalloc-range=none", "--cluster-name=hub",
-                                     f"--network-range={NETWORK_RANGE}"])
+        self.internet.up(
+            1,
+            options=[
+                f"--password={PASSWORD}",
+                "--ipalloc-range=none",
+                "--cluster-name=hub",
+                f"--network-range={NETWORK_RANGE}",
+            ],
+        )
         for site in self.both:
             site.cluster.prepare()
         with ThreadPoolExecutor() as pool:
@@ -181,14 +214,20 @@ class Sites:
     def _start(self, site: Site, secret: str, password: str, *images: Path) -> None:
         cluster = site.cluster
         cluster.up()
-        kernel.plug(namespace(LAB, SWITCH), cluster.lab, port=site.name, mac=underlay_mac(site.gateway_number),
-                    address=f"{underlay_address(site.gateway_number)}/{UNDERLAY.prefixlen}")
+        kernel.plug(
+            namespace(LAB, SWITCH),
+            cluster.lab,
+            port=site.name,
+            mac=underlay_mac(site.gateway_number),
+            address=f"{underlay_address(site.gateway_number)}/{UNDERLAY.prefixlen}",
+        )
         kernel.run(*kernel.inside(cluster.lab, "nft", "-f", "-"), stdin=GATEWAY)
         for image in images:
             cluster.load_image(image)
         cluster.apply(cluster_dns.CONFIGURATION)
-        cluster.kubectl("-n", "kube-system", "create", "secret", "generic", secret,
-                        f"--from-literal=password={password}")
+        cluster.kubectl(
+            "-n", "kube-system", "create", "secret", "generic", secret, f"--from-literal=password={password}"
+        )
 
     def down(self) -> None:
         """Remove the clusters and the relay."""
@@ -239,5 +278,9 @@ class Sites:
             for site, command in zip(self.both, commands, strict=True):
                 site.cluster.resume("kube-apiserver", command)
             for site in self.both:
-                wait_for(lambda site=site: site.cluster.kubectl("get", "--raw", "/readyz"), bool,
-                         f"the API server of {site.name} is not ready", CONVERGE_S)
+                wait_for(
+                    lambda site=site: site.cluster.kubectl("get", "--raw", "/readyz"),
+                    bool,
+                    f"the API server of {site.name} is not ready",
+                    CONVERGE_S,
+                )

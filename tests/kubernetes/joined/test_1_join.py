@@ -15,15 +15,22 @@ pytestmark = flavoured(JOINED)
 def addresses(site: Site) -> object:
     """Return the pods with their addresses and containers, and each node's peer name and bridge addresses."""
     cluster = site.cluster
-    bridges = [[each["local"] for link in json.loads(cluster.on(node, "ip", "-4", "-j", "address", "show", "weave"))
-                for each in link["addr_info"]] for node in cluster.nodes]
+    bridges = [
+        [
+            each["local"]
+            for link in json.loads(cluster.on(node, "ip", "-4", "-j", "address", "show", "weave"))
+            for each in link["addr_info"]
+        ]
+        for node in cluster.nodes
+    ]
     return site.pods(), bridges, [site.report(node)["Router"]["Name"] for node in cluster.nodes]
 
 
 def source_seen(client: Pod, server: str) -> str:
     """Wait until the server answers the client, and return the source IP that the server sees."""
-    [body] = wait_for(lambda: client.fetch(f"{server}/clientip"), all, f"{client.name} does not reach {server}",
-                      CONVERGE_S)
+    [body] = wait_for(
+        lambda: client.fetch(f"{server}/clientip"), all, f"{client.name} does not reach {server}", CONVERGE_S
+    )
     return body.rpartition(":")[0]
 
 

@@ -19,9 +19,12 @@ REQUESTS = 50
 
 def assert_served_by(client: Pod, backends: Collection[Pod], deadline_s: float = CONVERGE_S) -> None:
     """Wait until `REQUESTS` requests in a row succeed, and exactly these backends answer them."""
-    wait_for(lambda: set(client.fetch(f"{EXPORTED_NAME}/hostname", REQUESTS)),
-             lambda names: names == {pod.name for pod in backends},
-             f"{client.name} is not served by exactly {[pod.name for pod in backends]}", deadline_s)
+    wait_for(
+        lambda: set(client.fetch(f"{EXPORTED_NAME}/hostname", REQUESTS)),
+        lambda names: names == {pod.name for pod in backends},
+        f"{client.name} is not served by exactly {[pod.name for pod in backends]}",
+        deadline_s,
+    )
 
 
 @dataclass(frozen=True, slots=True)

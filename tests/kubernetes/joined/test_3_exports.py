@@ -44,11 +44,16 @@ def find(site: Site, kind: str, name: str) -> dict[str, Any]:
 
 def wait_for_condition(site: Site, kind: str, name: str, **expected: str) -> dict[str, Any]:
     """Wait until the object's conditions have these reasons, and return the object."""
+
     def reasons(value: dict[str, Any]) -> dict[str, str]:
         return {each["type"]: each["reason"] for each in value.get("status", {}).get("conditions", ())}
 
-    return wait_for(lambda: find(site, kind, name), lambda value: expected.items() <= reasons(value).items(),
-                    f"the {kind} {name} of {site.name} does not have {expected}", CONVERGE_S)
+    return wait_for(
+        lambda: find(site, kind, name),
+        lambda value: expected.items() <= reasons(value).items(),
+        f"the {kind} {name} of {site.name} does not have {expected}",
+        CONVERGE_S,
+    )
 
 
 def wait_for_records(client: Pod, name: str, expected: set[str], rtype: str = "A") -> None:
@@ -61,9 +66,12 @@ def wait_for_records(client: Pod, name: str, expected: set[str], rtype: str = "A
 
 
 def wait_for_backends(client: Pod, name: str, backends: list[Pod]) -> None:
-    wait_for(lambda: set(client.fetch(f"{name}.{DOMAIN}/hostname", REQUESTS)),
-             lambda names: names == {each.name for each in backends},
-             f"{client.name} is not served by exactly {[each.name for each in backends]}", CONVERGE_S)
+    wait_for(
+        lambda: set(client.fetch(f"{name}.{DOMAIN}/hostname", REQUESTS)),
+        lambda names: names == {each.name for each in backends},
+        f"{client.name} is not served by exactly {[each.name for each in backends]}",
+        CONVERGE_S,
+    )
 
 
 def test_a_service_is_reachable_in_all_clusters_only_while_it_is_exported(joined: Sites) -> None:
@@ -76,8 +84,9 @@ def test_a_service_is_reachable_in_all_clusters_only_while_it_is_exported(joined
                 imported = wait_for_condition(site, "serviceimports", "api", Ready="Ready")
                 wait_for_records(client, name, set(imported["spec"]["ips"]))
                 wait_for_records(client, f"_http._tcp.{name}", {f"80 {name}"}, "SRV")
-                wait_for_records(client, f"api.{NAMESPACE}.svc.cluster.local",
-                                 {find(site, "services", "api")["spec"]["clusterIP"]})
+                wait_for_records(
+                    client, f"api.{NAMESPACE}.svc.cluster.local", {find(site, "services", "api")["spec"]["clusterIP"]}
+                )
                 wait_for_backends(client, "api", west)
             assert east[0].fetch(f"{name}/clientip")[0].startswith(f"{east[0].address}:")
             with applied(joined.east, export("api")):
@@ -85,15 +94,22 @@ def test_a_service_is_reachable_in_all_clusters_only_while_it_is_exported(joined
                 wait_for_condition(joined.east, "serviceexports", "api", Ready="Exported", Conflict="NoConflicts")
             wait_for_backends(east[0], "api", west)
         for site, client in ((joined.west, west[0]), (joined.east, east[0])):
-            wait_for(lambda site=site: find(site, "serviceimports", "api"), lambda found: not found,
-                     f"{site.name} keeps the ServiceImport", CONVERGE_S)
+            wait_for(
+                lambda site=site: find(site, "serviceimports", "api"),
+                lambda found: not found,
+                f"{site.name} keeps the ServiceImport",
+                CONVERGE_S,
+            )
             wait_for_records(client, name, set())
 
 
 def test_the_pods_of_a_headless_service_have_names_in_all_clusters(joined: Sites) -> None:
     name = f"db.{DOMAIN}"
-    manifest = (pod("db-0", "n1", SERVE, labels="{app: db}", extra="hostname: db-0\n  subdomain: db")
-                + service("db", f"clusterIP: None, selector: {{app: db}}, {PORTS}") + export("db"))
+    manifest = (
+        pod("db-0", "n1", SERVE, labels="{app: db}", extra="hostname: db-0\n  subdomain: db")
+        + service("db", f"clusterIP: None, selector: {{app: db}}, {PORTS}")
+        + export("db")
+    )
     with applied(joined.west, manifest), applied(joined.east, manifest):
         pods = {site.name: site.pods("app=db", 1)[0] for site in joined.both}
         for site in joined.both:
@@ -106,13 +122,23 @@ def test_the_pods_of_a_headless_service_have_names_in_all_clusters(joined: Sites
 
 
 def test_the_api_server_accepts_the_conditions_of_conflicting_exports(joined: Sites) -> None:
-    with (applied(joined.east, service("odd", f"sessionAffinity: ClientIP, {WEB}") + export("odd")),
-          applied(joined.west, service("odd", f"clusterIP: None, {WEB}") + export("odd"))):
+    with (
+        applied(joined.east, service("odd", f"sessionAffinity: ClientIP, {WEB}") + export("odd")),
+        applied(joined.west, service("odd", f"clusterIP: None, {WEB}") + export("odd")),
+    ):
         for site in joined.both:
-            wait_for_condition(site, "serviceexports", "odd",
-                               Conflict="TypeConflict,SessionAffinityConflict,SessionAffinityConfigConflict")
-            spec = wait_for(lambda site=site: find(site, "serviceimports", "odd").get("spec", {}),
-                            lambda spec: spec.get("type") == "ClusterSetIP", "the oldest export lost", CONVERGE_S)
+            wait_for_condition(
+                site,
+                "serviceexports",
+                "odd",
+                Conflict="TypeConflict,SessionAffinityConflict,SessionAffinityConfigConflict",
+            )
+            spec = wait_for(
+                lambda site=site: find(site, "serviceimports", "odd").get("spec", {}),
+                lambda spec: spec.get("type") == "ClusterSetIP",
+                "the oldest export lost",
+                CONVERGE_S,
+            )
             assert spec["sessionAffinityConfig"] == {"clientIP": {"timeoutSeconds": 10800}}
 
 

@@ -42,19 +42,27 @@ def traces(site: Site, pod: Pod, other: Site, remote: Pod) -> list[str]:
         "route in the pod": (other.range, pod.run("ip", "route")),
         "route on the node": (other.range, cluster.on(pod.node, "ip", "route")),
         "name": (remote.address, lookup(site, f"{remote.name}.{NAMESPACE}.{other.name}")),
-        "neighbour entry": (remote.address, cluster.on(pod.node, "ip", "neighbour", "show", "dev", "weave", "nud",
-                                                       "permanent", "nud", "noarp")),
+        "neighbour entry": (
+            remote.address,
+            cluster.on(pod.node, "ip", "neighbour", "show", "dev", "weave", "nud", "permanent", "nud", "noarp"),
+        ),
         "backends": (other.name, site.weave("cluster", "services").replace(",", " ")),
-        "ServiceImport": (other.name, cluster.kubectl("-n", NAMESPACE, "get", "serviceimports", "-o",
-                                                      "jsonpath={.items[*].status.clusters[*].cluster}"))}
+        "ServiceImport": (
+            other.name,
+            cluster.kubectl(
+                "-n", NAMESPACE, "get", "serviceimports", "-o", "jsonpath={.items[*].status.clusters[*].cluster}"
+            ),
+        ),
+    }
     return [kind for kind, (word, output) in outputs.items() if word in output.split()]
 
 
 def test_07_each_cluster_reclaims_only_its_own_deleted_nodes(joined: Sites) -> None:
     """For `west`, the node of `east` is unreachable and has no Node object, like the deleted node."""
     west, east = joined.both
-    survivor, dead, remote = (site.report(node)["Router"]["Name"]
-                              for site, node in ((west, "n1"), (west, "n2"), (east, "n1")))
+    survivor, dead, remote = (
+        site.report(node)["Router"]["Name"] for site, node in ((west, "n1"), (west, "n2"), (east, "n1"))
+    )
     client, [server] = west.pods()[0], east.pods()
     assert owners(west) == members(west) == {survivor, dead}
     with joined.cut_off(east):
@@ -75,13 +83,18 @@ def test_08_leaving_removes_routes_names_and_endpoints(joined: Sites) -> None:
         wait_for(lambda view=view: traces(*view), lambda found: len(found) == 6, "a cluster lacks state", CONVERGE_S)
     west.run_documented("weave cluster leave")
     for site, pod, other, remote in views:
-        wait_for(lambda view=(site, pod, other, remote): traces(*view), lambda found: not found,
-                 f"{site.name} keeps state of {other.name}", CONVERGE_S)
+        wait_for(
+            lambda view=(site, pod, other, remote): traces(*view),
+            lambda found: not found,
+            f"{site.name} keeps state of {other.name}",
+            CONVERGE_S,
+        )
         assert pod.fetch(f"{remote.address}:{HTTP}/hostname") == [""]
         assert_served_by(pod, before[site.name])
     deploy(west.cluster, "upgrade", west.values(JOINED_SECRET, is_joined=False))
-    name = west.cluster.inside("ds/weave-net", "sh", "-c", 'echo "$CLUSTER_NAME"', container="weave",
-                               namespace="kube-system")
+    name = west.cluster.inside(
+        "ds/weave-net", "sh", "-c", 'echo "$CLUSTER_NAME"', container="weave", namespace="kube-system"
+    )
     assert not name.strip(), "the kubelet started the router with the previous ConfigMap"
     assert not west.report().get("Clusters")
     assert west.pods() == before["west"]
@@ -93,9 +106,12 @@ def test_09_a_revocation_survives_a_restart_and_the_secret_gets_the_new_password
     def restart() -> str:
         east.cluster.kubectl("-n", "kube-system", "rollout", "restart", "daemonset/weave-net")
         ready(east.cluster)
-        wait_for(lambda: {row["Name"]: row["State"] for row in east.report()["Clusters"]},
-                 lambda states: (states["hub"], states["west"]) == ("connected", "left"),
-                 "east does not reconnect to the relay", CONVERGE_S)
+        wait_for(
+            lambda: {row["Name"]: row["State"] for row in east.report()["Clusters"]},
+            lambda states: (states["hub"], states["west"]) == ("connected", "left"),
+            "east does not reconnect to the relay",
+            CONVERGE_S,
+        )
         return east.weave("password").strip()
 
     joined.internet.weave(RELAY, "revoke", "--cluster=west", "--yes")

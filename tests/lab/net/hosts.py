@@ -29,10 +29,7 @@ from weave.net import AttachRequest, DatapathConfig, Endpoint, Remote
 from weave.net.host.namespace import new_namespace
 from weave.net.model import Attachment
 
-LAB = [
-    pytest.mark.lab,
-    pytest.mark.skipif(not is_privileged(), reason=UNPRIVILEGED),
-]
+LAB = [pytest.mark.lab, pytest.mark.skipif(not is_privileged(), reason=UNPRIVILEGED)]
 DEADLINE_S = 20
 
 
@@ -61,8 +58,9 @@ class Place:
     @contextmanager
     def running(self, *words: str) -> Iterator["subprocess.Popen[str]"]:
         """Run a process there for the duration of the block."""
-        with subprocess.Popen(self.command(*words), stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-                              text=True) as process:
+        with subprocess.Popen(
+            self.command(*words), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        ) as process:
             try:
                 wait_for(lambda: self._holds(process.pid), bool, f"{words[0]} does not get there", DEADLINE_S)
                 yield process
@@ -115,8 +113,9 @@ class Host:
         return Remote(self.config.peer, self.address(version))
 
     def endpoint(self, attachment: Attachment) -> Endpoint:
-        return Endpoint(attachment.mac, attachment.addresses, attachment.container, attachment.interface,
-                        self.config.peer)
+        return Endpoint(
+            attachment.mac, attachment.addresses, attachment.container, attachment.interface, self.config.peer
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,8 +136,26 @@ class Underlay:
         place = self.place()
         for which in ("all", "default"):
             place.run("sh", "-c", f"echo 0 > /proc/sys/net/ipv6/conf/{which}/accept_dad")
-        self.switch.run("ip", "link", "add", f"p{number}", "mtu", str(mtu), "up", "master", "lan", "type", "veth",
-                        "peer", "name", "u0", "mtu", str(mtu), "netns", str(place.path))
+        self.switch.run(
+            "ip",
+            "link",
+            "add",
+            f"p{number}",
+            "mtu",
+            str(mtu),
+            "up",
+            "master",
+            "lan",
+            "type",
+            "veth",
+            "peer",
+            "name",
+            "u0",
+            "mtu",
+            str(mtu),
+            "netns",
+            str(place.path),
+        )
         place.run("ip", "link", "set", "lo", "up")
         place.run("ip", "link", "set", "u0", "up")
         place.run("ip", "addr", "add", f"192.0.2.{number}/24", "dev", "u0")

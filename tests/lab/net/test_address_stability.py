@@ -23,6 +23,7 @@ with Netlink() as netlink:
 
 
 def test_static_addresses_rank_before_dynamic_and_deprecated_addresses() -> None:
-    done = subprocess.run(["unshare", "--net", "sh", "-ec", SETUP, sys.executable, LIST], capture_output=True,
-                          text=True, check=True)
+    done = subprocess.run(
+        ["unshare", "--net", "sh", "-ec", SETUP, sys.executable, LIST], capture_output=True, text=True, check=True
+    )
     assert done.stdout.split() == ["fd00::9", "fd00::2", "fd00::1"]

@@ -61,10 +61,23 @@ def setting(place: Place, name: str) -> str:
 async def test_interface_comes_up_as_requested(net: Underlay) -> None:
     async with host_datapath(net) as (path, host):
         inside = net.place()
-        done = await path.attach(request(inside, "c1", "10.32.0.1/12", "fd00::1/64", interface="eth0", mtu=1400,
-                                         mac="02:11:22:33:44:55", gateway=ip_address("10.32.0.254")))
-        assert (done.mac, done.mtu, done.addresses) == ("02:11:22:33:44:55", 1400, request(
-            inside, "c1", "10.32.0.1/12", "fd00::1/64").addresses)
+        done = await path.attach(
+            request(
+                inside,
+                "c1",
+                "10.32.0.1/12",
+                "fd00::1/64",
+                interface="eth0",
+                mtu=1400,
+                mac="02:11:22:33:44:55",
+                gateway=ip_address("10.32.0.254"),
+            )
+        )
+        assert (done.mac, done.mtu, done.addresses) == (
+            "02:11:22:33:44:55",
+            1400,
+            request(inside, "c1", "10.32.0.1/12", "fd00::1/64").addresses,
+        )
 
         async def is_up() -> bool:
             return link(inside, "eth0")["operstate"] == link(host.place, done.host_interface)["operstate"] == "UP"
@@ -115,6 +128,7 @@ async def test_additional_addresses_are_added_and_removed(net: Underlay) -> None
 
 def test_addresses_configured_by_the_container_are_not_adopted(net: Underlay) -> None:
     """Not on another request, not on a resync, and not by the next router process, which has the record."""
+
     async def main() -> None:
         host, inside, victim = net.host(1), net.place(), net.place()
         async with Datapath.open(host.config, netns=host.place.descriptor) as path:
@@ -181,10 +195,16 @@ async def test_a_path_that_is_not_a_network_namespace_is_refused(net: Underlay, 
             await path.attach(replace(request(host.place, "c1", "10.32.0.1/12"), netns=where))
 
 
-@pytest.mark.parametrize(("change", "words"), [
-    ({"interface": "a/b"}, "not a valid interface name"), ({"container": "a b"}, "not a valid container id"),
-    ({"mac": "01:00:00:00:00:01"}, "not a valid MAC"), ({"mtu": 9000}, "MTU of 9000"), ({"mtu": 100}, "MTU of 100"),
-])
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        ({"interface": "a/b"}, "not a valid interface name"),
+        ({"container": "a b"}, "not a valid container id"),
+        ({"mac": "01:00:00:00:00:01"}, "not a valid MAC"),
+        ({"mtu": 9000}, "MTU of 9000"),
+        ({"mtu": 100}, "MTU of 100"),
+    ],
+)
 async def test_an_invalid_request_is_refused_immediately(net: Underlay, change: dict[str, object], words: str) -> None:
     async with host_datapath(net) as (path, host):
         with pytest.raises(LocalError, match=words):
@@ -270,8 +290,9 @@ async def test_detaching_a_missing_interface_succeeds(net: Underlay) -> None:
         await path.detach("never heard of", "")
 
 
-async def test_scan_during_detach_does_not_restore_the_container(net: Underlay,
-                                                                            monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_scan_during_detach_does_not_restore_the_container(
+    net: Underlay, monkeypatch: pytest.MonkeyPatch
+) -> None:
     remove, has_listed = veth.remove, threading.Event()
 
     def remove_late(name: str, netlink: Netlink) -> bool:
@@ -291,8 +312,7 @@ async def test_scan_during_detach_does_not_restore_the_container(net: Underlay,
         assert path.counters()["neighbours"] == before
 
 
-async def test_a_container_stays_registered_if_its_detach_fails(net: Underlay,
-                                                                          monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_container_stays_registered_if_its_detach_fails(net: Underlay, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> bool:
         raise NetlinkFailure("remove it", errno.EBUSY)
 

@@ -28,8 +28,10 @@ async def test_every_altered_entry_is_detected_and_restored() -> None:
         host, other = net.host(1), net.host(2)
 
         def entries() -> list[str]:
-            shown = [host.place.run(*words.split()) for words in (
-                "bridge fdb show dev vxlan-6784", "ip neigh show dev weave proto 119")]
+            shown = [
+                host.place.run(*words.split())
+                for words in ("bridge fdb show dev vxlan-6784", "ip neigh show dev weave proto 119")
+            ]
             return sorted(" ".join(line.split()) for text in shown for line in text.splitlines())
 
         async with Datapath.open(host.config, netns=host.place.descriptor) as path:
@@ -65,6 +67,7 @@ async def test_own_changes_cause_no_resync() -> None:
 
 def test_resync_yields_to_other_tasks() -> None:
     """While all entries are read and compared, others run after every few hundred of them."""
+
     async def main() -> None:
         with underlay() as net:
             host, other = net.host(1), net.host(2)

@@ -77,6 +77,7 @@ async def test_deleted_table_is_restored(lan: Underlay) -> None:
 
         async def closed() -> bool:
             return not leaves(one, two, VXLAN_PORT)
+
         await eventually(closed)
 
 

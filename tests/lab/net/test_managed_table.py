@@ -28,16 +28,28 @@ class Owner:
         self.peers = {"10.0.0.1 : 10.1.0.1"}
         self.ports: set[str] = set()
         self.rule = "ip saddr { 10.0.0.7, 10.0.0.9 } counter drop"
-        self.managed = ManagedTable("test", [NAME], self.desired, impact="rules are not applied",
-                                    kernel=Nftables(place.descriptor, partial(run_there, place.descriptor)))
+        self.managed = ManagedTable(
+            "test",
+            [NAME],
+            self.desired,
+            impact="rules are not applied",
+            kernel=Nftables(place.descriptor, partial(run_there, place.descriptor)),
+        )
 
     def desired(self) -> list[Table]:
-        return [Table(NAME, [NftSet("peers", "type ipv4_addr : ipv4_addr;", frozenset(self.peers)),
-                             NftSet("subnets", "type ipv4_addr; flags interval;", frozenset({"10.0.0.0/8"})),
-                             NftSet("ports", "type ipv4_addr;", frozenset(self.ports), Updates.NETLINK),
-                             NftSet("flows", FLOWS, updates=Updates.DYNAMIC, former_names=("met",)),
-                             NftSet("hops", HOPS, updates=Updates.DYNAMIC)],
-                      [Chain("input", [self.rule], "type filter hook input priority 0;")])]
+        return [
+            Table(
+                NAME,
+                [
+                    NftSet("peers", "type ipv4_addr : ipv4_addr;", frozenset(self.peers)),
+                    NftSet("subnets", "type ipv4_addr; flags interval;", frozenset({"10.0.0.0/8"})),
+                    NftSet("ports", "type ipv4_addr;", frozenset(self.ports), Updates.NETLINK),
+                    NftSet("flows", FLOWS, updates=Updates.DYNAMIC, former_names=("met",)),
+                    NftSet("hops", HOPS, updates=Updates.DYNAMIC),
+                ],
+                [Chain("input", [self.rule], "type filter hook input priority 0;")],
+            )
+        ]
 
     def listing(self) -> str:
         return self.place.run("nft", "list", "ruleset")
@@ -49,8 +61,10 @@ def owner() -> Iterator[Owner]:
         yield Owner(lan.place())
 
 
-@pytest.mark.parametrize("damage", ["flush ruleset", "flush chain inet test input", "flush map inet test peers",
-                                    "insert rule inet test input accept"])
+@pytest.mark.parametrize(
+    "damage",
+    ["flush ruleset", "flush chain inet test input", "flush map inet test peers", "insert rule inet test input accept"],
+)
 async def test_foreign_change_is_repaired_once(owner: Owner, nursery: trio.Nursery, damage: str) -> None:
     await nursery.start(owner.managed.run)
     before = owner.listing()
@@ -58,13 +72,15 @@ async def test_foreign_change_is_repaired_once(owner: Owner, nursery: trio.Nurse
 
     async def is_restored() -> bool:
         return owner.listing() == before
+
     await eventually(is_restored)
     await trio.sleep(0.5)
     assert (owner.managed.changes, owner.managed.reconciler.passes) == (2, 2)
 
 
-async def test_own_changes_start_no_repair_even_if_they_overflow_the_socket(owner: Owner,
-                                                                            nursery: trio.Nursery) -> None:
+async def test_own_changes_start_no_repair_even_if_they_overflow_the_socket(
+    owner: Owner, nursery: trio.Nursery
+) -> None:
     await nursery.start(owner.managed.run)
     owner.peers = {f"{ip_address('10.0.0.1') + number} : 10.1.0.2" for number in range(20_000)}
     await owner.managed.apply()
@@ -76,9 +92,12 @@ async def test_own_changes_start_no_repair_even_if_they_overflow_the_socket(owne
 
 
 async def test_upgrade_and_restart_keep_dynamic_elements(owner: Owner) -> None:
-    owner.place.run("nft", f"table inet test {{ set met {{ {FLOWS} }}; map hops {{ {HOPS} }}; chain old {{ }}; }}; "
-                    "add element inet test met { 10.9.9.9 . tcp . 80 counter packets 7 bytes 9 }; "
-                    "add element inet test hops { 4000000000 timeout 3m : 02:00:00:00:00:01 }")
+    owner.place.run(
+        "nft",
+        f"table inet test {{ set met {{ {FLOWS} }}; map hops {{ {HOPS} }}; chain old {{ }}; }}; "
+        "add element inet test met { 10.9.9.9 . tcp . 80 counter packets 7 bytes 9 }; "
+        "add element inet test hops { 4000000000 timeout 3m : 02:00:00:00:00:01 }",
+    )
     await owner.managed.apply()
     handle = owner.place.run("nft", "-a", "list", "ruleset").partition("\n")[0]
     await Owner(owner.place).managed.apply()

@@ -117,9 +117,11 @@ def test_a_socket_stays_in_its_namespace_without_moving_the_process(place: Place
 
 
 def test_missing_privileges_are_reported_with_a_fix() -> None:
-    code = ("import os\nfrom weave.netlink.connection import Netlink\nfrom weave.netlink import messages\n"
-            "os.setgid(65534); os.setuid(65534)\n"
-            "Netlink().run([messages.set_mtu(1, 1500)], 'set the MTU')")
+    code = (
+        "import os\nfrom weave.netlink.connection import Netlink\nfrom weave.netlink import messages\n"
+        "os.setgid(65534); os.setuid(65534)\n"
+        "Netlink().run([messages.set_mtu(1, 1500)], 'set the MTU')"
+    )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert "cannot set the MTU: the process lacks the privilege" in done.stderr
     assert "run the router as root" in done.stderr

@@ -46,11 +46,15 @@ V4, V6 = ip_network("10.32.0.0/12"), ip_network("fd00:32::/64")
 FIRST, SECOND, SIX = (ip_address(text) for text in ("10.32.0.1", "10.32.0.2", "fd00:32::1"))
 SERVICES = (OpenPort("udp", 53, is_for_containers=True), OpenPort("tcp", 6783), OpenPort("esp"))
 MAC = "02:00:00:00:00:01"
-POOLS = {frontend: pool for vip, backend in ((ip_address("192.0.2.1"), FIRST), (ip_address("2001:db8::1"), SIX))
-         for frontend, pool in {
-             Frontend(vip, "tcp", 80): Pool((Target(backend, 8080), Target(backend + 1, 8081)), allowed=(V4, V6)),
-             Frontend(vip, "tcp", 443): Pool((Target(backend, 8443), Target(backend + 1, 8443)), is_sticky=True),
-             Frontend(vip, "udp", 10000, 20000): Pool((Target(backend, 10000),))}.items()}
+POOLS = {
+    frontend: pool
+    for vip, backend in ((ip_address("192.0.2.1"), FIRST), (ip_address("2001:db8::1"), SIX))
+    for frontend, pool in {
+        Frontend(vip, "tcp", 80): Pool((Target(backend, 8080), Target(backend + 1, 8081)), allowed=(V4, V6)),
+        Frontend(vip, "tcp", 443): Pool((Target(backend, 8443), Target(backend + 1, 8443)), is_sticky=True),
+        Frontend(vip, "udp", 10000, 20000): Pool((Target(backend, 10000),)),
+    }.items()
+}
 MEMBERS = {frontend: pool.members for frontend, pool in POOLS.items()}
 SNAT = {FIRST: ip_address("192.0.2.1"), SIX: ip_address("2001:db8::1")}
 TABLES = [
@@ -61,22 +65,37 @@ TABLES = [
     rewrite_table([FIRST, SIX]),
     port_table([], targets=checks_targets("nftables v0.9.8")),
     flow_table(),
-    published_table([(address, PortMapping("tcp", host_ip, 8080, 80)) for address in (FIRST, SIX)
-                     for host_ip in (None, address)], [V4, V6], "weave"),
-    *(describe(name, {frontend: assign(pool) for frontend, pool in POOLS.items()})
-      for name in (hooks.SERVICES, hooks.INBOUND, hooks.VIP_DNAT)),
+    published_table(
+        [(address, PortMapping("tcp", host_ip, 8080, 80)) for address in (FIRST, SIX) for host_ip in (None, address)],
+        [V4, V6],
+        "weave",
+    ),
+    *(
+        describe(name, {frontend: assign(pool) for frontend, pool in POOLS.items()})
+        for name in (hooks.SERVICES, hooks.INBOUND, hooks.VIP_DNAT)
+    ),
     *return_path_tables(ReturnPath(MEMBERS, [FIRST, SIX], [V4, V6], "weave", MAC, frozenset({MAC}))),
-    *relay_tables([Relay(frontend, targets, [target.address + 9 for target in targets], min(targets).address + 5)
-                   for frontend, targets in MEMBERS.items()], [V4, V6], "weave"),
+    *relay_tables(
+        [
+            Relay(frontend, targets, [target.address + 9 for target in targets], min(targets).address + 5)
+            for frontend, targets in MEMBERS.items()
+        ],
+        [V4, V6],
+        "weave",
+    ),
     uplink_table([Uplink(1, "eth1", 3, 4, FIRST), Uplink(1, "eth1", 3, 6, None)], SNAT.values()),
     *egress_tables(EgressState(dict.fromkeys(SNAT, MAC), SNAT, SNAT, frozenset({V4, V6})), Bridge("weave", MAC, MAC)),
-    *isolation_tables([V4, V6], {V4: ["vethwe1"], V6: ["vethwe1"]},
-                      Host("weave", MAC, frozenset({ip_network("10.2.0.0/16")}), frozenset())),
+    *isolation_tables(
+        [V4, V6],
+        {V4: ["vethwe1"], V6: ["vethwe1"]},
+        Host("weave", MAC, frozenset({ip_network("10.2.0.0/16")}), frozenset()),
+    ),
 ]
 POD = Pod("x", "web", {}, (FIRST, SIX))
 EGRESS = (PolicyRule((HostPeer(is_local=False), ServicePeer(None, "db")), (IcmpType(8), IcmpType(128))),)
-POLICY = Compiler().compile(gather([POD, NetworkPolicy("x", "web", Selector(), None, EGRESS)]),
-                            LocalPods({Key("x", "web"): POD.addresses}))
+POLICY = Compiler().compile(
+    gather([POD, NetworkPolicy("x", "web", Selector(), None, EGRESS)]), LocalPods({Key("x", "web"): POD.addresses})
+)
 TEXTS = {
     **{str(table.name): replacement(table) for table in TABLES if table is not None},
     "policy": full_text(POLICY, bridge="weave", ports="vethwe", multicast=True),
@@ -97,8 +116,13 @@ def place() -> Iterator[Place]:
 
 def pipe(place: Place, command: list[str], text: str | bytes = "") -> str:
     """Run a program in a namespace with this input, and return its output."""
-    done = subprocess.run(place.command(*command), input=text.encode() if isinstance(text, str) else text,
-                          capture_output=True, check=False, timeout=20)
+    done = subprocess.run(
+        place.command(*command),
+        input=text.encode() if isinstance(text, str) else text,
+        capture_output=True,
+        check=False,
+        timeout=20,
+    )
     assert done.returncode == 0, done.stderr.decode()
     return done.stdout.decode()
 
@@ -109,13 +133,14 @@ def rules(saved: str) -> list[str]:
 
 @pytest.mark.needs("iptables-nft")
 @pytest.mark.parametrize(("version", "program"), [(4, "iptables"), (6, "ip6tables")])
-def test_old_iptables_keeps_all_matches(old: Release, place: Place, version: int,
-                                                            program: str) -> None:
+def test_old_iptables_keeps_all_matches(old: Release, place: Place, version: int, program: str) -> None:
     place.run(f"{program}-nft", "-P", "INPUT", "DROP")
     table = NftFilter(TableName("ip" if version == 4 else "ip6", "filter"), place.descriptor, is_of_iptables=True)
     subnet = V4 if version == 4 else V6
-    fills = [Fill(Hook.INPUT.weave_chain, input_rules("weave", SERVICES)),
-             Fill(Hook.FORWARD.weave_chain, forwarding_rules("weave", [subnet], ["docker0"]))]
+    fills = [
+        Fill(Hook.INPUT.weave_chain, input_rules("weave", SERVICES)),
+        Fill(Hook.FORWARD.weave_chain, forwarding_rules("weave", [subnet], ["docker0"])),
+    ]
     trio.run(partial(table.change, fills))
     written = rules(pipe(place, [f"{program}-nft-save"]))
     assert len(written) == sum(len(fill.rules) for fill in fills)

@@ -14,9 +14,9 @@ from .hosts import LAB, eventually, underlay
 pytestmark = LAB
 
 
-@pytest.mark.parametrize(("version", "mtu", "error"), [
-    (4, 1450, ""), (4, 1600, ""), (6, 1430, ""), (6, 1450, LARGE_DROPPED),
-])
+@pytest.mark.parametrize(
+    ("version", "mtu", "error"), [(4, 1450, ""), (4, 1600, ""), (6, 1430, ""), (6, 1450, LARGE_DROPPED)]
+)
 def test_probes_are_segmented_like_data_traffic(version: int, mtu: int, error: str) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack, trio.open_nursery() as nursery:

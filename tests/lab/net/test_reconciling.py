@@ -44,7 +44,8 @@ class Monitor:
     def __init__(self, place: Place) -> None:
         self._sockets = [
             run_there(place.descriptor, partial(socket.socket, socket.AF_NETLINK, socket.SOCK_RAW, protocol))
-            for protocol in (socket.NETLINK_ROUTE, NETLINK_NETFILTER)]
+            for protocol in (socket.NETLINK_ROUTE, NETLINK_NETFILTER)
+        ]
         for listener, groups in zip(self._sockets, (ALL_ROUTE_GROUPS, NFTABLES_GROUP), strict=True):
             listener.bind((0, groups))
             listener.settimeout(QUIET_S)
@@ -70,8 +71,9 @@ class Monitor:
 def is_learned(notice: bytes) -> bool:
     """Say whether a notice is about an entry that the kernel learned from a packet, at any time; we write none such."""
     kind, state, flags = (int.from_bytes(notice[at:end], sys.byteorder) for at, end in ((4, 6), (24, 26), (26, 27)))
-    return (kind in (RTM_NEWNEIGH, RTM_DELNEIGH) and not state & (NUD_PERMANENT | NUD_NOARP)
-            and not flags & NTF_EXT_LEARNED)
+    return (
+        kind in (RTM_NEWNEIGH, RTM_DELNEIGH) and not state & (NUD_PERMANENT | NUD_NOARP) and not flags & NTF_EXT_LEARNED
+    )
 
 
 @contextmanager
@@ -86,20 +88,34 @@ def monitor(place: Place) -> Iterator[Monitor]:
 
 
 def endpoints(host: Host, count: int) -> list[Endpoint]:
-    return [Endpoint(f"02:99:00:00:{n >> 8:02x}:{n & 255:02x}", (ip_interface(f"10.40.{n >> 8}.{n & 255}/12"),),
-                     f"r{n}", "eth0", host.config.peer) for n in range(count)]
+    return [
+        Endpoint(
+            f"02:99:00:00:{n >> 8:02x}:{n & 255:02x}",
+            (ip_interface(f"10.40.{n >> 8}.{n & 255}/12"),),
+            f"r{n}",
+            "eth0",
+            host.config.peer,
+        )
+        for n in range(count)
+    ]
 
 
 def state(place: Place) -> str:
     """All of weave's kernel state, as text."""
-    return "".join(place.run(*words.split()) for words in (
-        "bridge fdb show br weave", "ip neigh show dev weave proto 119", "ip -br link", "ip -br addr",
-        "nft list ruleset"))
+    return "".join(
+        place.run(*words.split())
+        for words in (
+            "bridge fdb show br weave",
+            "ip neigh show dev weave proto 119",
+            "ip -br link",
+            "ip -br addr",
+            "nft list ruleset",
+        )
+    )
 
 
 @pytest.mark.parametrize("nft_version", ["nftables v1.0.2 (Lester Gooch)", None])
-def test_reconciliation_is_idempotent(net: Underlay, nft_version: str | None,
-                                                monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reconciliation_is_idempotent(net: Underlay, nft_version: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
     async def version() -> str:
         return str(nft_version)
 
@@ -157,8 +173,10 @@ def test_monitor_receives_changes(net: Underlay) -> None:
 
 async def test_a_restarted_router_adopts_all_state_without_packet_loss(net: Underlay) -> None:
     one, two, inside = net.host(1), net.host(2), [net.place(), net.place()]
-    async with Datapath.open(one.config, netns=one.place.descriptor) as here, Datapath.open(
-            two.config, netns=two.place.descriptor) as there:
+    async with (
+        Datapath.open(one.config, netns=one.place.descriptor) as here,
+        Datapath.open(two.config, netns=two.place.descriptor) as there,
+    ):
         first = await here.attach(request(inside[0], "c1", "10.32.0.1/12", "fd00::1/64"))
         second = await there.attach(request(inside[1], "c2", "10.32.0.2/12"))
         await here.set_remotes([two.remote()])
@@ -230,13 +248,24 @@ async def test_adopted_entries_are_removed_when_no_longer_desired(net: Underlay)
         assert state(host.place) == empty
 
 
-@pytest.mark.parametrize("damage", [
-    "ip link delete vxlan-6784", "ip link delete weave", "ip link set weave down", "ip link set vxlan-6784 nomaster",
-    "ip link set weave mtu 1300", "ip link set vxlan-6784 type bridge_slave learning on neigh_suppress off",
-    "ip addr flush dev weave", "nft flush ruleset", "nft delete element inet weave vteps4 { 192.0.2.2 }",
-    "bridge fdb del 02:99:00:00:00:03 dev vxlan-6784 self", "bridge fdb del 02:99:00:00:00:03 dev vxlan-6784 master",
-    "bridge fdb append 00:00:00:00:00:00 dev vxlan-6784 dst 192.0.2.66", "ip neigh flush dev weave nud permanent",
-])
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "ip link delete vxlan-6784",
+        "ip link delete weave",
+        "ip link set weave down",
+        "ip link set vxlan-6784 nomaster",
+        "ip link set weave mtu 1300",
+        "ip link set vxlan-6784 type bridge_slave learning on neigh_suppress off",
+        "ip addr flush dev weave",
+        "nft flush ruleset",
+        "nft delete element inet weave vteps4 { 192.0.2.2 }",
+        "bridge fdb del 02:99:00:00:00:03 dev vxlan-6784 self",
+        "bridge fdb del 02:99:00:00:00:03 dev vxlan-6784 master",
+        "bridge fdb append 00:00:00:00:00:00 dev vxlan-6784 dst 192.0.2.66",
+        "ip neigh flush dev weave nud permanent",
+    ],
+)
 async def test_drift_is_repaired(net: Underlay, damage: str) -> None:
     host, other, inside = net.host(1), net.host(2), net.place()
     async with Datapath.open(host.config, netns=host.place.descriptor) as path:
@@ -311,9 +340,10 @@ def test_foreign_device_with_the_same_name_is_left_alone(net: Underlay) -> None:
     assert "delete" not in output, "a device that the user named may be the uplink"
 
 
-@pytest.mark.parametrize(("options", "words"), [
-    ("udp6zerocsumrx", "A VXLAN device with the specified VNI already exists"), ("", "another overlay network"),
-])
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [("udp6zerocsumrx", "A VXLAN device with the specified VNI already exists"), ("", "another overlay network")],
+)
 def test_port_conflict_with_another_overlay_is_reported(net: Underlay, options: str, words: str) -> None:
     host = net.host(1)
     host.place.run(*f"ip link add flannel.1 up type vxlan id 6784 dstport 6784 {options}".split())
@@ -390,8 +420,10 @@ async def test_a_wipe_leaves_nothing(net: Underlay) -> None:
 async def test_devices_of_former_options_are_removed(net: Underlay) -> None:
     host, other, inside = net.host(1), net.host(2), net.place()
     exposed = ip_interface("10.32.0.100/12")
-    foreign, former = ("ip link add vxlan-4789 type vxlan id 7 dstport 4789",
-                       "ip link add vxlan-6784 master other type vxlan id 6784 dstport 6784")
+    foreign, former = (
+        "ip link add vxlan-4789 type vxlan id 7 dstport 4789",
+        "ip link add vxlan-6784 master other type vxlan id 6784 dstport 6784",
+    )
     host.place.run(*foreign.split())
     async with Datapath.open(host.config, netns=host.place.descriptor) as path:
         await path.set_remotes([other.remote(), other.remote(6)])
@@ -435,8 +467,9 @@ trio.run(main)
 def test_a_router_killed_at_any_point_leaves_only_state_that_its_successor_can_remove(net: Underlay, seed: int) -> None:
     host, inside = net.host(1), net.place()
     descriptors = host.place.descriptor, inside.descriptor
-    with subprocess.Popen([sys.executable, "-c", CHURN, *map(str, descriptors)], pass_fds=descriptors,
-                          stdout=subprocess.PIPE, text=True) as child:
+    with subprocess.Popen(
+        [sys.executable, "-c", CHURN, *map(str, descriptors)], pass_fds=descriptors, stdout=subprocess.PIPE, text=True
+    ) as child:
         assert child.stdout is not None
         child.stdout.readline()
         try:

@@ -19,9 +19,16 @@ pytestmark = LAB
 
 
 @asynccontextmanager
-async def segment(net: Underlay, *, version: int = 4, known: bool = True, mtu: int = 1500, ipv6: bool = False,
-                  forbidden: bool = False, inside6: bool = True) -> AsyncIterator[
-        tuple[list[Host], list[Datapath], list[Place]]]:
+async def segment(
+    net: Underlay,
+    *,
+    version: int = 4,
+    known: bool = True,
+    mtu: int = 1500,
+    ipv6: bool = False,
+    forbidden: bool = False,
+    inside6: bool = True,
+) -> AsyncIterator[tuple[list[Host], list[Datapath], list[Place]]]:
     """Two hosts with a container each: 10.32.0.N and, `inside6`, fd00::N; `forbidden`: new devices get no IPv6."""
     hosts = [net.host(1, mtu=mtu), net.host(2, mtu=mtu)]
     inside = [net.place(), net.place()]
@@ -29,10 +36,14 @@ async def segment(net: Underlay, *, version: int = 4, known: bool = True, mtu: i
         for host in hosts:
             host.place.run("sh", "-c", "echo 1 > /proc/sys/net/ipv6/conf/default/disable_ipv6")
     async with AsyncExitStack() as stack:
-        paths = [await stack.enter_async_context(
-            Datapath.open(replace(host.config, ipv6=ipv6), netns=host.place.descriptor)) for host in hosts]
-        made = [await path.attach(request(place, f"c{n}", f"10.32.0.{n}/12", *[f"fd00::{n}/64"] * inside6))
-                for n, (path, place) in enumerate(zip(paths, inside, strict=True), 1)]
+        paths = [
+            await stack.enter_async_context(Datapath.open(replace(host.config, ipv6=ipv6), netns=host.place.descriptor))
+            for host in hosts
+        ]
+        made = [
+            await path.attach(request(place, f"c{n}", f"10.32.0.{n}/12", *[f"fd00::{n}/64"] * inside6))
+            for n, (path, place) in enumerate(zip(paths, inside, strict=True), 1)
+        ]
         for here, there in ((0, 1), (1, 0)):
             await paths[here].set_remotes([hosts[there].remote(version)])
             await paths[here].set_endpoints([hosts[there].endpoint(made[there])] if known else [])
@@ -91,12 +102,13 @@ async def test_an_ipv6_range_works_regardless_of_host_settings(net: Underlay, mt
 
 
 @pytest.mark.parametrize(("mtu", "forbidden"), [(1500, True), (1300, False)])
-def test_a_bridge_without_ipv6_serves_ipv4_to_dual_stack_peers(
-        net: Underlay, mtu: int, forbidden: bool) -> None:
+def test_a_bridge_without_ipv6_serves_ipv4_to_dual_stack_peers(net: Underlay, mtu: int, forbidden: bool) -> None:
     async def main() -> None:
         async with segment(net, mtu=mtu, forbidden=forbidden, inside6=False) as (hosts, paths, (one, _)):
-            both = replace(hosts[1].endpoint((await paths[1].attachments())[0]), addresses=(
-                ip_interface("10.32.0.2/12"), ip_interface("fd00::2/64")))
+            both = replace(
+                hosts[1].endpoint((await paths[1].attachments())[0]),
+                addresses=(ip_interface("10.32.0.2/12"), ip_interface("fd00::2/64")),
+            )
             await paths[0].set_endpoints([both])
             assert await one.reaches("10.32.0.2")
             assert paths[0].counters()["neighbours"] == 2
@@ -148,10 +160,17 @@ async def test_unknown_host_cannot_inject_packets(net: Underlay) -> None:
 
 async def test_transit_host_forwards_vxlan_of_other_hosts(net: Underlay) -> None:
     between = net.host(3)
-    between.place.run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv4.conf.all.send_redirects=0",
-                      "net.ipv4.conf.u0.send_redirects=0")
-    async with segment(net) as (hosts, _, (one, _)), \
-            Datapath.open(between.config, netns=between.place.descriptor) as path:
+    between.place.run(
+        "sysctl",
+        "-qw",
+        "net.ipv4.ip_forward=1",
+        "net.ipv4.conf.all.send_redirects=0",
+        "net.ipv4.conf.u0.send_redirects=0",
+    )
+    async with (
+        segment(net) as (hosts, _, (one, _)),
+        Datapath.open(between.config, netns=between.place.descriptor) as path,
+    ):
         await path.expose(request(one, "x", "10.32.0.100/12").addresses[0])
         await path.set_remotes([hosts[0].remote()])
         for host, other in zip(hosts, reversed(hosts), strict=True):
@@ -179,8 +198,10 @@ async def test_the_bridge_joins_the_segment_once_it_is_exposed(net: Underlay) ->
 
 async def test_a_container_that_moves_is_reached_at_its_new_host(net: Underlay) -> None:
     third = net.host(3)
-    async with segment(net) as (hosts, paths, (one, two)), Datapath.open(
-            third.config, netns=third.place.descriptor) as path:
+    async with (
+        segment(net) as (hosts, paths, (one, two)),
+        Datapath.open(third.config, netns=third.place.descriptor) as path,
+    ):
         assert await one.reaches("10.32.0.2")
         await paths[1].detach("c2", "ethwe")
         await paths[0].set_endpoints([])
@@ -200,5 +221,3 @@ async def test_underlay_addresses_are_those_other_hosts_can_use(net: Underlay) -
         assert paths[0].underlay_addresses() == (hosts[0].address(4), hosts[0].address(6))
         assert paths[0].mtu == 1430
         assert paths[0].underlay_mtu == 1500
-
-

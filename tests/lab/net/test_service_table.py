@@ -34,10 +34,13 @@ def slots(count: int, port: int = 8080, **options: object) -> Assignment:
     return assign(Pool(tuple(Target(web, port) for web in WEBS[:count]), **options))
 
 
-FULL = {Frontend(V4, "tcp", 80): slots(100), Frontend(V4, "udp", 53): slots(1, 5353),
-        Frontend(V4, "tcp", 81): assign(Pool((Target(WEBS[0], 1), Target(WEBS[1], 2)))),
-        Frontend(V4, "udp", 10000, 20000): slots(2, 10000),
-        Frontend(V6, "tcp", 80): assign(Pool((Target(WEB6, 8080),)))}
+FULL = {
+    Frontend(V4, "tcp", 80): slots(100),
+    Frontend(V4, "udp", 53): slots(1, 5353),
+    Frontend(V4, "tcp", 81): assign(Pool((Target(WEBS[0], 1), Target(WEBS[1], 2)))),
+    Frontend(V4, "udp", 10000, 20000): slots(2, 10000),
+    Frontend(V6, "tcp", 80): assign(Pool((Target(WEB6, 8080),))),
+}
 
 
 class Namespace(Place):
@@ -61,9 +64,15 @@ class Namespace(Place):
 @pytest.fixture
 def place() -> Iterator[Namespace]:
     made = Namespace(new_namespace())
-    subprocess.run(made.command("ip", "-batch", "-"), check=True, text=True, input=(
-        "link set lo up\naddress add 10.32.1.1/24 dev lo\nlink add eth0 up type veth peer name eth1\n"
-        "link set eth1 up\naddress add 10.32.0.1/24 dev eth0\n"))
+    subprocess.run(
+        made.command("ip", "-batch", "-"),
+        check=True,
+        text=True,
+        input=(
+            "link set lo up\naddress add 10.32.1.1/24 dev lo\nlink add eth0 up type veth peer name eth1\n"
+            "link set eth1 up\naddress add 10.32.0.1/24 dev eth0\n"
+        ),
+    )
     yield made
     os.close(made.descriptor)
 
@@ -125,6 +134,7 @@ def test_refused_connections_are_retried_at_the_backend_that_listens(place: Name
     ports = {80: slots(2), 81: slots(2, 9), 82: slots(1, 9)}
     trio.run(load_table, place.descriptor, {Frontend(V4, "tcp", port): item for port, item in ports.items()})
     with ExitStack() as stack:
+
         def connect(port: int) -> socket.socket:
             client = stack.enter_context(place.socket())
             client.setblocking(False)

@@ -52,9 +52,15 @@ async def test_datapath_replaces_its_tables_without_a_gap(host: Host) -> None:
 
 async def test_docker_isolation_replaces_both_tables_in_one_transaction(host: Host) -> None:
     before = generation(host)
-    tables = isolation_ruleset.isolation_tables([ip_network("10.40.1.0/24")], {},
-                                                isolation_ruleset.Host("weave", "02:00:00:00:00:01"))
-    await ManagedTable("test", (BRIDGED_ISOLATION, ROUTED_ISOLATION), lambda: tables, impact="no isolation",
-                       kernel=nftables_in(host.place.descriptor)).apply()
+    tables = isolation_ruleset.isolation_tables(
+        [ip_network("10.40.1.0/24")], {}, isolation_ruleset.Host("weave", "02:00:00:00:00:01")
+    )
+    await ManagedTable(
+        "test",
+        (BRIDGED_ISOLATION, ROUTED_ISOLATION),
+        lambda: tables,
+        impact="no isolation",
+        kernel=nftables_in(host.place.descriptor),
+    ).apply()
     assert generation(host) == before + 1
     assert chains(host, "weave_walls") == {"from_10-40-1-0_24", "forward", "revision"}

@@ -27,11 +27,21 @@ def addresses(number: int) -> list[tuple[str, str]]:
 
 
 def vip_tables(number: int) -> Sequence[Table]:
-    members = {Frontend(ip_address(vip), *ports): [Target(ip_address(backend), 8080)]
-               for (vip, _), (_, backend) in zip(addresses(1) + addresses(number), addresses(number) * 2, strict=True)
-               for ports in (("tcp", 80), ("udp", 53), ("udp", 1000, 2000 + number), ("tcp", 1500, 1600))}
-    return return_path_tables(ReturnPath(members, [ip_address(backend) for _, backend in addresses(number)], RANGES,
-                                         "weave", MAC, frozenset({f"02:00:00:00:01:0{number}"})))
+    members = {
+        Frontend(ip_address(vip), *ports): [Target(ip_address(backend), 8080)]
+        for (vip, _), (_, backend) in zip(addresses(1) + addresses(number), addresses(number) * 2, strict=True)
+        for ports in (("tcp", 80), ("udp", 53), ("udp", 1000, 2000 + number), ("tcp", 1500, 1600))
+    }
+    return return_path_tables(
+        ReturnPath(
+            members,
+            [ip_address(backend) for _, backend in addresses(number)],
+            RANGES,
+            "weave",
+            MAC,
+            frozenset({f"02:00:00:00:01:0{number}"}),
+        )
+    )
 
 
 def egress(number: int) -> Sequence[Table]:
@@ -44,16 +54,23 @@ def egress(number: int) -> Sequence[Table]:
 async def test_elements_change_without_replacing_the_table(tables) -> None:
     namespace = new_namespace()
     try:
-        for text in ("".join(map(replacement, tables(1))), "".join(map(difference, tables(1), tables(2))),
-                     "".join(map(difference, tables(2), tables(3))), "".join(map(refill, tables(1)))):
+        for text in (
+            "".join(map(replacement, tables(1))),
+            "".join(map(difference, tables(1), tables(2))),
+            "".join(map(difference, tables(2), tables(3))),
+            "".join(map(refill, tables(1))),
+        ):
             await nft.load(text, namespace, "load the tables", text)
     finally:
         os.close(namespace)
 
 
 async def test_new_backends_are_added_by_netlink_as_nft_would_add_them() -> None:
-    pools = {Frontend(ip_address(vip), "udp", 53, last): Pool((Target(ip_address(backend), 53),))
-             for vip, backend in addresses(1) for last in (0, 60)}
+    pools = {
+        Frontend(ip_address(vip), "udp", 53, last): Pool((Target(ip_address(backend), 53),))
+        for vip, backend in addresses(1)
+        for last in (0, 60)
+    }
     empty = ReturnPath({}, frozenset(), RANGES, "weave", MAC)
     _, filled = return_path_tables(replace(empty, members={key: pool.members for key, pool in pools.items()}))
     namespace = new_namespace()

@@ -47,14 +47,33 @@ def report(**changes: object) -> Report:
 def a_trace(source: str, destination: str, state: State) -> TraceReport:
     """Return the trace between the two containers of the report, whose last step is in a state."""
     return {
-        "From": {"Word": source, "Address": "10.32.0.9", "ContainerID": "c0ffee", "Interface": "ethwe",
-                 "MAC": "02:00:00:00:00:01", "Peer": ME, "NickName": "h1"},
-        "To": {"Word": destination, "Address": "10.40.0.1", "ContainerID": "beef" * 16, "Interface": "eth0",
-               "MAC": "02:00:00:00:00:02", "Peer": YOU, "NickName": "h2"},
+        "From": {
+            "Word": source,
+            "Address": "10.32.0.9",
+            "ContainerID": "c0ffee",
+            "Interface": "ethwe",
+            "MAC": "02:00:00:00:00:01",
+            "Peer": ME,
+            "NickName": "h1",
+        },
+        "To": {
+            "Word": destination,
+            "Address": "10.40.0.1",
+            "ContainerID": "beef" * 16,
+            "Interface": "eth0",
+            "MAC": "02:00:00:00:00:02",
+            "Peer": YOU,
+            "NickName": "h2",
+        },
         "Legs": [
-            {"Peer": ME, "NickName": "h1", "Steps": [
-                {"Step": "container", "State": "ok", "Text": "ethwe is up"},
-                {"Step": "link", "State": "ok", "Text": "vxlan to 10.0.0.9"}]},
+            {
+                "Peer": ME,
+                "NickName": "h1",
+                "Steps": [
+                    {"Step": "container", "State": "ok", "Text": "ethwe is up"},
+                    {"Step": "link", "State": "ok", "Text": "vxlan to 10.0.0.9"},
+                ],
+            },
             {"Peer": YOU, "NickName": "h2", "Steps": [{"Step": "container", "State": state, "Text": "eth0 it is"}]},
         ],
     }
@@ -64,15 +83,36 @@ class FakeFlows:
     """Implements `weave.api.control.Flows`."""
 
     async def report(self, query: FlowQuery) -> FlowsReport:
-        return {"Flows": [flow for flow in FLOWS if query.matches(flow)], "Missing": {"h3": "is not reachable"},
-                "LeftOut": 0, "Requests": []}
+        return {
+            "Flows": [flow for flow in FLOWS if query.matches(flow)],
+            "Missing": {"h3": "is not reachable"},
+            "LeftOut": 0,
+            "Requests": [],
+        }
 
 
 SERVICE: ServiceReport = {
-    "Name": "front", "Addresses": ["10.32.0.77"], "Ports": ["80:8080/tcp"], "Of": "db", "Check": "none",
-    "Sticky": False, "Near": False, "Conflicts": [], "Outside": [], "SecondsDown": 0,
-    "Backends": [{"Address": "10.40.0.1", "ContainerID": "c0ffee", "NickName": "h2", "State": "up", "Reason": "",
-                  "SeesClients": True}]}
+    "Name": "front",
+    "Addresses": ["10.32.0.77"],
+    "Ports": ["80:8080/tcp"],
+    "Of": "db",
+    "Check": "none",
+    "Sticky": False,
+    "Near": False,
+    "Conflicts": [],
+    "Outside": [],
+    "SecondsDown": 0,
+    "Backends": [
+        {
+            "Address": "10.40.0.1",
+            "ContainerID": "c0ffee",
+            "NickName": "h2",
+            "State": "up",
+            "Reason": "",
+            "SeesClients": True,
+        }
+    ],
+}
 
 
 class FakeBalancer:
@@ -84,9 +124,18 @@ class FakeBalancer:
     async def add(self, spec: ServiceSpec, requests: Sequence[AddressRequest]) -> ServiceReport:
         address = next((str(each.interface.ip) for each in requests if isinstance(each, SpecificAddress)), "10.32.0.77")
         self.made[spec.name] = {
-            "Name": spec.name, "Addresses": [address], "Ports": [str(port) for port in spec.ports], "Of": spec.members,
-            "Check": str(spec.check), "Sticky": spec.is_sticky, "Near": spec.is_near, "Backends": [], "Conflicts": [],
-            "Outside": [], "SecondsDown": 0}
+            "Name": spec.name,
+            "Addresses": [address],
+            "Ports": [str(port) for port in spec.ports],
+            "Of": spec.members,
+            "Check": str(spec.check),
+            "Sticky": spec.is_sticky,
+            "Near": spec.is_near,
+            "Backends": [],
+            "Conflicts": [],
+            "Outside": [],
+            "SecondsDown": 0,
+        }
         return self.made[spec.name]
 
     async def remove(self, name: str) -> None:
@@ -96,8 +145,16 @@ class FakeBalancer:
     async def drain(self, name: str, container: str, *, is_drained: bool) -> ServiceReport:
         if name not in self.made:
             raise NotFound(f"there is no service {name}")
-        self.made[name]["Backends"] = [{"Address": "10.32.0.2", "ContainerID": container, "NickName": "h1",
-                                        "State": "draining" if is_drained else "up", "Reason": "", "SeesClients": True}]
+        self.made[name]["Backends"] = [
+            {
+                "Address": "10.32.0.2",
+                "ContainerID": container,
+                "NickName": "h1",
+                "State": "draining" if is_drained else "up",
+                "Reason": "",
+                "SeesClients": True,
+            }
+        ]
         return self.made[name]
 
     def reports(self) -> list[ServiceReport]:
@@ -111,8 +168,13 @@ class FakeEgress:
         self.made: dict[IPAddress, EgressReport] = {}
 
     async def add(self, rule: EgressRule) -> EgressReport:
-        self.made[rule.address] = {"Address": str(rule.address), "From": [member.text for member in rule.members],
-                                   "Holder": "h1", "Clients": [], "Problems": []}
+        self.made[rule.address] = {
+            "Address": str(rule.address),
+            "From": [member.text for member in rule.members],
+            "Holder": "h1",
+            "Clients": [],
+            "Problems": [],
+        }
         return self.made[rule.address]
 
     async def remove(self, address: IPAddress) -> None:
@@ -141,8 +203,9 @@ class FakeExtras:
         extra = read_extra(decode(description))
         asked = extra.capabilities.get("ips", ["192.168.7.5/24"])
         assert isinstance(asked, list)
-        self.made.append(ExtraAttachment(container, extra.interface, extra.network, "02:00:00:00:00:09",
-                                         tuple(map(str, asked))))
+        self.made.append(
+            ExtraAttachment(container, extra.interface, extra.network, "02:00:00:00:00:09", tuple(map(str, asked)))
+        )
         return self.made[-1]
 
     def attachments(self) -> Sequence[ExtraAttachment]:
@@ -232,9 +295,12 @@ class FakeRevocations:
         return {"h1": ME, "h2": YOU}.get(word, word)
 
     def plan(self, peers: set[str], _keep: set[str] | None) -> RevocationReport:
-        return {"Revoked": [{"Name": peer, "NickName": ""} for peer in peers],
-                "Remaining": [{"Name": ME, "NickName": "h1"}], "Unconfirmed": [],
-                "Offline": [{"Name": peer, "NickName": ""} for peer in self.offline]}
+        return {
+            "Revoked": [{"Name": peer, "NickName": ""} for peer in peers],
+            "Remaining": [{"Name": ME, "NickName": "h1"}],
+            "Unconfirmed": [],
+            "Offline": [{"Name": peer, "NickName": ""} for peer in self.offline],
+        }
 
     async def revoke(self, peers: set[str], keep: set[str] | None) -> RevocationReport:
         self.calls.append((peers, keep))
@@ -296,8 +362,9 @@ class FakeControl:
         return ["removed the Docker network shop_default"] if force else []
 
     def metrics(self) -> Sequence[Metric]:
-        return [Sample("weave_gossip_sent_bytes_total", "Bytes gossiped.", SampleKind.COUNTER, 7,
-                       (("channel", "ipam"),))]
+        return [
+            Sample("weave_gossip_sent_bytes_total", "Bytes gossiped.", SampleKind.COUNTER, 7, (("channel", "ipam"),))
+        ]
 
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
         if source.isdecimal():
@@ -307,19 +374,34 @@ class FakeControl:
     async def policies(self, address: str) -> Sequence[object] | None:
         return [{"policy": "default/db", "direction": "ingress"}]
 
-    async def check(self, source: str | None, destination: str | None, port: str | None, *,
-                    repair: bool = True) -> CheckReport:
+    async def check(
+        self, source: str | None, destination: str | None, port: str | None, *, repair: bool = True
+    ) -> CheckReport:
         state: Literal["ok", "broken"] = "ok" if destination in (None, "c2") else "broken"
         packets: PacketsReport = {
-            "Flow": port or "tcp/80", "Sent": 3, "Answered": 3 if state == "ok" else 0, "RTTms": 0.25, "Hops": [
-                {"Host": "h1", "Place": "the veth of c1", "There": 3, "Back": 0}],
-            "Verdict": {"Step": "packets", "State": state, "Text": "three packets"}}
-        paths: list[PathReport] = [] if destination is None else [
-            {"Trace": a_trace(str(source), destination, state), "Packets": [packets], "Names": [],
-             "Services": [packets["Flow"]]}]
+            "Flow": port or "tcp/80",
+            "Sent": 3,
+            "Answered": 3 if state == "ok" else 0,
+            "RTTms": 0.25,
+            "Hops": [{"Host": "h1", "Place": "the veth of c1", "There": 3, "Back": 0}],
+            "Verdict": {"Step": "packets", "State": state, "Text": "three packets"},
+        }
+        paths: list[PathReport] = (
+            []
+            if destination is None
+            else [
+                {
+                    "Trace": a_trace(str(source), destination, state),
+                    "Packets": [packets],
+                    "Names": [],
+                    "Services": [packets["Flow"]],
+                }
+            ]
+        )
         broken = finding("broken", "container", "h2", "eth0 it is", "set it up", "ip link set eth0 up")
-        return conclude([] if state == "ok" else [broken], hosts=["h1", "h2"], silent=[], summary="2 hosts",
-                        paths=paths)
+        return conclude(
+            [] if state == "ok" else [broken], hosts=["h1", "h2"], silent=[], summary="2 hosts", paths=paths
+        )
 
     async def everywhere(self) -> Mapping[str, Mapping[str, str]]:
         return {"h1": {"router.log": "all is well\n"}}
@@ -335,8 +417,9 @@ class FakeControl:
         self.the_report["Router"]["Targets"] = [target for target in known if target not in targets]
 
     def invite(self) -> Invitation:
-        return Invitation("a" * 32, "192.0.2.1", 600, has_password=self.the_report["Router"]["Encryption"],
-                          id="5f2c9a01")
+        return Invitation(
+            "a" * 32, "192.0.2.1", 600, has_password=self.the_report["Router"]["Encryption"], id="5f2c9a01"
+        )
 
     async def takeover(self, peer: str) -> int:
         if peer == "crash":
@@ -396,8 +479,16 @@ class FakeControl:
             raise EnvironmentFailure("the kernel would not have it")
         addresses = tuple([await self._fulfil(spec.container, request) for request in spec.requests])
         self.attached[spec.container] = ContainerAttachment(
-            spec.container, spec.interface, spec.mac or "02:00:00:00:00:01", addresses, spec.mtu or 1450, spec.netns,
-            None, spec.fqdns, spec.labels)
+            spec.container,
+            spec.interface,
+            spec.mac or "02:00:00:00:00:01",
+            addresses,
+            spec.mtu or 1450,
+            spec.netns,
+            None,
+            spec.fqdns,
+            spec.labels,
+        )
         return self.attached[spec.container]
 
     async def detach(self, spec: DetachSpec) -> Sequence[IPInterface]:
@@ -430,8 +521,9 @@ class FakeControl:
     def joined_endpoints(self) -> Sequence[JoinedEndpointReport]:
         return []
 
-    async def expose(self, requests: Sequence[AddressRequest], fqdn: str | None, *,
-                     masquerade: bool) -> Sequence[IPInterface]:
+    async def expose(
+        self, requests: Sequence[AddressRequest], fqdn: str | None, *, masquerade: bool
+    ) -> Sequence[IPInterface]:
         self.masquerade = masquerade
         done = [await self._fulfil(EXPOSE, request) for request in requests]
         if fqdn:
@@ -457,8 +549,11 @@ class FakeControl:
 
     async def remove_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         wanted = (container, fqdn, address)
-        self.names = [row for row in self.names
-                      if any(want is not None and want != have for want, have in zip(wanted, row, strict=True))]
+        self.names = [
+            row
+            for row in self.names
+            if any(want is not None and want != have for want, have in zip(wanted, row, strict=True))
+        ]
 
     async def update(self, data: bytes) -> None:
         self.services.append(data)
@@ -469,40 +564,102 @@ class FakeControl:
 
 
 FLOWS: list[FlowReport] = [
-    {"From": {"Name": "c2", "Address": "10.40.0.1", "NickName": "h2", "ContainerID": "beef" * 16},
-     "To": {"Name": "shop/db", "Address": "10.32.0.9", "NickName": "h1", "ContainerID": "c0ffee"},
-     "Protocol": "tcp", "Port": 5432, "Connections": 1204, "Bytes": 5_400_000, "SecondsAgo": 2.0,
-     "Verdict": "allowed", "Policy": "", "Host": "h2"},
-    {"From": {"Name": "198.51.100.7", "Address": "198.51.100.7", "NickName": "", "ContainerID": ""},
-     "To": {"Name": "shop/db", "Address": "10.32.0.9", "NickName": "h1", "ContainerID": "c0ffee"},
-     "Protocol": "udp", "Port": 53, "Connections": 1, "Bytes": None, "SecondsAgo": 90.0, "Verdict": "denied",
-     "Policy": "shop/db-only-web (ingress)", "Host": "h1"},
+    {
+        "From": {"Name": "c2", "Address": "10.40.0.1", "NickName": "h2", "ContainerID": "beef" * 16},
+        "To": {"Name": "shop/db", "Address": "10.32.0.9", "NickName": "h1", "ContainerID": "c0ffee"},
+        "Protocol": "tcp",
+        "Port": 5432,
+        "Connections": 1204,
+        "Bytes": 5_400_000,
+        "SecondsAgo": 2.0,
+        "Verdict": "allowed",
+        "Policy": "",
+        "Host": "h2",
+    },
+    {
+        "From": {"Name": "198.51.100.7", "Address": "198.51.100.7", "NickName": "", "ContainerID": ""},
+        "To": {"Name": "shop/db", "Address": "10.32.0.9", "NickName": "h1", "ContainerID": "c0ffee"},
+        "Protocol": "udp",
+        "Port": 53,
+        "Connections": 1,
+        "Bytes": None,
+        "SecondsAgo": 90.0,
+        "Verdict": "denied",
+        "Policy": "shop/db-only-web (ingress)",
+        "Host": "h1",
+    },
 ]
 REPORT: Report = {
     "Ready": True,
     "Version": "3.0.0",
     "Router": {
-        "Protocol": "weave", "ProtocolMinVersion": 3, "ProtocolMaxVersion": 3, "Name": ME, "NickName": "h1", "UID": 1,
-        "Port": 6783, "Encryption": True, "PeerDiscovery": True, "Targets": ["10.0.0.10", "10.0.0.9"],
-        "TrustedSubnets": [], "TerminationCount": 3, "ConnLimit": 30,
+        "Protocol": "weave",
+        "ProtocolMinVersion": 3,
+        "ProtocolMaxVersion": 3,
+        "Name": ME,
+        "NickName": "h1",
+        "UID": 1,
+        "Port": 6783,
+        "Encryption": True,
+        "PeerDiscovery": True,
+        "Targets": ["10.0.0.10", "10.0.0.9"],
+        "TrustedSubnets": [],
+        "TerminationCount": 3,
+        "ConnLimit": 30,
         "Connections": [
-            {"Address": "10.0.0.10:6783", "Outbound": True, "State": "failed",
-             "Info": "connection refused, retry in 3 s", "Name": None, "NickName": None, "Attrs": {}},
-            {"Address": "10.0.0.9:6783", "Outbound": True, "State": "established", "Info": "", "Name": YOU,
-             "NickName": "h2", "Attrs": {"mtu": 1450, "encrypted": True, "mode": "vxlan", "name": "x"}},
+            {
+                "Address": "10.0.0.10:6783",
+                "Outbound": True,
+                "State": "failed",
+                "Info": "connection refused, retry in 3 s",
+                "Name": None,
+                "NickName": None,
+                "Attrs": {},
+            },
+            {
+                "Address": "10.0.0.9:6783",
+                "Outbound": True,
+                "State": "established",
+                "Info": "",
+                "Name": YOU,
+                "NickName": "h2",
+                "Attrs": {"mtu": 1450, "encrypted": True, "mode": "vxlan", "name": "x"},
+            },
         ],
         "Peers": [
-            {"Name": YOU, "NickName": "h2", "UID": 2, "Version": 4, "Reachable": True, "Connections": [
-                {"Name": ME, "NickName": "h1", "Address": "10.0.0.1:40000", "Outbound": False, "Established": True}]},
-            {"Name": ME, "NickName": "h1", "UID": 1, "Version": 9, "Reachable": True, "Connections": [
-                {"Name": YOU, "NickName": "h2", "Address": "10.0.0.9:6783", "Outbound": True, "Established": True}]},
+            {
+                "Name": YOU,
+                "NickName": "h2",
+                "UID": 2,
+                "Version": 4,
+                "Reachable": True,
+                "Connections": [
+                    {"Name": ME, "NickName": "h1", "Address": "10.0.0.1:40000", "Outbound": False, "Established": True}
+                ],
+            },
+            {
+                "Name": ME,
+                "NickName": "h1",
+                "UID": 1,
+                "Version": 9,
+                "Reachable": True,
+                "Connections": [
+                    {"Name": YOU, "NickName": "h2", "Address": "10.0.0.9:6783", "Outbound": True, "Established": True}
+                ],
+            },
         ],
-        "UnicastRoutes": [{"Dest": YOU, "Via": YOU}], "BroadcastRoutes": [{"Source": ME, "Via": [YOU]}],
-        "Refused": {"bad signature": 2}, "Warnings": [],
+        "UnicastRoutes": [{"Dest": YOU, "Via": YOU}],
+        "BroadcastRoutes": [{"Source": ME, "Via": [YOU]}],
+        "Refused": {"bad signature": 2},
+        "Warnings": [],
     },
     "IPAM": {
-        "Status": "ready", "Range": "10.32.0.0/12", "RangeNumIPs": 1048576, "ActiveIPs": 2,
-        "DefaultSubnet": "10.32.0.0/12", "Paxos": None,
+        "Status": "ready",
+        "Range": "10.32.0.0/12",
+        "RangeNumIPs": 1048576,
+        "ActiveIPs": 2,
+        "DefaultSubnet": "10.32.0.0/12",
+        "Paxos": None,
         "Entries": [
             {"Token": "10.32.0.0", "Size": 524288, "Peer": ME, "Nickname": "h1", "IsKnownPeer": True, "Version": 1},
             {"Token": "10.40.0.0", "Size": 524288, "Peer": YOU, "Nickname": "h2", "IsKnownPeer": False, "Version": 1},
@@ -511,37 +668,98 @@ REPORT: Report = {
             {"Peer": YOU, "Nickname": "h2", "IPs": 524288, "Percent": 50.0, "Active": None, "Reachable": False},
             {"Peer": ME, "Nickname": "h1", "IPs": 524288, "Percent": 50.0, "Active": 2, "Reachable": True},
         ],
-        "PendingAllocates": [], "PendingClaims": [], "Conflicts": [],
+        "PendingAllocates": [],
+        "PendingClaims": [],
+        "Conflicts": [],
     },
     "IPAM6": None,
     "DNS": {
-        "Domain": "weave.local.", "Upstream": ["192.0.2.53"], "Address": "10.32.0.1:53",
-        "SharedAddresses": [], "ClusterDomain": "", "Services": 0, "TTL": 1,
+        "Domain": "weave.local.",
+        "Upstream": ["192.0.2.53"],
+        "Address": "10.32.0.1:53",
+        "SharedAddresses": [],
+        "ClusterDomain": "",
+        "Services": 0,
+        "TTL": 1,
         "Entries": [
-            {"Hostname": "c2.weave.local.", "Origin": YOU, "ContainerID": "beef" * 16, "Address": "10.40.0.1",
-             "Reachable": False},
-            {"Hostname": "c1.weave.local.", "Origin": ME, "ContainerID": "c0ffee", "Address": "10.32.0.10",
-             "Reachable": True},
-            {"Hostname": "c1.weave.local.", "Origin": ME, "ContainerID": "c0ffee", "Address": "10.32.0.9",
-             "Reachable": True},
+            {
+                "Hostname": "c2.weave.local.",
+                "Origin": YOU,
+                "ContainerID": "beef" * 16,
+                "Address": "10.40.0.1",
+                "Reachable": False,
+            },
+            {
+                "Hostname": "c1.weave.local.",
+                "Origin": ME,
+                "ContainerID": "c0ffee",
+                "Address": "10.32.0.10",
+                "Reachable": True,
+            },
+            {
+                "Hostname": "c1.weave.local.",
+                "Origin": ME,
+                "ContainerID": "c0ffee",
+                "Address": "10.32.0.9",
+                "Reachable": True,
+            },
         ],
         "Counters": {"queries": 5},
     },
     "Endpoints": [
-        {"MAC": "02:00:00:00:00:02", "Addresses": ["10.40.0.1/12"], "ContainerID": "beef" * 16, "Interface": "eth0",
-         "Peer": YOU, "NickName": "h2", "Local": False, "Labels": {}},
-        {"MAC": "02:00:00:00:00:01", "Addresses": ["10.32.0.9/12", "10.32.0.10/12"], "ContainerID": "c0ffee",
-         "Interface": "ethwe", "Peer": ME, "NickName": "h1", "Local": True,
-         "Labels": {"app": "web"}},
+        {
+            "MAC": "02:00:00:00:00:02",
+            "Addresses": ["10.40.0.1/12"],
+            "ContainerID": "beef" * 16,
+            "Interface": "eth0",
+            "Peer": YOU,
+            "NickName": "h2",
+            "Local": False,
+            "Labels": {},
+        },
+        {
+            "MAC": "02:00:00:00:00:01",
+            "Addresses": ["10.32.0.9/12", "10.32.0.10/12"],
+            "ContainerID": "c0ffee",
+            "Interface": "ethwe",
+            "Peer": ME,
+            "NickName": "h1",
+            "Local": True,
+            "Labels": {"app": "web"},
+        },
     ],
-    "Links": [{"Peer": YOU, "NickName": "h2", "Mode": "vxlan", "Address": "10.0.0.9", "MTU": 1450, "Reason": "",
-               "Quality": None}],
-    "BGP": [{"Router": "192.0.2.9", "AS": 64512, "State": "established", "Seconds": 7260, "Info": "",
-             "Routes": ["10.32.0.0/13", "10.41.0.7/32"],
-             "Omitted": ["10.32.0.9 (shop) is not announced: no container of it is up here"]}],
-    "Bridge": {"Name": "weave", "MAC": "7a:00:00:00:00:01", "MTU": 1450, "MTUReason": "",
-               "Addresses": ["10.32.0.1/12"]},
-    "Services": [], "Outside": [], "Egress": [],
+    "Links": [
+        {
+            "Peer": YOU,
+            "NickName": "h2",
+            "Mode": "vxlan",
+            "Address": "10.0.0.9",
+            "MTU": 1450,
+            "Reason": "",
+            "Quality": None,
+        }
+    ],
+    "BGP": [
+        {
+            "Router": "192.0.2.9",
+            "AS": 64512,
+            "State": "established",
+            "Seconds": 7260,
+            "Info": "",
+            "Routes": ["10.32.0.0/13", "10.41.0.7/32"],
+            "Omitted": ["10.32.0.9 (shop) is not announced: no container of it is up here"],
+        }
+    ],
+    "Bridge": {
+        "Name": "weave",
+        "MAC": "7a:00:00:00:00:01",
+        "MTU": 1450,
+        "MTUReason": "",
+        "Addresses": ["10.32.0.1/12"],
+    },
+    "Services": [],
+    "Outside": [],
+    "Egress": [],
 }
 C1 = ip_address("10.32.0.9")
 

@@ -31,16 +31,34 @@ class Response:
         return json.loads(self.body)
 
 
-async def ask_app(control: FakeControl, method: str, target: str, body: object = None, *, accept: str = "",
-                  kind: str = "application/json", only_public: bool = False,
-                  hang_up: trio.Event | None = None) -> Response | None:
+async def ask_app(
+    control: FakeControl,
+    method: str,
+    target: str,
+    body: object = None,
+    *,
+    accept: str = "",
+    kind: str = "application/json",
+    only_public: bool = False,
+    hang_up: trio.Event | None = None,
+) -> Response | None:
     """Call the ASGI application itself; None where it gives no answer."""
     app = build_app(control, Statistics(), features=control.features, only_public=only_public)
     path, _, query = target.partition("?")
     octets = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body).encode()
     headers = [(b"content-type", kind.encode()), (b"accept", accept.encode())]
-    scope = {"type": "http", "method": method, "path": path, "raw_path": path.encode(), "root_path": "",
-             "query_string": query.encode(), "headers": headers, "scheme": "http", "server": None, "client": None}
+    scope = {
+        "type": "http",
+        "method": method,
+        "path": path,
+        "raw_path": path.encode(),
+        "root_path": "",
+        "query_string": query.encode(),
+        "headers": headers,
+        "scheme": "http",
+        "server": None,
+        "client": None,
+    }
     incoming = [{"type": "http.request", "body": octets, "more_body": False}]
     sent: list[dict[str, Any]] = []
 
@@ -60,9 +78,11 @@ async def ask_app(control: FakeControl, method: str, target: str, body: object =
     return Response(sent[0]["status"], given, b"".join(message.get("body", b"") for message in sent[1:]))
 
 
-def ask(method: str, target: str, body: object = None, *, control: FakeControl | None = None,
-        **options: Any) -> Response:
+def ask(
+    method: str, target: str, body: object = None, *, control: FakeControl | None = None, **options: Any
+) -> Response:
     """Send one request to the application of a new (or this) router."""
+
     async def main() -> Response | None:
         with trio.fail_after(DEADLINE_S):
             return await ask_app(control or FakeControl(), method, target, body, **options)
@@ -73,8 +93,9 @@ def ask(method: str, target: str, body: object = None, *, control: FakeControl |
 
 
 @asynccontextmanager
-async def running_server(path: Path, statistics: Statistics | None = None,
-                         control: FakeControl | None = None) -> AsyncIterator[FakeControl]:
+async def running_server(
+    path: Path, statistics: Statistics | None = None, control: FakeControl | None = None
+) -> AsyncIterator[FakeControl]:
     """Serve the API on a real unix socket while the block runs."""
     control = control or FakeControl()
     async with trio.open_nursery() as nursery:

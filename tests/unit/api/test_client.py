@@ -70,11 +70,14 @@ def test_large_report_arrives_whole(path: Path) -> None:
         assert len(Client(path).report()["Router"]["Warnings"]) == 5000
 
 
-@pytest.mark.parametrize(("octets", "words"), [
-    (b"", "closed without a response"),
-    (b"hello", "not HTTP"),
-    (b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc", "before the response was complete"),
-])
+@pytest.mark.parametrize(
+    ("octets", "words"),
+    [
+        (b"", "closed without a response"),
+        (b"hello", "not HTTP"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc", "before the response was complete"),
+    ],
+)
 def test_bad_answer_is_one_sentence(path: Path, octets: bytes, words: str) -> None:
     with answering(path, octets) as client, pytest.raises(Unreachable, match=words):
         client.call("GET", "status")
@@ -87,8 +90,10 @@ def test_unrecognised_error_response_is_reported_verbatim(path: Path) -> None:
 
 
 def test_silent_server_is_given_up(path: Path) -> None:
-    with (answering(path, b"HTTP/1.1 200 OK\r\n", hold=True) as client,
-          pytest.raises(Unreachable, match=r"within 0\.2 s")):
+    with (
+        answering(path, b"HTTP/1.1 200 OK\r\n", hold=True) as client,
+        pytest.raises(Unreachable, match=r"within 0\.2 s"),
+    ):
         client.call("GET", "status", timeout_s=0.2)
 
 

@@ -29,10 +29,16 @@ async def exchange(path: Path, *pieces: bytes) -> bytes:
     return answer
 
 
-@pytest.mark.parametrize("pieces", [
-    [HEAD % len(BODY) + BODY], [HEAD % len(BODY), BODY], [HEAD % len(BODY) + BODY[:3], BODY[3:]],
-    [HEAD[:9], HEAD[9:] % len(BODY) + BODY],
-], ids=["at once", "in two", "in the middle", "by the server proper"])
+@pytest.mark.parametrize(
+    "pieces",
+    [
+        [HEAD % len(BODY) + BODY],
+        [HEAD % len(BODY), BODY],
+        [HEAD % len(BODY) + BODY[:3], BODY[3:]],
+        [HEAD[:9], HEAD[9:] % len(BODY) + BODY],
+    ],
+    ids=["at once", "in two", "in the middle", "by the server proper"],
+)
 async def test_a_request_is_forwarded_and_its_response_returned(tmp_path: Path, pieces: list[bytes]) -> None:
     path = tmp_path / "s"
 
@@ -90,17 +96,24 @@ async def test_a_client_that_goes_away_in_the_middle_leaves_nothing(tmp_path: Pa
         assert len(control.asked) == 1
 
 
-@pytest.mark.parametrize(("status", "is_ending", "is_answered"), [
-    (0, True, True), (11, False, True), (11, True, False)])
+@pytest.mark.parametrize(
+    ("status", "is_ending", "is_answered"), [(0, True, True), (11, False, True), (11, True, False)]
+)
 def test_what_fails_because_the_router_ends_has_no_answer(status: int, is_ending: bool, is_answered: bool) -> None:
     """The executable then asks the next router."""
+
     async def answer(_plugin: str, _body: bytes) -> tuple[int, str]:
         return status, "{}"
 
     async def main() -> tuple[int | None, bytes]:
         client, server = trio.testing.memory_stream_pair()
-        code = await serve_fast_path(server, HEAD % len(BODY) + BODY, answer,  # type: ignore[arg-type]
-                                     is_busy=False, is_ending=lambda: is_ending)
+        code = await serve_fast_path(
+            server,
+            HEAD % len(BODY) + BODY,
+            answer,  # type: ignore[arg-type]
+            is_busy=False,
+            is_ending=lambda: is_ending,
+        )
         await server.aclose()
         return code, await client.receive_some()
 

@@ -47,7 +47,16 @@ def test_an_annotation_becomes_a_valid_label_and_back() -> None:
 
 def test_the_table_shows_problems() -> None:
     assert "weave egress add --help" in render_egress([])
-    text = render_egress([{"Address": "192.168.1.60", "From": ["label:app=bank"], "Holder": "", "Clients": [],
-                           "Problems": ["no host has this address"]}])
+    text = render_egress(
+        [
+            {
+                "Address": "192.168.1.60",
+                "From": ["label:app=bank"],
+                "Holder": "",
+                "Clients": [],
+                "Problems": ["no host has this address"],
+            }
+        ]
+    )
     assert "192.168.1.60  label:app=bank  none  0" in text
     assert text.endswith("192.168.1.60: no host has this address\n")

@@ -13,7 +13,8 @@ def test_the_table_has_a_line_for_each_flow_and_reports_missing_data() -> None:
         "c2            shop/db  5432/tcp         1204  5.4 MB  2 s   allowed",
         "198.51.100.7  shop/db  53/udp              1       -  2 m   denied by shop/db-only-web (ingress)",
         "4 more are not shown; filter with --from, --to or --port",
-        "h3: is not reachable"]
+        "h3: is not reachable",
+    ]
     assert render_flows(merged([], {}, 0)) == "no connections\n"
 
 
@@ -28,14 +29,25 @@ def test_a_udp_flow_that_one_host_counts_and_another_denies_is_denied() -> None:
     assert merged([counted, FLOWS[1]], {}, 0)["Flows"] == [FLOWS[1]]
 
 
-@pytest.mark.parametrize(("query", "found"), [
-    (FlowQuery(), [0, 1]),
-    (FlowQuery("c2"), [0]), (FlowQuery("10.40.0.1"), [0]), (FlowQuery("h2"), [0]), (FlowQuery("beef"), [0]),
-    (FlowQuery("198.51.100.0/24"), [1]), (FlowQuery("be"), []),
-    (FlowQuery(destination="shop/db"), [0, 1]), (FlowQuery(destination="c2"), []),
-    (FlowQuery(port="5432"), [0]), (FlowQuery(port="udp/53"), [1]), (FlowQuery(port="53/UDP"), [1]),
-    (FlowQuery(port="tcp/53"), []), (FlowQuery(denied=True), [1]),
-])
+@pytest.mark.parametrize(
+    ("query", "found"),
+    [
+        (FlowQuery(), [0, 1]),
+        (FlowQuery("c2"), [0]),
+        (FlowQuery("10.40.0.1"), [0]),
+        (FlowQuery("h2"), [0]),
+        (FlowQuery("beef"), [0]),
+        (FlowQuery("198.51.100.0/24"), [1]),
+        (FlowQuery("be"), []),
+        (FlowQuery(destination="shop/db"), [0, 1]),
+        (FlowQuery(destination="c2"), []),
+        (FlowQuery(port="5432"), [0]),
+        (FlowQuery(port="udp/53"), [1]),
+        (FlowQuery(port="53/UDP"), [1]),
+        (FlowQuery(port="tcp/53"), []),
+        (FlowQuery(denied=True), [1]),
+    ],
+)
 def test_flows_are_filtered_by_endpoint_name(query: FlowQuery, found: list[int]) -> None:
     assert [number for number, flow in enumerate(FLOWS) if query.matches(flow)] == found
 

@@ -27,9 +27,10 @@ def read(octets: bytes, step: int) -> HttpResponse | None:
 
 
 @pytest.mark.parametrize("step", [1, 2, 7, 1000])
-@pytest.mark.parametrize(("octets", "body"), [
-    (LENGTH, b"hello"), (CHUNKED, b"hello"), (INTERIM, b"hello"), (TO_THE_END, b"hello"), (EMPTY, b""),
-])
+@pytest.mark.parametrize(
+    ("octets", "body"),
+    [(LENGTH, b"hello"), (CHUNKED, b"hello"), (INTERIM, b"hello"), (TO_THE_END, b"hello"), (EMPTY, b"")],
+)
 def test_reads_a_response_however_it_comes(octets: bytes, body: bytes, step: int) -> None:
     answer = read(octets, step)
     assert answer is not None
@@ -44,15 +45,24 @@ def test_refuses_a_response_cut_anywhere(octets: bytes) -> None:
             read(octets[:end], 1000)
 
 
-@pytest.mark.parametrize("octets", [
-    b"", b"SSH-2.0-x\r\n\r\n", b"HTTP/1.1 2000 OK\r\n\r\n", b"HTTP/1.1 OK\r\n\r\n", b"HTTP/1.1 002 x\r\n\r\n",
-    b"HTTP/2 200\r\n\r\n",
-    b"HTTP/1.1 \xb2\xb2\xb2 x\r\n\r\n", b"x" * (MAX_HEAD + 1),
-    b"HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n",
-    b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
-    b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n-2\r\n",
-    b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1" * 2000,
-])
+@pytest.mark.parametrize(
+    "octets",
+    [
+        b"",
+        b"SSH-2.0-x\r\n\r\n",
+        b"HTTP/1.1 2000 OK\r\n\r\n",
+        b"HTTP/1.1 OK\r\n\r\n",
+        b"HTTP/1.1 002 x\r\n\r\n",
+        b"HTTP/2 200\r\n\r\n",
+        b"HTTP/1.1 \xb2\xb2\xb2 x\r\n\r\n",
+        b"x" * (MAX_HEAD + 1),
+        b"HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n-2\r\n",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1" * 2000,
+    ],
+)
 def test_refuses_what_is_no_response(octets: bytes) -> None:
     with pytest.raises(RemoteError):
         read(octets, 100_000)
@@ -66,11 +76,13 @@ def test_any_octets_are_a_response_or_refused(octets: bytes, step: int) -> None:
 
 def test_request_path_escapes_its_segments() -> None:
     assert request_path("ip", "a/b c", "fd00::1", query={"x": ["1", "2"], "y": "ü"}) == (
-        "/ip/a%2Fb%20c/fd00::1?x=1&x=2&y=%C3%BC")
+        "/ip/a%2Fb%20c/fd00::1?x=1&x=2&y=%C3%BC"
+    )
 
 
 def test_encode_request() -> None:
     assert encode_request("PUT", "/x", accept="a/b", content_type="c/d", body=b"hi") == (
         b"PUT /x HTTP/1.1\r\nHost: weave\r\nAccept: a/b\r\nConnection: close\r\nContent-Type: c/d\r\n"
-        b"Content-Length: 2\r\n\r\nhi")
+        b"Content-Length: 2\r\n\r\nhi"
+    )
     assert b"Content-Length: 0" in encode_request("POST", "/x", accept="a/b", content_type=None, body=b"")

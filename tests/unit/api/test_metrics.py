@@ -14,27 +14,30 @@ def lines(control: FakeControl | None = None, *own: Metric) -> list[str]:
     return exposition(control or FakeControl(), own).splitlines()
 
 
-@pytest.mark.parametrize("line", [
-    'weave_connections{encryption="yes",state="established",type="vxlan"} 1.0',
-    'weave_connections{encryption="",state="failed",type=""} 1.0',
-    "weave_connection_terminations_total 3.0",
-    'weave_ips{state="local-used"} 2.0',
-    "weave_max_ips 1.048576e+06",
-    "weave_dns_entries 2.0",
-    "weave_ipam_unreachable_count 1.0",
-    "weave_ipam_unreachable_percentage 50.0",
-    "weave_ipam_pending_allocates 0.0",
-    "weave_ipam_pending_claims 0.0",
-    'weave_peers{reachable="true"} 2.0',
-    'weave_links{mode="vxlan"} 1.0',
-    'weave_refused_total{reason="bad signature"} 2.0',
-    'weave_gossip_sent_bytes_total{channel="ipam"} 7.0',
-    "# TYPE weave_connection_terminations_total counter",
-    'weave_host_info{nickname="h1",peer="7a:9f:eb:b6:0c:6e"} 1.0',
-    'weave_link_info{mode="vxlan",nickname="h2",peer="7e:01:02:03:04:05"} 1.0',
-    'weave_used_addresses{family="4"} 2.0',
-    'weave_unreachable_addresses_ratio{family="4"} 0.5',
-])
+@pytest.mark.parametrize(
+    "line",
+    [
+        'weave_connections{encryption="yes",state="established",type="vxlan"} 1.0',
+        'weave_connections{encryption="",state="failed",type=""} 1.0',
+        "weave_connection_terminations_total 3.0",
+        'weave_ips{state="local-used"} 2.0',
+        "weave_max_ips 1.048576e+06",
+        "weave_dns_entries 2.0",
+        "weave_ipam_unreachable_count 1.0",
+        "weave_ipam_unreachable_percentage 50.0",
+        "weave_ipam_pending_allocates 0.0",
+        "weave_ipam_pending_claims 0.0",
+        'weave_peers{reachable="true"} 2.0',
+        'weave_links{mode="vxlan"} 1.0',
+        'weave_refused_total{reason="bad signature"} 2.0',
+        'weave_gossip_sent_bytes_total{channel="ipam"} 7.0',
+        "# TYPE weave_connection_terminations_total counter",
+        'weave_host_info{nickname="h1",peer="7a:9f:eb:b6:0c:6e"} 1.0',
+        'weave_link_info{mode="vxlan",nickname="h2",peer="7e:01:02:03:04:05"} 1.0',
+        'weave_used_addresses{family="4"} 2.0',
+        'weave_unreachable_addresses_ratio{family="4"} 0.5',
+    ],
+)
 def test_metric_format(line: str) -> None:
     assert line in lines()
 

@@ -43,11 +43,14 @@ def test_a_name_of_another_domain_is_asked_upstream() -> None:
     assert diagnosis("example.com", Upstream=[])[0] is False
 
 
-@pytest.mark.parametrize(("addresses", "services", "resolves", "text"), [
-    (["10.96.0.9"], 3, True, "web.shop.svc.cluster.local. has the address 10.96.0.9."),
-    ([], 3, False, "It knows 3 services"),
-    ([], 0, False, "knows no service yet"),
-])
+@pytest.mark.parametrize(
+    ("addresses", "services", "resolves", "text"),
+    [
+        (["10.96.0.9"], 3, True, "web.shop.svc.cluster.local. has the address 10.96.0.9."),
+        ([], 3, False, "It knows 3 services"),
+        ([], 0, False, "knows no service yet"),
+    ],
+)
 def test_a_name_of_the_cluster(addresses: list[str], services: int, resolves: bool, text: str) -> None:
     seen = report()
     assert seen["DNS"] is not None
@@ -75,8 +78,9 @@ def test_a_router_without_dns() -> None:
 
 def test_a_name_of_a_joined_cluster_resolves_although_the_report_omits_it() -> None:
     seen = report()
-    seen["Clusters"] = [{"Name": "west", "Ranges": [], "Local": True, "State": "local", "Hosts": 1,
-                         "ReachableHosts": 1, "Version": 1}]
+    seen["Clusters"] = [
+        {"Name": "west", "Ranges": [], "Local": True, "State": "local", "Hosts": 1, "ReachableHosts": 1, "Version": 1}
+    ]
     for word in ("db.east", "db.east.weave.local"):
         found = diagnose_name(seen, word, ["10.48.0.1"])
         assert found.sentences[0] == "db.east.weave.local. has the address 10.48.0.1."

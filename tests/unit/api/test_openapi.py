@@ -58,7 +58,8 @@ def test_fields_are_described(operation: Operation) -> None:
         assert set(schema.get("required", [])) == {field.name for field in operation.all_fields if field.required}
     for given in [schema["properties"] for schema in schemas if "properties" in schema] or [in_query]:
         assert {name: schema["type"] for name, schema in given.items()} == {
-            field.name: TYPES[field.shape] for field in operation.all_fields}
+            field.name: TYPES[field.shape] for field in operation.all_fields
+        }
 
 
 def references(value: object) -> Iterator[str]:

@@ -97,15 +97,25 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("GET", "/attachments", None, 200, "[]"),
     ("GET", "/attachment/c1", None, 404, "c1 is not attached on this host"),
     ("PUT", "/attachment/c2", {"pid": 7}, 200, '"netns": "/proc/7/ns/net"'),
-    ("PUT", "/attachment/c2", {"netns": "/run/netns/x", "interface": "eth0", "mtu": 1400, "mac": "02:42:AC:11:00:02"},
-     200, '"mac": "02:42:ac:11:00:02"'),
+    (
+        "PUT",
+        "/attachment/c2",
+        {"netns": "/run/netns/x", "interface": "eth0", "mtu": 1400, "mac": "02:42:AC:11:00:02"},
+        200,
+        '"mac": "02:42:ac:11:00:02"',
+    ),
     ("PUT", "/attachment/c2", {"pid": 7, "labels": ["app=web"]}, 200, '"labels": {"app": "web"}'),
     ("PUT", "/attachment/c2", {"pid": 7, "labels": ["app"]}, 400, "write it like app=web"),
     ("POST", "/cni/weave-net", {"any": "octets"}, 200, '3\n{"code": 100}'),
     ("POST", "/pods", {"begins": True, "ends": True, "used": False}, 200, '"complete": true'),
     ("GET", "/extras", None, 200, "[]"),
-    ("PUT", "/extra/c2?pid=7", {"interface": "net1", "configuration": {"name": "lan", "type": "macvlan"}}, 200,
-     '"network": "lan"'),
+    (
+        "PUT",
+        "/extra/c2?pid=7",
+        {"interface": "net1", "configuration": {"name": "lan", "type": "macvlan"}},
+        200,
+        '"network": "lan"',
+    ),
     ("PUT", "/extra/c2?pid=7", {"interface": "net1", "configuration": {"name": "lan"}}, 400, "type is missing"),
     ("PUT", "/extra/c2", {}, 400, "give either 'netns'"),
     ("GET", "/endpoints", None, 200, '"generation": 7'),
@@ -171,10 +181,16 @@ def test_every_operation_is_in_the_table_above() -> None:
         assert any(method == operation.method and re.fullmatch(pattern, path) for method, path in asked), operation.path
 
 
-@pytest.mark.parametrize(("target", "service", "reason"), [
-    ("/status/ipam", "IPAM", "off"), ("/ipinfo/defaultsubnet", "IPAM", "off"),
-    ("/status/dns", "DNS", "off"), ("/domain", "DNS", "off"), ("/lookup/c1", "DNS", "off"),
-])
+@pytest.mark.parametrize(
+    ("target", "service", "reason"),
+    [
+        ("/status/ipam", "IPAM", "off"),
+        ("/ipinfo/defaultsubnet", "IPAM", "off"),
+        ("/status/dns", "DNS", "off"),
+        ("/domain", "DNS", "off"),
+        ("/lookup/c1", "DNS", "off"),
+    ],
+)
 def test_service_that_is_off_is_404(target: str, service: str, reason: str) -> None:
     response = ask("GET", target, control=FakeControl(the_report=report(**{service: None})))
     assert (response.status, response.json["reason"]) == (404, reason)
@@ -245,11 +261,20 @@ def test_masquerading_is_the_default() -> None:
     assert control.masquerade is False
 
 
-@pytest.mark.parametrize(("query", "waited_s", "is_listed"), [
-    ("", 0, True), ("?after=6", 0, False), ("?after=7", 25, False), ("?after=6&joined_after=3", 0, False),
-    ("?after=7&joined_after=3", 25, False), ("?after=7&joined_after=2", 0, True)])
+@pytest.mark.parametrize(
+    ("query", "waited_s", "is_listed"),
+    [
+        ("", 0, True),
+        ("?after=6", 0, False),
+        ("?after=7", 25, False),
+        ("?after=6&joined_after=3", 0, False),
+        ("?after=7&joined_after=3", 25, False),
+        ("?after=7&joined_after=2", 0, True),
+    ],
+)
 async def test_a_watcher_gets_the_endpoints_of_other_clusters_only_on_request(
-        query: str, waited_s: int, is_listed: bool, autojump_clock: object) -> None:
+    query: str, waited_s: int, is_listed: bool, autojump_clock: object
+) -> None:
     class Named(FakeControl):
         def cluster(self) -> Any:
             return {"name": "west", "ranges": [], "network_ranges": []}
@@ -270,10 +295,13 @@ def test_an_endpoint_watcher_gets_the_current_state_when_nothing_changes() -> No
     assert waited_s == pytest.approx(25)
 
 
-@pytest.mark.parametrize(("method", "target", "body", "status"), [
-    ("POST", "/revoke", {"peer": ["h2"]}, 409), ("GET", "/password", None, 404)])
+@pytest.mark.parametrize(
+    ("method", "target", "body", "status"),
+    [("POST", "/revoke", {"peer": ["h2"]}, 409), ("GET", "/password", None, 404)],
+)
 async def test_a_router_without_a_password_cannot_revoke_or_print_one(
-        method: str, target: str, body: object, status: int) -> None:
+    method: str, target: str, body: object, status: int
+) -> None:
     control = FakeControl()
     control.revocations = None  # type: ignore[assignment]
     response = await ask_app(control, method, target, body)

@@ -68,7 +68,7 @@ c2           10.40.0.1       beefbeefbeef 7e:01:02:03:04:05 - unreachable!
     "services": "no services; `weave service add --help` shows how to add one\n",
     "links": "7e:01:02:03:04:05(h2)                 vxlan  10.0.0.9        mtu=1450\n",
     "routes": "192.0.2.9 AS 64512 established for 2 h\n    10.32.0.0/13\n    10.41.0.7/32\n"
-              "    10.32.0.9 (shop) is not announced: no container of it is up here\n",
+    "    10.32.0.9 (shop) is not announced: no container of it is up here\n",
 }
 
 
@@ -79,7 +79,9 @@ def test_overview() -> None:
 def test_overview_leaves_out_what_is_off() -> None:
     text = render_overview(report(IPAM=None, DNS=None))
     assert [line for line in text.splitlines() if "Service" in line] == [
-        "        Service: router", "        Service: bridge"]
+        "        Service: router",
+        "        Service: bridge",
+    ]
 
 
 @pytest.mark.parametrize("name", PARTS)
@@ -89,6 +91,7 @@ def test_part(name: str) -> None:
 
 def turned(given: Report) -> Report:
     """Return the same report with all its lists the other way round."""
+
     def turn(value: object) -> object:
         match value:
             case dict():
@@ -108,8 +111,9 @@ def test_order_of_the_report_does_not_show(name: str) -> None:
 
 def test_peers_without_connections() -> None:
     one = report()
-    one["Router"]["Peers"] = [{"Name": ME, "NickName": "h1", "UID": 1, "Version": 1, "Reachable": False,
-                               "Connections": []}]
+    one["Router"]["Peers"] = [
+        {"Name": ME, "NickName": "h1", "UID": 1, "Version": 1, "Reachable": False, "Connections": []}
+    ]
     one["Router"]["Connections"] = []
     assert render_part(one, "peers") == f"{ME}(h1) - unreachable!\n"
     assert "    Connections: 0\n          Peers: 1\n" in render_overview(one)
@@ -150,12 +154,15 @@ def change_ipam(one: Report) -> None:
     one["IPAM"]["Status"] = "awaiting consensus (quorum: 2, known: 1)"
 
 
-@pytest.mark.parametrize(("change", "line"), [
-    (change_encryption, "     Encryption: disabled (no password: everyone who can connect may join)\n"),
-    (change_warnings, "\n        WARNING: clock is late; look at it\n"),
-    (change_states, "    Connections: 2 (1 waiting, 1 odd)\n"),
-    (change_ipam, "         Status: awaiting consensus (quorum: 2, known: 1)\n"),
-])
+@pytest.mark.parametrize(
+    ("change", "line"),
+    [
+        (change_encryption, "     Encryption: disabled (no password: everyone who can connect may join)\n"),
+        (change_warnings, "\n        WARNING: clock is late; look at it\n"),
+        (change_states, "    Connections: 2 (1 waiting, 1 odd)\n"),
+        (change_ipam, "         Status: awaiting consensus (quorum: 2, known: 1)\n"),
+    ],
+)
 def test_overview_text(change: Callable[[Report], None], line: str) -> None:
     one = report()
     change(one)
@@ -176,17 +183,25 @@ def test_ipam_shows_pending_requests_and_conflicts() -> None:
     ]
 
 
-@pytest.mark.parametrize(("status", "has_vote", "line"), [
-    ("idle", True, ["status: idle (quorum: 2, known: 1)"]), ("idle", False, ["status: idle"]),
-    ("awaiting consensus (quorum: 2, known: 1)", True, ["status: awaiting consensus (quorum: 2, known: 1)"]),
-    ("ready", False, []), ("conflict: h2 runs another ring", False, ["status: conflict: h2 runs another ring"]),
-])
+@pytest.mark.parametrize(
+    ("status", "has_vote", "line"),
+    [
+        ("idle", True, ["status: idle (quorum: 2, known: 1)"]),
+        ("idle", False, ["status: idle"]),
+        ("awaiting consensus (quorum: 2, known: 1)", True, ["status: awaiting consensus (quorum: 2, known: 1)"]),
+        ("ready", False, []),
+        ("conflict: h2 runs another ring", False, ["status: conflict: h2 runs another ring"]),
+    ],
+)
 def test_ipam_shows_what_an_uninitialised_ring_waits_for(status: str, has_vote: bool, line: list[str]) -> None:
     """`weave prime` points here."""
     one = report()
     assert one["IPAM"] is not None
-    one["IPAM"].update(Status=status, Owners=[],
-                       Paxos={"Elector": True, "KnownNodes": 1, "Quorum": 2, "Expected": 3} if has_vote else None)
+    one["IPAM"].update(
+        Status=status,
+        Owners=[],
+        Paxos={"Elector": True, "KnownNodes": 1, "Quorum": 2, "Expected": 3} if has_vote else None,
+    )
     assert render_part(one, "ipam").splitlines() == line
     one["IPAM"]["Conflicts"] = ["h2 runs another ring"]
     assert render_part(one, "ipam").splitlines()[-1] == "conflict: h2 runs another ring"
@@ -201,8 +216,9 @@ def test_ipam_distinguishes_two_rings() -> None:
     assert (lines[0], lines[3]) == ("10.32.0.0/12:", "fd00:32::/64:")
 
 
-@pytest.mark.parametrize(("container", "short"), [
-    ("c0ffee" * 8, "c0ffeec0ffee"), ("lab-h1-a-long-name", "lab-h1-a-long-name"), ("weave:expose", "weave:expose"),
-])
+@pytest.mark.parametrize(
+    ("container", "short"),
+    [("c0ffee" * 8, "c0ffeec0ffee"), ("lab-h1-a-long-name", "lab-h1-a-long-name"), ("weave:expose", "weave:expose")],
+)
 def test_short_id_cuts_only_ids_of_runtimes(container: str, short: str) -> None:
     assert short_id(container) == short

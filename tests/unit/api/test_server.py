@@ -75,11 +75,23 @@ HOSTILE = {
     "escapes": (request("GET", "/ip/%00%ff%2e%2e"), b" 400 "),
     "long path": (request("GET", "/ip/" + "a" * 5000), b" 400 "),
     "large body": (request("POST", "/connect", body=b"x" * (MAX_BODY + 1)), b" 413 "),
-    "websocket": (request("GET", "/status", "Connection: upgrade", "Upgrade: websocket",
-                          "Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA=="), b""),
+    "websocket": (
+        request(
+            "GET",
+            "/status",
+            "Connection: upgrade",
+            "Upgrade: websocket",
+            "Sec-WebSocket-Version: 13",
+            "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==",
+        ),
+        b"",
+    ),
     "h2 preface": (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\xff" * 5000, b" 4"),
-    "h2c upgrade": (b"GET /status HTTP/1.1\r\nHost: x\r\nConnection: upgrade, http2-settings\r\nUpgrade: h2c\r\n"
-                    b"HTTP2-Settings: AAAA!!!!\r\n\r\n" + b"\xff" * 5000, b" 200 "),
+    "h2c upgrade": (
+        b"GET /status HTTP/1.1\r\nHost: x\r\nConnection: upgrade, http2-settings\r\nUpgrade: h2c\r\n"
+        b"HTTP2-Settings: AAAA!!!!\r\n\r\n" + b"\xff" * 5000,
+        b" 200 ",
+    ),
     "smuggling": (b"GET /status HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n", b""),
 }
 
@@ -119,8 +131,9 @@ async def test_endless_body_is_refused_and_leaves_nothing_behind(path: Path) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("octets", [
-    b"", b"GET /status HT", b"POST /connect HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nab"])
+@pytest.mark.parametrize(
+    "octets", [b"", b"GET /status HT", b"POST /connect HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nab"]
+)
 async def test_half_a_request_is_given_up(octets: bytes, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "IDLE_DEADLINE_S", 0.2)
     monkeypatch.setattr(cni_fast_path, "REQUEST_DEADLINE_S", 0.2)
@@ -252,8 +265,12 @@ def test_public_port_shows_status_and_nothing_else() -> None:
         control = FakeControl()
         async with trio.open_nursery() as nursery:
             port = await nursery.start(serve_public, control, "127.0.0.1", 0)
-            for octets, code in ((STATUS, b" 200 "), (request("POST", "/stop"), b" 404 "),
-                                 (request("POST", "/status"), b" 405 "), (request("GET", "/metrics"), b" 200 ")):
+            for octets, code in (
+                (STATUS, b" 200 "),
+                (request("POST", "/stop"), b" 404 "),
+                (request("POST", "/status"), b" 405 "),
+                (request("GET", "/metrics"), b" 200 "),
+            ):
                 async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
                     await stream.send_all(octets)
                     assert code in (await read_all(stream)).partition(b"\r\n")[0]
@@ -267,8 +284,13 @@ def test_a_loopback_port_answers_no_web_site_of_others() -> None:
     async def main() -> None:
         async with trio.open_nursery() as nursery:
             port = await nursery.start(serve_public, FakeControl(), "127.0.0.1", 0)
-            for host, code in (("127.0.0.1:6782", b" 200 "), ("localhost", b" 200 "), ("[::1]:6782", b" 200 "),
-                               ("evil.example:6782", b" 403 "), ("localhost.evil.example", b" 403 ")):
+            for host, code in (
+                ("127.0.0.1:6782", b" 200 "),
+                ("localhost", b" 200 "),
+                ("[::1]:6782", b" 200 "),
+                ("evil.example:6782", b" 403 "),
+                ("localhost.evil.example", b" 403 "),
+            ):
                 for path in ("/report", "/status", "/metrics"):
                     async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
                         lines = f"GET {path} HTTP/1.1", f"Host: {host}", "Connection: close", "", ""

@@ -6,8 +6,12 @@ from weave.api.vip import IN_USE, ownerless_warnings
 
 
 def warning(*reasons: str) -> str:
-    vip: Any = {"Address": "192.0.2.9", "Hosts": [{"NickName": f"h{number}", "State": "cannot", "Reason": reason}
-                                                  for number, reason in enumerate(reasons, 1)]}
+    vip: Any = {
+        "Address": "192.0.2.9",
+        "Hosts": [
+            {"NickName": f"h{number}", "State": "cannot", "Reason": reason} for number, reason in enumerate(reasons, 1)
+        ],
+    }
     return ownerless_warnings([vip])[0]
 
 

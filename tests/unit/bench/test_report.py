@@ -17,10 +17,15 @@ def test_last_word_is_the_verdict_of_the_whole_line():
     assert line == "x ratio=0.97 goal=0.95 met; attach=4.12ms goal<=3ms short"
 
 
-@pytest.mark.parametrize(("verdict", "met"), [
-    (Verdict("a", 1, 1), True), (Verdict("a", 0.99, 1), False),
-    (Verdict("a", 1, 1, AT_MOST), True), (Verdict("a", 1.01, 1, AT_MOST), False),
-])
+@pytest.mark.parametrize(
+    ("verdict", "met"),
+    [
+        (Verdict("a", 1, 1), True),
+        (Verdict("a", 0.99, 1), False),
+        (Verdict("a", 1, 1, AT_MOST), True),
+        (Verdict("a", 1.01, 1, AT_MOST), False),
+    ],
+)
 def test_bounds_belong_to_the_goal(verdict, met):
     assert verdict.is_met is met
 

@@ -5,8 +5,10 @@ from bench.report import AT_MOST, Result, Verdict
 
 
 def runs(*values):
-    return [Result("x", verdicts=[Verdict("ratio", value, 0.5), Verdict("time", value, 2, AT_MOST, "ms")]).as_json()
-            for value in values]
+    return [
+        Result("x", verdicts=[Verdict("ratio", value, 0.5), Verdict("time", value, 2, AT_MOST, "ms")]).as_json()
+        for value in values
+    ]
 
 
 def test_a_table_shows_median_and_range_beside_the_goal():

@@ -7,8 +7,15 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-PODS = [{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "shop", "labels": {"app": name}},
-         "status": {"podIP": address}} for name, address in (("web", "10.32.0.9"), ("db", "10.40.0.1"))]
+PODS = [
+    {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": name, "namespace": "shop", "labels": {"app": name}},
+        "status": {"podIP": address},
+    }
+    for name, address in (("web", "10.32.0.9"), ("db", "10.40.0.1"))
+]
 
 
 @contextmanager
@@ -30,5 +37,9 @@ def _serve(listener: socket.socket, answers: Sequence[object], asked: list[str])
         with connection:
             asked.append(connection.recv(65536).split()[1].decode())
             body = json.dumps(answer).encode()
-            connection.sendall(b"HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: "
-                               + str(len(body)).encode() + b"\r\nconnection: close\r\n\r\n" + body)
+            connection.sendall(
+                b"HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: "
+                + str(len(body)).encode()
+                + b"\r\nconnection: close\r\n\r\n"
+                + body
+            )

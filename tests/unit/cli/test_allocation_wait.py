@@ -21,14 +21,17 @@ def waits(status: str, known: int | None) -> Report:
     return one
 
 
-@pytest.mark.parametrize(("status", "known", "reason"), [
-    ("ready", None, ""),
-    ("awaiting consensus", 1, "2 of the 3 initial hosts must be connected, 1 is"),
-    ("awaiting consensus", 0, "2 of the 3 initial hosts must be connected, 0 are"),
-    ("awaiting consensus", 2, "the initial hosts are dividing the range"),
-    ("waiting for IP(s) to become available", None, "waiting for IP(s) to become available"),
-    (SYNCING, None, SYNCING),
-])
+@pytest.mark.parametrize(
+    ("status", "known", "reason"),
+    [
+        ("ready", None, ""),
+        ("awaiting consensus", 1, "2 of the 3 initial hosts must be connected, 1 is"),
+        ("awaiting consensus", 0, "2 of the 3 initial hosts must be connected, 0 are"),
+        ("awaiting consensus", 2, "the initial hosts are dividing the range"),
+        ("waiting for IP(s) to become available", None, "waiting for IP(s) to become available"),
+        (SYNCING, None, SYNCING),
+    ],
+)
 def test_the_reason_follows_from_the_report(status: str, known: int | None, reason: str) -> None:
     assert allocation_wait.allocation_blocker(waits(status, known)) == reason
 
@@ -39,19 +42,20 @@ def test_a_full_subnet_is_named() -> None:
     full["IPAM"]["PendingAllocates"] = ["c9"]
     full["IPAM"]["Owners"] = [owner for owner in full["IPAM"]["Owners"] if owner["Reachable"]]
     assert allocation_wait.allocation_blocker(full).startswith(
-        "10.32.0.0/12 is full: 1 container is waiting for an address;")
+        "10.32.0.0/12 is full: 1 container is waiting for an address;"
+    )
 
 
 class SlowRouter(Client):
     """A router that waits for other hosts."""
 
-
     def report(self) -> Report:
         return waits("awaiting consensus", 1)
 
 
-def test_a_request_that_takes_long_is_explained_once(monkeypatch: pytest.MonkeyPatch,
-                                                     capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_request_that_takes_long_is_explained_once(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     echoed = threading.Event()
     echo = allocation_wait.click.echo
 
@@ -64,7 +68,8 @@ def test_a_request_that_takes_long_is_explained_once(monkeypatch: pytest.MonkeyP
     with allocation_wait.explained(SlowRouter()):
         assert echoed.wait(10)
     assert capsys.readouterr().err == (
-        "weave: waiting for an address: 2 of the 3 initial hosts must be connected, 1 is\n")
+        "weave: waiting for an address: 2 of the 3 initial hosts must be connected, 1 is\n"
+    )
 
 
 def test_a_quick_or_failing_request_is_not_explained(capsys: pytest.CaptureFixture[str]) -> None:

@@ -8,12 +8,15 @@ from weave.errors import LocalError
 from weave.mesh.dialing.dial_address import dial_key
 
 
-@pytest.mark.parametrize(("typed", "meant"), [
-    ([" attach", "web\r", "--mtu= 1400 "], ["attach", "web", "--mtu=1400"]),
-    (["launch", "--password", " a ", "--password= b "], None),
-    (["lab", "exec", "h1", "echo", " a "], None),
-    (["attach", "--", " a "], None),
-])
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ([" attach", "web\r", "--mtu= 1400 "], ["attach", "web", "--mtu=1400"]),
+        (["launch", "--password", " a ", "--password= b "], None),
+        (["lab", "exec", "h1", "echo", " a "], None),
+        (["attach", "--", " a "], None),
+    ],
+)
 def test_whitespace_is_removed_except_where_it_has_a_meaning(typed: list[str], meant: list[str] | None) -> None:
     assert strip_arguments(typed) == (meant or typed)
 

@@ -13,9 +13,16 @@ from weave.install import files, joining
 from weave.mesh.invitations import JoinSettings, make_token
 
 TOKEN = make_token(b"t" * 20)
-NETWORK = JoinSettings("shared secret", ("192.0.2.9",), {
-    "--cluster-name": "west", "--network-range": "10.32.0.0/11", "--ipalloc-range": "10.48.0.0/13",
-    "--dns-domain": "west.example."})
+NETWORK = JoinSettings(
+    "shared secret",
+    ("192.0.2.9",),
+    {
+        "--cluster-name": "west",
+        "--network-range": "10.32.0.0/11",
+        "--ipalloc-range": "10.48.0.0/13",
+        "--dns-domain": "west.example.",
+    },
+)
 
 
 @pytest.fixture
@@ -32,12 +39,14 @@ def hellos(monkeypatch: pytest.MonkeyPatch, socket_path: Path) -> list[object]:
 
 
 def join(*words: object) -> Result:
-    return CliRunner().invoke(weave, ["cluster", "join", "203.0.113.7", *map(str, words)], input=TOKEN,
-                              catch_exceptions=False)
+    return CliRunner().invoke(
+        weave, ["cluster", "join", "203.0.113.7", *map(str, words)], input=TOKEN, catch_exceptions=False
+    )
 
 
 def test_join_keeps_the_range_and_still_accepts_the_previous_password(
-        router: FakeControl, hellos: list[object], run: Run, tmp_path: Path) -> None:
+    router: FakeControl, hellos: list[object], run: Run, tmp_path: Path
+) -> None:
     run("install", "--root", str(tmp_path))
     etc = tmp_path / "etc/weave"
     previous = (etc / "password").read_text()
@@ -49,7 +58,11 @@ def test_join_keeps_the_range_and_still_accepts_the_previous_password(
     assert "the other cluster uses --dns-domain west.example." in done.stderr
     settings = parse_settings([word.replace("/etc/weave", str(etc)) for word in files.router_words(tmp_path)], {})
     assert (str(settings.cluster), settings.cluster_peer, settings.peers, settings.no_flows) == (
-        "east 10.32.0.0/12", ("203.0.113.7",), (), True)
+        "east 10.32.0.0/12",
+        ("203.0.113.7",),
+        (),
+        True,
+    )
     assert settings.passwords == ("shared secret", previous.splitlines()[0])
     assert (etc / "password.previous").stat().st_mode & 0o777 == 0o600
 
@@ -62,17 +75,21 @@ def test_join_prints_the_options_of_a_new_cluster(hellos: list[object], tmp_path
     assert "Made by `weave cluster join`" in (tmp_path / "secret").read_text()
 
 
-@pytest.mark.parametrize(("words", "message"), [
-    ((), "choose one with --name"),
-    (("--name=East",), "not a valid cluster name"),
-    (("--name=east", "--ipalloc-range=10.40.0.0/13"), "this cluster uses the range 10.32.0.0/12"),
-    (("--name=east",), "add --save-password FILE"),
-    (("--name=east", "--save-password", __file__), "the file exists; specify a new file"),
-    (("--name=east", "--save-password", "/nonexistent/secret"), "its directory is missing"),
-    (("--name=east", TOKEN), "run `weave cluster invite` again"),
-])
-def test_join_fails_before_it_uses_the_token(router: FakeControl, hellos: list[object], tmp_path: Path,
-                                             words: tuple[str, ...], message: str) -> None:
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ((), "choose one with --name"),
+        (("--name=East",), "not a valid cluster name"),
+        (("--name=east", "--ipalloc-range=10.40.0.0/13"), "this cluster uses the range 10.32.0.0/12"),
+        (("--name=east",), "add --save-password FILE"),
+        (("--name=east", "--save-password", __file__), "the file exists; specify a new file"),
+        (("--name=east", "--save-password", "/nonexistent/secret"), "its directory is missing"),
+        (("--name=east", TOKEN), "run `weave cluster invite` again"),
+    ],
+)
+def test_join_fails_before_it_uses_the_token(
+    router: FakeControl, hellos: list[object], tmp_path: Path, words: tuple[str, ...], message: str
+) -> None:
     done = join(*words, "--root", tmp_path)
     assert (done.exit_code, hellos) == (1, [])
     assert message in done.stderr

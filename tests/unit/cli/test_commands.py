@@ -25,8 +25,11 @@ PRINTED = [
     (["report", "-f", "Router.Targets.1"], "10.0.0.9\n"),
     (["report", "-f", "Router.Targets"], '["10.0.0.10", "10.0.0.9"]\n'),
     (["version"], "weave command 3.0.0.dev0\nweave router 3.0.0\n"),
-    (["ps"], "weave:expose 7a:00:00:00:00:01 10.32.0.1/12\nblue 02:00:00:00:00:01 10.32.0.9/12\n"
-             "c0ffeec0ffee 02:00:00:00:00:02 10.32.0.10/12\n"),
+    (
+        ["ps"],
+        "weave:expose 7a:00:00:00:00:01 10.32.0.1/12\nblue 02:00:00:00:00:01 10.32.0.9/12\n"
+        "c0ffeec0ffee 02:00:00:00:00:02 10.32.0.10/12\n",
+    ),
     (["ps", "c0ffee"], "c0ffeec0ffee 02:00:00:00:00:02 10.32.0.10/12\n"),
     (["rmpeer", "h2"], "42 IPs taken over from h2\n"),
     (["expose"], "10.32.0.1\n"),
@@ -55,14 +58,16 @@ def busy(router: FakeControl) -> FakeControl:
         interface = parse_interface(address)
         router.held[container] = [interface]
         router.attached[container] = ContainerAttachment(
-            container, "ethwe", f"02:00:00:00:00:0{mac}", (interface,), 1450)
+            container, "ethwe", f"02:00:00:00:00:0{mac}", (interface,), 1450
+        )
     router.names.append(("blue", "c1.weave.local.", C1))
     return router
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("words", "text"), PRINTED,
-                         ids=lambda value: " ".join(value) if isinstance(value, list) else "")
+@pytest.mark.parametrize(
+    ("words", "text"), PRINTED, ids=lambda value: " ".join(value) if isinstance(value, list) else ""
+)
 def test_prints(words: list[str], text: str, busy: FakeControl, run: Run) -> None:
     result = run(*words)
     assert (result.exit_code, result.stdout, result.stderr) == (0, text, "")
@@ -77,20 +82,32 @@ def test_status_dns_explains_a_name(busy: FakeControl, run: Run) -> None:
     assert json.loads(missing.stdout)["Reasons"][0] == "c9.weave.local. is not registered."
 
 
-@pytest.mark.parametrize(("words", "line"), WITHOUT_EFFECT, ids=lambda value: " ".join(value)
-                         if isinstance(value, list) else "")
-def test_a_no_op_is_reported_and_exits_with_0(words: list[str], line: str, busy: FakeControl,
-                                                           run: Run) -> None:
+@pytest.mark.parametrize(
+    ("words", "line"), WITHOUT_EFFECT, ids=lambda value: " ".join(value) if isinstance(value, list) else ""
+)
+def test_a_no_op_is_reported_and_exits_with_0(words: list[str], line: str, busy: FakeControl, run: Run) -> None:
     """Scripts repeat these, people mistype them."""
     result = run(*words)
     assert (result.exit_code, result.stdout, result.stderr) == (0, "", f"weave: {line}\n")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("words", [
-    ["status"], ["status", "peers"], ["report"], ["version"], ["ps"], ["rmpeer", "h2"], ["expose"], ["hide"],
-    ["dns-lookup", "c1"], ["detach", "/proc/self/ns/net"], ["attach", "/proc/self/ns/net"],
-])
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["status"],
+        ["status", "peers"],
+        ["report"],
+        ["version"],
+        ["ps"],
+        ["rmpeer", "h2"],
+        ["expose"],
+        ["hide"],
+        ["dns-lookup", "c1"],
+        ["detach", "/proc/self/ns/net"],
+        ["attach", "/proc/self/ns/net"],
+    ],
+)
 def test_prints_json_for_programs(words: list[str], busy: FakeControl, run: Run) -> None:
     for option in [[]] if words == ["report"] else [["--json"], ["-o", "json"]]:
         result = run(*words, *option)
@@ -99,10 +116,19 @@ def test_prints_json_for_programs(words: list[str], busy: FakeControl, run: Run)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("words", [
-    ["invite"], ["version"], ["rmpeer", "h2"], ["expose"], ["hide"], ["dns-lookup", "c1"],
-    ["detach", "/proc/self/ns/net"], ["attach", "/proc/self/ns/net"],
-])
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["invite"],
+        ["version"],
+        ["rmpeer", "h2"],
+        ["expose"],
+        ["hide"],
+        ["dns-lookup", "c1"],
+        ["detach", "/proc/self/ns/net"],
+        ["attach", "/proc/self/ns/net"],
+    ],
+)
 def test_answers_have_keys_of_one_style(words: list[str], busy: FakeControl, run: Run) -> None:
     """Reports have those of Weave Net instead."""
     keys = json_keys(run(*words, "--json").stdout)
@@ -111,25 +137,31 @@ def test_answers_have_keys_of_one_style(words: list[str], busy: FakeControl, run
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("words", "complaint"), [
-    (["ps", "bl"], "weave: no container bl is attached here; `weave ps` lists attached containers\n"),
-    (["detach", "nope"], "weave: there is no container 'nope' on this host; `weave ps` lists attached containers\n"),
-    (["forget", "h99"], "weave: h99 is not a configured peer; `weave status targets` lists all configured peers\n"),
-    (["rmpeer", "h3"], "weave: no peer is called h3\n"),
-    (["connect", "bad"], "weave: 'bad' is no host; write name or address, optionally :port\n"),
-    (["dns-lookup", "c7"], "weave: no address is known for c7; `weave status dns` lists the names\n"),
-    (["report", "-f", "Router.Nam"], "weave: the report has no field 'Nam' at this level; the keys are "),
-    (["report", "-f", "Router.Targets.9"], "weave: invalid field selector: '9' should be a list index below 2\n"),
-    (["report", "-f", "Version.x"], "weave: invalid field selector: the value '3.0.0' has no field 'x'\n"),
-    (["attach", "nothing"], "weave: there is no container 'nothing': specify a network namespace"),
-    (["attach", "10.32.0.5", "/proc/self/ns/net"], "weave: '10.32.0.5' is not an address argument: write "),
-    (["launch"], "weave: weave is already running; you can stop it with `weave stop`.\n"),
-    (["dns-add", "192.0.2.999", "-h", "foo"], "weave: '192.0.2.999' is not an IP address\n"),
-    (["dns-add", "192.0.2.9/99", "-h", "foo"], "weave: '192.0.2.9/99' is not an address with a prefix length: "),
-    (["dns-remove", "2001:db8::9::1"], "weave: '2001:db8::9::1' is not an IP address\n"),
-    (["attach", ""], "weave: the name of the container is empty\n"),
-    (["lab", "logs", "h9"], "weave: h9 has no log; `weave lab ls` lists the hosts\n"),
-])
+@pytest.mark.parametrize(
+    ("words", "complaint"),
+    [
+        (["ps", "bl"], "weave: no container bl is attached here; `weave ps` lists attached containers\n"),
+        (
+            ["detach", "nope"],
+            "weave: there is no container 'nope' on this host; `weave ps` lists attached containers\n",
+        ),
+        (["forget", "h99"], "weave: h99 is not a configured peer; `weave status targets` lists all configured peers\n"),
+        (["rmpeer", "h3"], "weave: no peer is called h3\n"),
+        (["connect", "bad"], "weave: 'bad' is no host; write name or address, optionally :port\n"),
+        (["dns-lookup", "c7"], "weave: no address is known for c7; `weave status dns` lists the names\n"),
+        (["report", "-f", "Router.Nam"], "weave: the report has no field 'Nam' at this level; the keys are "),
+        (["report", "-f", "Router.Targets.9"], "weave: invalid field selector: '9' should be a list index below 2\n"),
+        (["report", "-f", "Version.x"], "weave: invalid field selector: the value '3.0.0' has no field 'x'\n"),
+        (["attach", "nothing"], "weave: there is no container 'nothing': specify a network namespace"),
+        (["attach", "10.32.0.5", "/proc/self/ns/net"], "weave: '10.32.0.5' is not an address argument: write "),
+        (["launch"], "weave: weave is already running; you can stop it with `weave stop`.\n"),
+        (["dns-add", "192.0.2.999", "-h", "foo"], "weave: '192.0.2.999' is not an IP address\n"),
+        (["dns-add", "192.0.2.9/99", "-h", "foo"], "weave: '192.0.2.9/99' is not an address with a prefix length: "),
+        (["dns-remove", "2001:db8::9::1"], "weave: '2001:db8::9::1' is not an IP address\n"),
+        (["attach", ""], "weave: the name of the container is empty\n"),
+        (["lab", "logs", "h9"], "weave: h9 has no log; `weave lab ls` lists the hosts\n"),
+    ],
+)
 def test_an_api_error_is_one_line_and_status_1(words: list[str], complaint: str, busy: FakeControl, run: Run) -> None:
     result = run(*words)
     assert (result.exit_code, result.stdout) == (1, "")
@@ -137,19 +169,48 @@ def test_an_api_error_is_one_line_and_status_1(words: list[str], complaint: str,
     assert result.stderr.count("\n") == 1
 
 
-@pytest.mark.parametrize("words", [
-    ["frobnicate"], ["status", "weather"], ["status", "--what"], ["connect"], ["forget"], ["rmpeer"], ["attach"],
-    ["detach"], ["dns-add"], ["dns-add", "192.0.2.9"], ["dns-add", "a", "b"], ["dns-lookup"], ["stop", "now"],
-    ["dns-lookup", ""], ["status", "peers", "c1"], ["status", "dns", "c1", "--watch"],
-    ["prime", "--timeout", "0"], ["status", "-o", "xml"], ["launch", "--port"], ["launch", "--bogus"],
-])
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["frobnicate"],
+        ["status", "weather"],
+        ["status", "--what"],
+        ["connect"],
+        ["forget"],
+        ["rmpeer"],
+        ["attach"],
+        ["detach"],
+        ["dns-add"],
+        ["dns-add", "192.0.2.9"],
+        ["dns-add", "a", "b"],
+        ["dns-lookup"],
+        ["stop", "now"],
+        ["dns-lookup", ""],
+        ["status", "peers", "c1"],
+        ["status", "dns", "c1", "--watch"],
+        ["prime", "--timeout", "0"],
+        ["status", "-o", "xml"],
+        ["launch", "--port"],
+        ["launch", "--bogus"],
+    ],
+)
 def test_wrong_usage_is_status_2(words: list[str], socket_path: Path, run: Run) -> None:
     assert run(*words).exit_code == 2
 
 
-@pytest.mark.parametrize("words", [
-    ["status"], ["report"], ["ps"], ["stop"], ["connect", "h9"], ["attach", "/proc/self/ns/net"], ["reset"], ["prime"],
-])
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["status"],
+        ["report"],
+        ["ps"],
+        ["stop"],
+        ["connect", "h9"],
+        ["attach", "/proc/self/ns/net"],
+        ["reset"],
+        ["prime"],
+    ],
+)
 def test_without_a_router_every_command_explains_how_to_start_one(
     words: list[str], socket_path: Path, run: Run
 ) -> None:
@@ -243,9 +304,26 @@ def test_reset_hands_over_addresses_before_it_wipes(router: FakeControl, run: Ru
 
 
 def test_attach_passes_everything_on(router: FakeControl, run: Run) -> None:
-    result = run("attach", "10.32.0.5/12", "net:10.40.0.0/24", "/proc/self/ns/net", "--name", "c1", "--fqdn", "c2.x.",
-                 "--interface", "eth0", "--mac", "02:42:ac:11:00:02", "--mtu", "1400", "--default-route",
-                 "--no-multicast-route", "--label", "app=web")
+    result = run(
+        "attach",
+        "10.32.0.5/12",
+        "net:10.40.0.0/24",
+        "/proc/self/ns/net",
+        "--name",
+        "c1",
+        "--fqdn",
+        "c2.x.",
+        "--interface",
+        "eth0",
+        "--mac",
+        "02:42:ac:11:00:02",
+        "--mtu",
+        "1400",
+        "--default-route",
+        "--no-multicast-route",
+        "--label",
+        "app=web",
+    )
     assert result.stdout == "10.32.0.5 10.40.0.1\n"
     spec = router.specs[0]
     assert spec.fqdns == ("c1.weave.local.", "c2.x.")
@@ -327,15 +405,20 @@ def test_dns_args_are_refused_where_no_names_are_answered(router: FakeControl, r
     assert "this router runs without DNS" in result.stderr
 
 
-@pytest.mark.parametrize(("words", "meant"), [
-    (["stauts"], "there is no command `stauts`; did you mean `status`?"),
-    (["status", "pers"],
-     "`pers` is not one of targets, connections, peers, dns, ipam, endpoints, links, routes, services; did you mean "
-     "`peers`?"),
-    (["lab", "dwon"], "there is no command `dwon`; did you mean `down`?"),
-    (["policy", "tace"], "there is no command `tace`; did you mean `trace`?"),
-    (["qqq"], "there is no command `qqq`"),
-])
+@pytest.mark.parametrize(
+    ("words", "meant"),
+    [
+        (["stauts"], "there is no command `stauts`; did you mean `status`?"),
+        (
+            ["status", "pers"],
+            "`pers` is not one of targets, connections, peers, dns, ipam, endpoints, links, routes, services; "
+            "did you mean `peers`?",
+        ),
+        (["lab", "dwon"], "there is no command `dwon`; did you mean `down`?"),
+        (["policy", "tace"], "there is no command `tace`; did you mean `trace`?"),
+        (["qqq"], "there is no command `qqq`"),
+    ],
+)
 def test_mistyped_commands_get_a_suggestion(words: list[str], meant: str, run: Run) -> None:
     result = run(*words)
     assert (result.exit_code, result.stderr.strip().splitlines()[-1]) == (2, f"Error: {meant}")
@@ -351,7 +434,8 @@ def test_on_a_terminal_the_columns_have_headings(busy: FakeControl, run: Run) ->
     with patch("weave.cli.status.commands.terminal", return_value=Screen(80)):
         assert run("ps").stdout.splitlines()[:2] == [
             "CONTAINER     INTERFACE  MAC                ADDRESSES",
-            "weave:expose  weave      7a:00:00:00:00:01  10.32.0.1/12"]
+            "weave:expose  weave      7a:00:00:00:00:01  10.32.0.1/12",
+        ]
 
 
 @pytest.mark.parametrize("command", ["attach", "expose", "dns-add", "status"])

@@ -18,11 +18,19 @@ sys.meta_path.insert(0, Interrupt())
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("start", ["from weave.cli import main; main()", "from weave.programs import npc; npc()",
-                                   "from weave.programs import sleeve; sleeve()", "import weave.router.__main__"])
+@pytest.mark.parametrize(
+    "start",
+    [
+        "from weave.cli import main; main()",
+        "from weave.programs import npc; npc()",
+        "from weave.programs import sleeve; sleeve()",
+        "import weave.router.__main__",
+    ],
+)
 def test_ctrl_c_prints_no_traceback(start: str) -> None:
-    done = subprocess.run([sys.executable, "-c", CODE + start], env=os.environ, capture_output=True, text=True,
-                          check=False, timeout=30)
+    done = subprocess.run(
+        [sys.executable, "-c", CODE + start], env=os.environ, capture_output=True, text=True, check=False, timeout=30
+    )
     assert (done.returncode, done.stdout, done.stderr) == (130, "", "")
 
 

@@ -91,16 +91,17 @@ def test_a_weave_net_command_works_or_names_its_replacement(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("script", "status", "printed"), [
-    ("eval $({weave} env); echo went on", 1, ""),
-    ('eval "$({weave} env)"; echo went on', 1, ""),
-    ("eval $({weave} env --restore); echo went on", 0, "went on\n"),  # there is nothing to restore
-    ("docker() {{ test \"$1\" = run && echo starts; }}; docker $({weave} config) run ubuntu", 1, ""),
-])
+@pytest.mark.parametrize(
+    ("script", "status", "printed"),
+    [
+        ("eval $({weave} env); echo went on", 1, ""),
+        ('eval "$({weave} env)"; echo went on', 1, ""),
+        ("eval $({weave} env --restore); echo went on", 0, "went on\n"),  # there is nothing to restore
+        ('docker() {{ test "$1" = run && echo starts; }}; docker $({weave} config) run ubuntu', 1, ""),
+    ],
+)
 @pytest.mark.parametrize("shell", ["sh", "bash"])
-def test_no_script_starts_containers_outside_of_the_network(
-    shell: str, script: str, status: int, printed: str
-) -> None:
+def test_no_script_starts_containers_outside_of_the_network(shell: str, script: str, status: int, printed: str) -> None:
     line = script.format(weave=f"{sys.executable} -m weave")
     done = subprocess.run([shell, "-c", line], capture_output=True, text=True, check=False, timeout=60)
     assert (done.returncode, done.stdout) == (status, printed)
@@ -110,8 +111,15 @@ def test_no_script_starts_containers_outside_of_the_network(
 @pytest.mark.slow
 def test_an_interactive_shell_stays_open() -> None:
     line = f"eval $({sys.executable} -m weave env) || echo refused"
-    done = subprocess.run(["bash", "--norc", "-i", "-c", line], capture_output=True, text=True, check=False, timeout=60,
-                          stdin=subprocess.DEVNULL, start_new_session=True)
+    done = subprocess.run(
+        ["bash", "--norc", "-i", "-c", line],
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=60,
+        stdin=subprocess.DEVNULL,
+        start_new_session=True,
+    )
     assert done.stdout == "refused\n"
 
 

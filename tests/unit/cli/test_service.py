@@ -13,9 +13,19 @@ def test_a_service_is_added_listed_and_removed(router: FakeControl, run: Run) ->
     added = run("service", "add", "shop", "80:8080", "53/udp", "--of", "web", "--check", "http:/health", "--near")
     assert added.stdout == "10.32.0.77\n"
     [service] = json.loads(run("service", "ls", "--json").stdout)
-    assert service == {"Name": "shop", "Addresses": ["10.32.0.77"], "Ports": ["80:8080/tcp", "53/udp"], "Of": "web",
-                       "Check": "http:8080/health", "Sticky": False, "Near": True, "Backends": [], "Conflicts": [],
-                       "Outside": [], "SecondsDown": 0}
+    assert service == {
+        "Name": "shop",
+        "Addresses": ["10.32.0.77"],
+        "Ports": ["80:8080/tcp", "53/udp"],
+        "Of": "web",
+        "Check": "http:8080/health",
+        "Sticky": False,
+        "Near": True,
+        "Backends": [],
+        "Conflicts": [],
+        "Outside": [],
+        "SecondsDown": 0,
+    }
     assert "shop     10.32.0.77  80:8080/tcp,53/udp" in run("service", "ls").stdout
     assert run("service", "rm", "shop").exit_code == 0
     assert "no services" in run("service", "ls").stdout
@@ -27,20 +37,31 @@ def test_its_containers_are_called_as_the_service_by_default(router: FakeControl
     assert (router.balancer.made["web"]["Of"], router.balancer.made["web"]["Addresses"]) == ("web", ["10.32.0.9"])
 
 
-def test_only_a_terminal_gets_the_standard_terms(router: FakeControl, run: Run,
-                                                 monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_a_terminal_gets_the_standard_terms(
+    router: FakeControl, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     run("service", "add", "shop", "80", "--sticky")
-    router.balancer.made["shop"]["Outside"] = [{
-        "Address": "192.168.1.50", "For": ["service shop"], "Holder": "h2",
-        "Hosts": [{"NickName": "h1", "State": "cannot", "Reason": "no interface in the subnet"},
-                  {"NickName": "h2", "State": "holds", "Reason": ""}]}]
+    router.balancer.made["shop"]["Outside"] = [
+        {
+            "Address": "192.168.1.50",
+            "For": ["service shop"],
+            "Holder": "h2",
+            "Hosts": [
+                {"NickName": "h1", "State": "cannot", "Reason": "no interface in the subnet"},
+                {"NickName": "h2", "State": "holds", "Reason": ""},
+            ],
+        }
+    ]
     assert {"OUTSIDE", "holds"} <= set(run("service", "ls").stdout.split())
     monkeypatch.setattr("weave.cli.service.terminal", Screen)
     lines = run("service", "ls").stdout.splitlines()
     assert "options of shop: --sticky" in lines
-    assert lines[-4:] == ["EXTERNAL IP   USED BY       HOST  STATE", "192.168.1.50  service shop  h2    owner",
-                          "192.168.1.50  service shop  h1    ineligible",
-                          "192.168.1.50 on h1: no interface in the subnet"]
+    assert lines[-4:] == [
+        "EXTERNAL IP   USED BY       HOST  STATE",
+        "192.168.1.50  service shop  h2    owner",
+        "192.168.1.50  service shop  h1    ineligible",
+        "192.168.1.50 on h1: no interface in the subnet",
+    ]
 
 
 def test_draining_the_last_backend_prints_a_warning(router: FakeControl, run: Run) -> None:
@@ -67,5 +88,7 @@ def test_a_host_is_drained_and_put_back_into_service(router: FakeControl, run: R
 
 def test_owners_can_be_chosen_only_for_an_external_ip(router: FakeControl, run: Run) -> None:
     assert "add --external-ip" in run("service", "add", "shop", "80", "--prefer-host", "h1").stderr
-    assert "in both" in run("egress", "add", "192.168.1.60", "--from=label:a=b", "--prefer-host=H1",
-                            "--exclude-host=h2, h1").stderr
+    assert (
+        "in both"
+        in run("egress", "add", "192.168.1.60", "--from=label:a=b", "--prefer-host=H1", "--exclude-host=h2, h1").stderr
+    )

@@ -10,16 +10,30 @@ import pytest
 
 from tests.unit.api.fake import FakeControl
 
-HEAVY = {"trio", "asyncio", "http.client", "email", "starlette", "h11", "msgpack", "cryptography", "pyroute2",
-         "prometheus_client", "rich", "logging"}
+HEAVY = {
+    "trio",
+    "asyncio",
+    "http.client",
+    "email",
+    "starlette",
+    "h11",
+    "msgpack",
+    "cryptography",
+    "pyroute2",
+    "prometheus_client",
+    "rich",
+    "logging",
+}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("words", [["status"], ["--help"], ["ps"], ["attach", "--help"], ["launch", "--help"]])
 def test_command_imports_nothing_heavy(words: list[str], router: FakeControl) -> None:
-    code = ("import sys, weave.cli\n"
-            f"try: sys.argv[1:] = {words}; weave.cli.main()\n"
-            f"finally: print(*sorted(sys.modules.keys() & {HEAVY}), file=sys.stderr)")
+    code = (
+        "import sys, weave.cli\n"
+        f"try: sys.argv[1:] = {words}; weave.cli.main()\n"
+        f"finally: print(*sorted(sys.modules.keys() & {HEAVY}), file=sys.stderr)"
+    )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert done.stdout
     assert done.stderr.split() == []

@@ -56,8 +56,9 @@ def test_a_router_that_does_not_answer_is_shown() -> None:
 
 @pytest.mark.usefixtures("_pressed_after_two")
 def test_a_page_takes_the_screen_and_gives_it_back() -> None:
-    console = Console(file=StringIO(), force_terminal=True, width=80, height=10, color_system=None,
-                      _environ={"TERM": "xterm"})
+    console = Console(
+        file=StringIO(), force_terminal=True, width=80, height=10, color_system=None, _environ={"TERM": "xterm"}
+    )
     watch("weave status", pages("one [bold]\n", "two\n"), console)
     shown = console.file.getvalue()  # type: ignore[attr-defined]
     assert shown.startswith("\x1b[?1049h")

@@ -14,8 +14,9 @@ MACVLAN = {"type": "macvlan", "master": "eth0", "capabilities": {"ips": True}}
 TUNING = {"type": "tuning", "capabilities": {"mac": True, "ips": False}}
 
 
-def inputs(configuration: Mapping[str, object], capabilities: Mapping[str, object],
-           args: Mapping[str, object]) -> list[dict[str, object]]:
+def inputs(
+    configuration: Mapping[str, object], capabilities: Mapping[str, object], args: Mapping[str, object]
+) -> list[dict[str, object]]:
     chain = read_chain(Fields(configuration), "fallback")
     return [json.loads(input_for(chain, plugin, capabilities, args, None)) for plugin in chain.plugins]
 
@@ -46,34 +47,54 @@ def test_the_result_of_the_plugin_before_is_passed_on() -> None:
     assert given["prevResult"] == {"ips": []}
 
 
-@pytest.mark.parametrize(("configuration", "word"), [
-    ({}, "type is missing"), ({"type": "../macvlan"}, "without a path"), ({"plugins": []}, "is empty"),
-    ({"plugins": [{"type": "macvlan"}, {"typ": "tuning"}]}, r"plugins\[1\].type is missing"),
-    ({"plugins": {"type": "macvlan"}}, "plugins should be a list"), ({"type": "x", "name": "a b"}, "network name"),
-    ({"type": "x", "cniVersion": "9"}, "not supported"), ({"type": "x", "capabilities": []}, "capabilities"),
-    ({"type": "x", "long": "x" * MAX_CONFIGURATION_BYTES}, "exceeds the limit"),
-])
+@pytest.mark.parametrize(
+    ("configuration", "word"),
+    [
+        ({}, "type is missing"),
+        ({"type": "../macvlan"}, "without a path"),
+        ({"plugins": []}, "is empty"),
+        ({"plugins": [{"type": "macvlan"}, {"typ": "tuning"}]}, r"plugins\[1\].type is missing"),
+        ({"plugins": {"type": "macvlan"}}, "plugins should be a list"),
+        ({"type": "x", "name": "a b"}, "network name"),
+        ({"type": "x", "cniVersion": "9"}, "not supported"),
+        ({"type": "x", "capabilities": []}, "capabilities"),
+        ({"type": "x", "long": "x" * MAX_CONFIGURATION_BYTES}, "exceeds the limit"),
+    ],
+)
 def test_an_invalid_configuration_is_refused_by_its_key(configuration: Mapping[str, object], word: str) -> None:
     with pytest.raises(CniError, match=word):
         read_chain(Fields(configuration), "lan")
 
 
 def test_an_extra_interface_survives_its_description() -> None:
-    extra = read_extra(Fields({
-        "interface": "net1", "network": "shop/cameras", "configuration": {"cniVersion": "1.0.0", **MACVLAN,
-                                                                          "name": "lan", "disableCheck": True},
-        "capabilities": {"ips": ["192.0.2.5"]}, "args": {"a": 1}, "gateways": ["192.0.2.1", "2001:db8::1"]}))
+    extra = read_extra(
+        Fields(
+            {
+                "interface": "net1",
+                "network": "shop/cameras",
+                "configuration": {"cniVersion": "1.0.0", **MACVLAN, "name": "lan", "disableCheck": True},
+                "capabilities": {"ips": ["192.0.2.5"]},
+                "args": {"a": 1},
+                "gateways": ["192.0.2.1", "2001:db8::1"],
+            }
+        )
+    )
     again = read_extra(decode(json.dumps(extra.value).encode()))
     assert again == extra
     assert again.value == extra.value
     assert not again.chain.is_checked
 
 
-@pytest.mark.parametrize(("changes", "word"), [
-    ({"interface": "much-too-long-name"}, "1 to 15 characters"), ({"interface": ""}, "1 to 15 characters"),
-    ({"interface": "lo"}, "reserved for the loopback interface"), ({"gateways": ["here"]}, "gateway"),
-    ({"gateways": ["192.0.2.1", "192.0.2.2"]}, "one default gateway"),
-])
+@pytest.mark.parametrize(
+    ("changes", "word"),
+    [
+        ({"interface": "much-too-long-name"}, "1 to 15 characters"),
+        ({"interface": ""}, "1 to 15 characters"),
+        ({"interface": "lo"}, "reserved for the loopback interface"),
+        ({"gateways": ["here"]}, "gateway"),
+        ({"gateways": ["192.0.2.1", "192.0.2.2"]}, "one default gateway"),
+    ],
+)
 def test_an_impossible_interface_is_refused(changes: Mapping[str, object], word: str) -> None:
     with pytest.raises(CniError, match=word):
         read_extra(Fields({"interface": "net1", "configuration": {"name": "lan", **MACVLAN}, **changes}))

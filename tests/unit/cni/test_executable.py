@@ -32,12 +32,24 @@ def program(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     return made
 
 
-def run(program: Path, place: Path, verb: str | None, stdin: bytes = CONF,
-        **changes: str | None) -> subprocess.CompletedProcess[bytes]:
-    given = {"CNI_COMMAND": verb, "WEAVE_SOCKET": str(place / "weave.sock"), "NOT_FOR_US": "secret", **CALLED,
-             **changes}
-    return subprocess.run([program], env={name: value for name, value in given.items() if value is not None},
-                          input=stdin, capture_output=True, check=False, timeout=30)
+def run(
+    program: Path, place: Path, verb: str | None, stdin: bytes = CONF, **changes: str | None
+) -> subprocess.CompletedProcess[bytes]:
+    given = {
+        "CNI_COMMAND": verb,
+        "WEAVE_SOCKET": str(place / "weave.sock"),
+        "NOT_FOR_US": "secret",
+        **CALLED,
+        **changes,
+    }
+    return subprocess.run(
+        [program],
+        env={name: value for name, value in given.items() if value is not None},
+        input=stdin,
+        capture_output=True,
+        check=False,
+        timeout=30,
+    )
 
 
 def error(done: subprocess.CompletedProcess[bytes]) -> dict[str, object]:
@@ -83,14 +95,17 @@ def answering(place: Path, answer: bytes, *, hangs_up: bool = True) -> Iterator[
 def test_version_needs_no_router(program: Path, tmp_path: Path) -> None:
     done = run(program, tmp_path, "VERSION")
     assert (done.returncode, json.loads(done.stdout)) == (
-        0, {"cniVersion": "0.4.0", "supportedVersions": list(VERSIONS)})
+        0,
+        {"cniVersion": "0.4.0", "supportedVersions": list(VERSIONS)},
+    )
     assert json.loads(run(program, tmp_path, "VERSION", b"").stdout)["cniVersion"] == "1.1.0"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("verb", "code"), [("ADD", 11), ("CHECK", 11), ("GC", 11), ("STATUS", 50), (None, 11)])
 def test_without_a_router_everything_but_deletion_is_to_be_tried_again(
-        program: Path, tmp_path: Path, verb: str | None, code: int) -> None:
+    program: Path, tmp_path: Path, verb: str | None, code: int
+) -> None:
     reported = error(run(program, tmp_path, verb))
     assert (reported["code"], reported["cniVersion"]) == (code, "0.4.0")
     assert "weave launch" in str(reported["msg"])
@@ -140,7 +155,8 @@ def test_a_deletion_is_kept_once_for_a_container_and_interface(program: Path, tm
     spool = tmp_path / DIRECTORY
     assert spool.stat().st_mode & 0o777 == 0o700
     assert {path.name for path in spool.iterdir()} == {
-        file_name("weave-net", "c0ffee", name) for name in ("eth0", "eth1")}
+        file_name("weave-net", "c0ffee", name) for name in ("eth0", "eth1")
+    }
     kept = spool / file_name("weave-net", "c0ffee", "eth0")
     assert kept.stat().st_mode & 0o777 == 0o600
     request = decode_request(kept.read_bytes())
@@ -193,11 +209,19 @@ def test_the_plugin_is_the_one_it_is_called_by(program: Path, tmp_path: Path) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("answer", [
-    b"", b"HTTP/1.1 200 OK\r\n", b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 2\r\n\r\n0\n",
-    b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n0\n{}", b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nx\n{}",
-    b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", b"HTTP/1.1 200 OK\r\n\r\n0\n{}", b"\0" * 3000,
-])
+@pytest.mark.parametrize(
+    "answer",
+    [
+        b"",
+        b"HTTP/1.1 200 OK\r\n",
+        b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 2\r\n\r\n0\n",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n0\n{}",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nx\n{}",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}",
+        b"HTTP/1.1 200 OK\r\n\r\n0\n{}",
+        b"\0" * 3000,
+    ],
+)
 def test_an_answer_that_makes_no_sense_is_no_success(program: Path, tmp_path: Path, answer: bytes) -> None:
     with answering(tmp_path, answer):
         assert error(run(program, tmp_path, "ADD"))["code"] == 11
@@ -208,8 +232,19 @@ def test_too_much_input_is_refused(program: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("stdin", [b"", b"\0", b'"cniVersion"', b'{"cniVersion":1}', b'{"cniVersion":"', b"\xff" * 9,
-                                   b'{"cniVersion":"' + b"1" * 99 + b'"}', b'{"cniVersion":"1.0\\"}'])
+@pytest.mark.parametrize(
+    "stdin",
+    [
+        b"",
+        b"\0",
+        b'"cniVersion"',
+        b'{"cniVersion":1}',
+        b'{"cniVersion":"',
+        b"\xff" * 9,
+        b'{"cniVersion":"' + b"1" * 99 + b'"}',
+        b'{"cniVersion":"1.0\\"}',
+    ],
+)
 def test_nonsense_as_configuration_leaves_sound_json(program: Path, tmp_path: Path, stdin: bytes) -> None:
     assert error(run(program, tmp_path, "ADD", stdin))["cniVersion"] == "0.1.0"
 

@@ -24,8 +24,12 @@ from weave.install.layout import PLUGIN_SCRIPT
 RANGE = ip_network("10.32.0.0/12")
 HOST = CniSettings("weave", (RANGE,), (RANGE,), "weave.local.")
 MESH = {"name": "mesh", "id": "ab", "driver": "weave", "ipam_options": {"driver": "host-local"}}
-SETUP = {"container_id": "c0" * 32, "container_name": "web_1", "network": MESH,
-         "network_options": {"interface_name": "eth0", "aliases": ["web", "c0" * 6]}}
+SETUP = {
+    "container_id": "c0" * 32,
+    "container_name": "web_1",
+    "network": MESH,
+    "network_options": {"interface_name": "eth0", "aliases": ["web", "c0" * 6]},
+}
 
 
 def created(**settings: object) -> netavark.PodmanNetwork:
@@ -36,13 +40,16 @@ def test_create_disables_podmans_ipam() -> None:
     assert netavark.created_network(Fields(MESH), HOST)["ipam_options"] == {"driver": "none"}
 
 
-@pytest.mark.parametrize(("settings", "complaint"), [
-    ({"subnets": [{"subnet": "172.28.0.0/16"}]}, "not part of weave's range"),
-    ({"subnets": [{"subnet": "10.44.0.0/24", "gateway": "10.44.0.1"}]}, "omit --gateway"),
-    ({"ipv6_enabled": True}, "no IPv6 range"),
-    ({"options": {"isolate": "true"}}, "no option 'isolate'"),
-    ({"options": {"mtu": "big"}}, "number of bytes"),
-])
+@pytest.mark.parametrize(
+    ("settings", "complaint"),
+    [
+        ({"subnets": [{"subnet": "172.28.0.0/16"}]}, "not part of weave's range"),
+        ({"subnets": [{"subnet": "10.44.0.0/24", "gateway": "10.44.0.1"}]}, "omit --gateway"),
+        ({"ipv6_enabled": True}, "no IPv6 range"),
+        ({"options": {"isolate": "true"}}, "no option 'isolate'"),
+        ({"options": {"mtu": "big"}}, "number of bytes"),
+    ],
+)
 def test_create_refuses_what_weave_cannot_provide(settings: dict[str, object], complaint: str) -> None:
     with pytest.raises(CniError, match=complaint):
         created(**settings)
@@ -74,9 +81,16 @@ def test_a_static_ip_must_be_in_the_subnet() -> None:
 
 
 def test_port_ranges_and_host_ips_become_map_elements() -> None:
-    mappings = netavark.read_port_mappings(Fields({"port_mappings": [
-        {"host_ip": "", "host_port": 8080, "container_port": 80, "protocol": "tcp", "range": 2},
-        {"host_ip": "127.0.0.1", "host_port": 53, "container_port": 53, "protocol": "udp", "range": 1}]}))
+    mappings = netavark.read_port_mappings(
+        Fields(
+            {
+                "port_mappings": [
+                    {"host_ip": "", "host_port": 8080, "container_port": 80, "protocol": "tcp", "range": 2},
+                    {"host_ip": "127.0.0.1", "host_port": 53, "container_port": 53, "protocol": "udp", "range": 1},
+                ]
+            }
+        )
+    )
     table = published_table([(ip_address("10.32.0.9"), item) for item in mappings], [RANGE], "weave")
     elements = {item.name: item.elements for item in table.sets}
     assert elements["any_tcp4"] == {"8080 : 10.32.0.9 . 80", "8081 : 10.32.0.9 . 81"}
@@ -84,15 +98,26 @@ def test_port_ranges_and_host_ips_become_map_elements() -> None:
 
 
 def test_only_podman_networks_are_published_and_only_with_dedicated_subnets() -> None:
-    attachments = [ContainerAttachment("c", "eth0", "", (ip_interface(address),), 0, network=network)
-                   for network, address in (("podman/mesh", "10.32.0.2/12"), ("podman/back", "10.44.0.2/24"),
-                                            ("weave", "10.45.0.2/24"))]
+    attachments = [
+        ContainerAttachment("c", "eth0", "", (ip_interface(address),), 0, network=network)
+        for network, address in (
+            ("podman/mesh", "10.32.0.2/12"),
+            ("podman/back", "10.44.0.2/24"),
+            ("weave", "10.45.0.2/24"),
+        )
+    ]
     assert networks_in_use(attachments, [RANGE]) == {"mesh": (), "back": (ip_network("10.44.0.0/24"),)}
 
 
 def plugin(directory: Path, *words: str) -> tuple[int, str]:
-    done = subprocess.run([sys.executable, "-ISE", PLUGIN_SCRIPT, *words], input=json.dumps(SETUP), text=True,
-                          env={"WEAVE_SOCKET": str(directory / "weave.sock")}, capture_output=True, check=False)
+    done = subprocess.run(
+        [sys.executable, "-ISE", PLUGIN_SCRIPT, *words],
+        input=json.dumps(SETUP),
+        text=True,
+        env={"WEAVE_SOCKET": str(directory / "weave.sock")},
+        capture_output=True,
+        check=False,
+    )
     return done.returncode, done.stdout
 
 

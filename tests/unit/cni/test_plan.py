@@ -20,21 +20,36 @@ GATEWAYS = {4: ip_address("10.32.0.1"), 6: ip_address("fd00:1::1")}
 DEFAULT = ip_network("0.0.0.0/0")
 
 
-@pytest.mark.parametrize(("conf", "args", "host", "requests"), [
-    ({}, "", HOST, [AnyInSubnet(RANGE)]),
-    ({}, "", DUAL, [AnyInSubnet(RANGE), AnyInSubnet(RANGE6)]),
-    ({"ipam": {"subnet": "10.33.0.0/16"}}, "", DUAL, [AnyInSubnet(ip_network("10.33.0.0/16"))]),
-    ({"runtimeConfig": {"ips": ["10.33.0.5/16"]}}, "IP=10.40.0.1", HOST,
-     [SpecificAddress(ip_interface("10.33.0.5/16"))]),
-    ({"args": {"cni": {"ips": ["10.33.0.5"]}}}, "", HOST, [SpecificAddress(ip_interface("10.33.0.5/12"))]),
-    ({"ipam": {"ips": ["10.33.0.5"]}}, "", HOST, [SpecificAddress(ip_interface("10.33.0.5/12"))]),
-    ({"ipam": {"ips": ["10.33.0.5"]}, "runtimeConfig": {"ips": ["10.33.0.6/16"]}}, "", HOST,
-     [SpecificAddress(ip_interface("10.33.0.6/16"))]),
-    ({"ipam": {"subnet": "10.33.0.0/16"}}, "IP=10.33.0.5", HOST, [SpecificAddress(ip_interface("10.33.0.5/16"))]),
-    ({}, "IP=10.33.0.5, fd00:1::5", DUAL, [SpecificAddress(ip_interface("10.33.0.5/12")),
-                                           SpecificAddress(ip_interface("fd00:1::5/64"))]),
-    ({"runtimeConfig": {"ips": ["192.0.2.1/24"]}}, "", NONE, [SpecificAddress(ip_interface("192.0.2.1/24"))]),
-])
+@pytest.mark.parametrize(
+    ("conf", "args", "host", "requests"),
+    [
+        ({}, "", HOST, [AnyInSubnet(RANGE)]),
+        ({}, "", DUAL, [AnyInSubnet(RANGE), AnyInSubnet(RANGE6)]),
+        ({"ipam": {"subnet": "10.33.0.0/16"}}, "", DUAL, [AnyInSubnet(ip_network("10.33.0.0/16"))]),
+        (
+            {"runtimeConfig": {"ips": ["10.33.0.5/16"]}},
+            "IP=10.40.0.1",
+            HOST,
+            [SpecificAddress(ip_interface("10.33.0.5/16"))],
+        ),
+        ({"args": {"cni": {"ips": ["10.33.0.5"]}}}, "", HOST, [SpecificAddress(ip_interface("10.33.0.5/12"))]),
+        ({"ipam": {"ips": ["10.33.0.5"]}}, "", HOST, [SpecificAddress(ip_interface("10.33.0.5/12"))]),
+        (
+            {"ipam": {"ips": ["10.33.0.5"]}, "runtimeConfig": {"ips": ["10.33.0.6/16"]}},
+            "",
+            HOST,
+            [SpecificAddress(ip_interface("10.33.0.6/16"))],
+        ),
+        ({"ipam": {"subnet": "10.33.0.0/16"}}, "IP=10.33.0.5", HOST, [SpecificAddress(ip_interface("10.33.0.5/16"))]),
+        (
+            {},
+            "IP=10.33.0.5, fd00:1::5",
+            DUAL,
+            [SpecificAddress(ip_interface("10.33.0.5/12")), SpecificAddress(ip_interface("fd00:1::5/64"))],
+        ),
+        ({"runtimeConfig": {"ips": ["192.0.2.1/24"]}}, "", NONE, [SpecificAddress(ip_interface("192.0.2.1/24"))]),
+    ],
+)
 def test_addresses_wished_for(conf: dict[str, Any], args: str, host: CniSettings, requests: list[Any]) -> None:
     assert list(plan.address_requests_of(call(conf, CNI_ARGS=args), host)) == requests
 
@@ -45,22 +60,33 @@ def test_addresses_that_cannot_be(conf: dict[str, Any], host: CniSettings) -> No
         plan.address_requests_of(call(conf), host)
 
 
-@pytest.mark.parametrize(("conf", "gateways", "routes"), [
-    ({}, {4: GATEWAYS[4]}, [ResultRoute(DEFAULT, GATEWAYS[4])]),
-    ({}, GATEWAYS, [ResultRoute(DEFAULT, GATEWAYS[4]), ResultRoute(ip_network("::/0"), GATEWAYS[6])]),
-    ({"isDefaultGateway": False}, GATEWAYS, []),
-    ({"ipam": {"routes": []}}, GATEWAYS, []),
-    ({"ipam": {"routes": [{"dst": "192.0.2.0/24"}, {"dst": "198.18.0.0/15", "gw": "10.32.9.9"}]}}, GATEWAYS,
-     [ResultRoute(ip_network("192.0.2.0/24"), GATEWAYS[4]),
-      ResultRoute(ip_network("198.18.0.0/15"), ip_address("10.32.9.9"))]),
-])
+@pytest.mark.parametrize(
+    ("conf", "gateways", "routes"),
+    [
+        ({}, {4: GATEWAYS[4]}, [ResultRoute(DEFAULT, GATEWAYS[4])]),
+        ({}, GATEWAYS, [ResultRoute(DEFAULT, GATEWAYS[4]), ResultRoute(ip_network("::/0"), GATEWAYS[6])]),
+        ({"isDefaultGateway": False}, GATEWAYS, []),
+        ({"ipam": {"routes": []}}, GATEWAYS, []),
+        (
+            {"ipam": {"routes": [{"dst": "192.0.2.0/24"}, {"dst": "198.18.0.0/15", "gw": "10.32.9.9"}]}},
+            GATEWAYS,
+            [
+                ResultRoute(ip_network("192.0.2.0/24"), GATEWAYS[4]),
+                ResultRoute(ip_network("198.18.0.0/15"), ip_address("10.32.9.9")),
+            ],
+        ),
+    ],
+)
 def test_routes(conf: dict[str, Any], gateways: dict[int, Any], routes: list[ResultRoute]) -> None:
     assert list(plan.routes_of(call(conf).conf, gateways, None)) == routes
 
 
 def test_a_route_to_the_container_s_own_subnet_is_the_kernel_s() -> None:
-    far, near, slow = (ResultRoute(ip_network("192.0.2.0/24"), GATEWAYS[4]), ResultRoute(RANGE, GATEWAYS[4]),
-                       ResultRoute(RANGE, GATEWAYS[4], {"priority": 9}))
+    far, near, slow = (
+        ResultRoute(ip_network("192.0.2.0/24"), GATEWAYS[4]),
+        ResultRoute(RANGE, GATEWAYS[4]),
+        ResultRoute(RANGE, GATEWAYS[4], {"priority": 9}),
+    )
     assert plan.beyond_the_link([far, near, slow], [AnyInSubnet(RANGE)]) == (far, slow)
 
 
@@ -69,12 +95,17 @@ def test_a_default_route_of_a_previous_plugin_stays_the_only_one() -> None:
     assert [str(route.destination) for route in plan.routes_of(call().conf, GATEWAYS, before)] == ["::/0"]
 
 
-@pytest.mark.parametrize(("conf", "subnets"), [
-    ({}, [RANGE]), ({"ipam": {"gateway": "10.32.0.9"}}, []), ({"isDefaultGateway": False}, []),
-    ({"ipam": {"routes": [{"dst": "192.0.2.0/24", "gw": "10.32.0.9"}]}}, []),
-    ({"ipam": {"routes": [{"dst": "192.0.2.0/24"}]}}, [RANGE]),
-    ({"ipam": {"subnet": "10.33.0.0/16"}}, [ip_network("10.33.0.0/16")]),
-])
+@pytest.mark.parametrize(
+    ("conf", "subnets"),
+    [
+        ({}, [RANGE]),
+        ({"ipam": {"gateway": "10.32.0.9"}}, []),
+        ({"isDefaultGateway": False}, []),
+        ({"ipam": {"routes": [{"dst": "192.0.2.0/24", "gw": "10.32.0.9"}]}}, []),
+        ({"ipam": {"routes": [{"dst": "192.0.2.0/24"}]}}, [RANGE]),
+        ({"ipam": {"subnet": "10.33.0.0/16"}}, [ip_network("10.33.0.0/16")]),
+    ],
+)
 def test_where_the_host_must_be_the_gateway(conf: dict[str, Any], subnets: list[Any]) -> None:
     made = call(conf)
     assert list(plan.gateway_subnets(made.conf, plan.address_requests_of(made, HOST), HOST)) == subnets
@@ -87,10 +118,16 @@ def test_an_address_outside_of_our_range_makes_the_host_no_gateway() -> None:
 
 def test_names_are_qualified_once() -> None:
     aliases = ["web", "web.weave.local", "web.weave.local.", "other.example.", "a.b"]
-    made = call({"runtimeConfig": {"aliases": aliases}, "podNames": True},
-                CNI_ARGS="K8S_POD_NAME=p;K8S_POD_NAMESPACE=n")
-    assert plan.aliases_of(made, HOST) == ("web.weave.local.", "web.weave.local.", "web.weave.local.", "other.example.",
-                                           "a.b.weave.local.")
+    made = call(
+        {"runtimeConfig": {"aliases": aliases}, "podNames": True}, CNI_ARGS="K8S_POD_NAME=p;K8S_POD_NAMESPACE=n"
+    )
+    assert plan.aliases_of(made, HOST) == (
+        "web.weave.local.",
+        "web.weave.local.",
+        "web.weave.local.",
+        "other.example.",
+        "a.b.weave.local.",
+    )
     assert plan.pod_name_of(made, HOST) == "p.n.weave.local."
     with pytest.raises(CniError, match="no-dns"):
         plan.aliases_of(made, NONE)
@@ -98,8 +135,10 @@ def test_names_are_qualified_once() -> None:
 
 
 def test_labels_are_those_of_the_configuration_and_of_the_pod() -> None:
-    made = call({"args": {"cni": {"labels": [{"key": "app", "value": "web"}]}}},
-                CNI_ARGS="K8S_POD_NAME=p;K8S_POD_NAMESPACE=n;K8S_POD_UID=")
+    made = call(
+        {"args": {"cni": {"labels": [{"key": "app", "value": "web"}]}}},
+        CNI_ARGS="K8S_POD_NAME=p;K8S_POD_NAMESPACE=n;K8S_POD_UID=",
+    )
     assert plan.labels_of(made) == {"app": "web", "io.kubernetes.pod.name": "p", "io.kubernetes.pod.namespace": "n"}
 
 

@@ -15,8 +15,13 @@ from weave.errors import LocalError
 
 MAX_INPUT = 1024 * 1024
 """As in the executables."""
-ENVIRONMENT = {"CNI_COMMAND": "ADD", "CNI_CONTAINERID": "c0ffee", "CNI_NETNS": "/run/netns/a", "CNI_IFNAME": "eth0",
-               "CNI_PATH": "/opt/cni/bin:/usr/lib/cni"}
+ENVIRONMENT = {
+    "CNI_COMMAND": "ADD",
+    "CNI_CONTAINERID": "c0ffee",
+    "CNI_NETNS": "/run/netns/a",
+    "CNI_IFNAME": "eth0",
+    "CNI_PATH": "/opt/cni/bin:/usr/lib/cni",
+}
 CONF = {"cniVersion": "1.1.0", "name": "pods", "type": "weave-net"}
 
 
@@ -51,22 +56,39 @@ def test_a_request_survives_a_round_trip(environment: dict[str, str], stdin: byt
     assert decode_request(encode_request(request)) == request
 
 
-@pytest.mark.parametrize("octets", [
-    b"", b"CNI_COMMAND=ADD", b"CNI_COMMAND=ADD\0", b"PATH=/bin\0\0", b"CNI_COMMAND\0\0",
-    b"CNI_COMMAND=ADD\0CNI_COMMAND=DEL\0\0", b"".join(b"CNI_%d=\0" % n for n in range(33)) + b"\0",
-])
+@pytest.mark.parametrize(
+    "octets",
+    [
+        b"",
+        b"CNI_COMMAND=ADD",
+        b"CNI_COMMAND=ADD\0",
+        b"PATH=/bin\0\0",
+        b"CNI_COMMAND\0\0",
+        b"CNI_COMMAND=ADD\0CNI_COMMAND=DEL\0\0",
+        b"".join(b"CNI_%d=\0" % n for n in range(33)) + b"\0",
+    ],
+)
 def test_what_is_no_request_is_refused(octets: bytes) -> None:
     with pytest.raises(LocalError):
         decode_request(octets)
 
 
-@pytest.mark.parametrize(("changes", "code", "word"), [
-    ({"CNI_COMMAND": None}, 4, "CNI_COMMAND"), ({"CNI_COMMAND": "FROB"}, 4, "FROB"),
-    ({"CNI_CONTAINERID": None}, 4, "CNI_CONTAINERID"), ({"CNI_NETNS": ""}, 4, "CNI_NETNS"),
-    ({"CNI_IFNAME": None}, 4, "CNI_IFNAME"), ({"CNI_PATH": None}, 4, "CNI_PATH"),
-    ({"CNI_CONTAINERID": "a/b"}, 4, "a/b"), ({"CNI_CONTAINERID": "c" * 201}, 4, "200"),
-    ({"CNI_IFNAME": ".."}, 4, "'..'"), ({"CNI_IFNAME": "a" * 16}, 4, "15"), ({"CNI_IFNAME": "a:b"}, 4, "a:b"),
-])
+@pytest.mark.parametrize(
+    ("changes", "code", "word"),
+    [
+        ({"CNI_COMMAND": None}, 4, "CNI_COMMAND"),
+        ({"CNI_COMMAND": "FROB"}, 4, "FROB"),
+        ({"CNI_CONTAINERID": None}, 4, "CNI_CONTAINERID"),
+        ({"CNI_NETNS": ""}, 4, "CNI_NETNS"),
+        ({"CNI_IFNAME": None}, 4, "CNI_IFNAME"),
+        ({"CNI_PATH": None}, 4, "CNI_PATH"),
+        ({"CNI_CONTAINERID": "a/b"}, 4, "a/b"),
+        ({"CNI_CONTAINERID": "c" * 201}, 4, "200"),
+        ({"CNI_IFNAME": ".."}, 4, "'..'"),
+        ({"CNI_IFNAME": "a" * 16}, 4, "15"),
+        ({"CNI_IFNAME": "a:b"}, 4, "a:b"),
+    ],
+)
 def test_environment_that_will_not_do_is_code_4(changes: dict[str, str | None], code: int, word: str) -> None:
     error = refused(**changes)
     assert (error.code, word in str(error)) == (code, True)
@@ -77,29 +99,58 @@ def test_all_missing_parameters_are_reported_together() -> None:
     assert all(name in str(error) for name in ENVIRONMENT if name != "CNI_COMMAND")
 
 
-@pytest.mark.parametrize(("conf", "verb", "code"), [
-    (b"{", "ADD", 6), (b"[]", "ADD", 6), (b"\xff", "ADD", 6), (b"[" * 5000, "ADD", 6), (b'{"a": NaN}', "ADD", 6),
-    ({"name": ""}, "ADD", 7), ({"name": "-a"}, "ADD", 7), ({"name": "a b"}, "ADD", 7), ({"name": 5}, "ADD", 7),
-    ({"cniVersion": "9.9.9"}, "ADD", 1), ({"cniVersion": "0.3.1"}, "CHECK", 1), ({"cniVersion": "1.0.0"}, "GC", 1),
-    ({"cniVersion": "1.0.0"}, "STATUS", 1), ({"mtu": "1400"}, "ADD", 7), ({"mtu": True}, "ADD", 7),
-    ({"hairpinMode": 1}, "ADD", 7), ({"ipam": []}, "ADD", 7), ({"ipam": {"type": "a/b"}}, "ADD", 7),
-    ({"ipam": {"subnet": "10.0.0.1/8"}}, "ADD", 7), ({"runtimeConfig": {"ips": ["x"]}}, "ADD", 7),
-    ({"runtimeConfig": {"bandwidth": {"egressRate": 5}}}, "ADD", 7), ({"runtimeConfig": {"aliases": [1]}}, "ADD", 7),
-    ({"prevResult": {"ips": [{}]}}, "ADD", 7), ({"args": {"cni": {"labels": ["x"]}}}, "ADD", 7),
-    ({"cni.dev/valid-attachments": {}}, "GC", 7),
-])
+@pytest.mark.parametrize(
+    ("conf", "verb", "code"),
+    [
+        (b"{", "ADD", 6),
+        (b"[]", "ADD", 6),
+        (b"\xff", "ADD", 6),
+        (b"[" * 5000, "ADD", 6),
+        (b'{"a": NaN}', "ADD", 6),
+        ({"name": ""}, "ADD", 7),
+        ({"name": "-a"}, "ADD", 7),
+        ({"name": "a b"}, "ADD", 7),
+        ({"name": 5}, "ADD", 7),
+        ({"cniVersion": "9.9.9"}, "ADD", 1),
+        ({"cniVersion": "0.3.1"}, "CHECK", 1),
+        ({"cniVersion": "1.0.0"}, "GC", 1),
+        ({"cniVersion": "1.0.0"}, "STATUS", 1),
+        ({"mtu": "1400"}, "ADD", 7),
+        ({"mtu": True}, "ADD", 7),
+        ({"hairpinMode": 1}, "ADD", 7),
+        ({"ipam": []}, "ADD", 7),
+        ({"ipam": {"type": "a/b"}}, "ADD", 7),
+        ({"ipam": {"subnet": "10.0.0.1/8"}}, "ADD", 7),
+        ({"runtimeConfig": {"ips": ["x"]}}, "ADD", 7),
+        ({"runtimeConfig": {"bandwidth": {"egressRate": 5}}}, "ADD", 7),
+        ({"runtimeConfig": {"aliases": [1]}}, "ADD", 7),
+        ({"prevResult": {"ips": [{}]}}, "ADD", 7),
+        ({"args": {"cni": {"labels": ["x"]}}}, "ADD", 7),
+        ({"cni.dev/valid-attachments": {}}, "GC", 7),
+    ],
+)
 def test_configuration_that_will_not_do_has_its_code(conf: Any, verb: str, code: int) -> None:
     assert refused(conf, CNI_COMMAND=verb).code == code
 
 
-@pytest.mark.parametrize("conf", [b"", b"{", b"[]", {"name": ""}, {"cniVersion": "9.9.9"}, {"mtu": "x"},
-                                  {"prevResult": 5}])
+@pytest.mark.parametrize(
+    "conf", [b"", b"{", b"[]", {"name": ""}, {"cniVersion": "9.9.9"}, {"mtu": "x"}, {"prevResult": 5}]
+)
 def test_a_deletion_needs_no_sound_configuration(conf: Any) -> None:
     assert call(conf, CNI_COMMAND="DEL", CNI_NETNS=None).container == "c0ffee"
 
 
-@pytest.mark.parametrize("invalid", [{}, {"prevResult": 5}, {"prevResult": {"ips": [{}]}}, {"mtu": "x"},
-                                     {"cniVersion": "9.9.9"}, {"runtimeConfig": []}])
+@pytest.mark.parametrize(
+    "invalid",
+    [
+        {},
+        {"prevResult": 5},
+        {"prevResult": {"ips": [{}]}},
+        {"mtu": "x"},
+        {"cniVersion": "9.9.9"},
+        {"runtimeConfig": []},
+    ],
+)
 def test_a_deletion_reads_network_and_ipam_plugin_whatever_else_is_invalid(invalid: Any) -> None:
     conf = call({"ipam": {"type": "host-local", "routes": 5}, **invalid}, CNI_COMMAND="DEL").conf
     assert (conf.name, conf.ipam.type, conf.ipam.is_weave) == ("pods", "host-local", False)
@@ -119,9 +170,10 @@ def test_collecting_takes_thousands_of_attachments() -> None:
     assert len(valid) == 9_000
 
 
-@pytest.mark.parametrize(("conf", "version"), [
-    (b'{"cniVersion": "9.9.9"}', "9.9.9"), (b'{"cniVersion": "1.0.0", "name"', "1.0.0"), (b"{}", "0.1.0"),
-])
+@pytest.mark.parametrize(
+    ("conf", "version"),
+    [(b'{"cniVersion": "9.9.9"}', "9.9.9"), (b'{"cniVersion": "1.0.0", "name"', "1.0.0"), (b"{}", "0.1.0")],
+)
 def test_reads_the_requested_version_of_any_configuration(conf: bytes, version: str) -> None:
     assert read_version(conf) == version
 

@@ -14,11 +14,16 @@ from weave.cni.versions import VERSIONS
 
 FULL = Result(
     (Interface("weave", "02:00:00:00:00:01", 1450), Interface("eth0", "02:00:00:00:00:02", 1450, "/run/netns/a")),
-    (ResultAddress(ip_interface("10.32.0.5/12"), ip_address("10.32.0.1"), 1),
-     ResultAddress(ip_interface("fd00::5/64"), ip_address("fd00::1"), 1)),
-    (ResultRoute(ip_network("0.0.0.0/0"), ip_address("10.32.0.1")),
-     ResultRoute(ip_network("::/0"), None, {"mtu": 1300})),
-    Dns(("10.32.0.1",), "weave.local", ("weave.local",), ("ndots:1",)))
+    (
+        ResultAddress(ip_interface("10.32.0.5/12"), ip_address("10.32.0.1"), 1),
+        ResultAddress(ip_interface("fd00::5/64"), ip_address("fd00::1"), 1),
+    ),
+    (
+        ResultRoute(ip_network("0.0.0.0/0"), ip_address("10.32.0.1")),
+        ResultRoute(ip_network("::/0"), None, {"mtu": 1300}),
+    ),
+    Dns(("10.32.0.1",), "weave.local", ("weave.local",), ("ndots:1",)),
+)
 
 
 def again(result: Result, version: str) -> Result:
@@ -33,15 +38,19 @@ def test_the_newest_version_includes_every_field() -> None:
 def test_addresses_gateways_and_resolvers_are_in_every_version(version: str) -> None:
     read = again(FULL, version)
     assert [(item.interface, item.gateway) for item in read.addresses] == [
-        (item.interface, item.gateway) for item in FULL.addresses]
+        (item.interface, item.gateway) for item in FULL.addresses
+    ]
     assert [route.destination for route in read.routes] == [route.destination for route in FULL.routes]
     assert read.dns == FULL.dns
 
 
 def test_shapes_of_the_versions() -> None:
     oldest, middle, newer = (result_value(FULL, version) for version in ("0.2.0", "0.4.0", "1.0.0"))
-    assert oldest["ip4"] == {"ip": "10.32.0.5/12", "gateway": "10.32.0.1",
-                             "routes": [{"dst": "0.0.0.0/0", "gw": "10.32.0.1"}]}
+    assert oldest["ip4"] == {
+        "ip": "10.32.0.5/12",
+        "gateway": "10.32.0.1",
+        "routes": [{"dst": "0.0.0.0/0", "gw": "10.32.0.1"}],
+    }
     assert set(oldest) == {"cniVersion", "ip4", "ip6", "dns"}
     assert middle["ips"][1] == {"version": "6", "interface": 1, "address": "fd00::5/64", "gateway": "fd00::1"}  # type: ignore[index]
     assert newer["ips"][1] == {"interface": 1, "address": "fd00::5/64", "gateway": "fd00::1"}  # type: ignore[index]
@@ -61,12 +70,24 @@ def test_chained_results_keep_distinct_interface_indices() -> None:
     assert both.dns == FULL.dns
 
 
-@pytest.mark.parametrize("value", [
-    {"ips": [{}]}, {"ips": [{"address": "10.0.0.1"}]}, {"ips": [{"address": "10.0.0.1/8", "interface": 0}]},
-    {"ips": {}}, {"ips": [1]}, {"routes": [{"gw": "10.0.0.1"}]}, {"routes": [{"dst": "0.0.0.0/0", "gw": "fd00::1"}]},
-    {"interfaces": [{"name": 1}]}, {"ip4": {"gateway": "10.0.0.1"}}, {"ip4": []}, {"dns": {"nameservers": "x"}},
-    {"interfaces": [{"mtu": -1}]}, {"ips": [{"address": "10.0.0.1/8\n"}]},
-])
+@pytest.mark.parametrize(
+    "value",
+    [
+        {"ips": [{}]},
+        {"ips": [{"address": "10.0.0.1"}]},
+        {"ips": [{"address": "10.0.0.1/8", "interface": 0}]},
+        {"ips": {}},
+        {"ips": [1]},
+        {"routes": [{"gw": "10.0.0.1"}]},
+        {"routes": [{"dst": "0.0.0.0/0", "gw": "fd00::1"}]},
+        {"interfaces": [{"name": 1}]},
+        {"ip4": {"gateway": "10.0.0.1"}},
+        {"ip4": []},
+        {"dns": {"nameservers": "x"}},
+        {"interfaces": [{"mtu": -1}]},
+        {"ips": [{"address": "10.0.0.1/8\n"}]},
+    ],
+)
 def test_what_is_no_result_is_refused(value: dict[str, object]) -> None:
     with pytest.raises(CniError) as refusal:
         read_result(Fields(value))
@@ -74,9 +95,20 @@ def test_what_is_no_result_is_refused(value: dict[str, object]) -> None:
 
 
 @pytest.mark.slow
-@given(st.recursive(st.none() | st.booleans() | st.integers() | st.text(max_size=8), lambda inner: st.lists(
-    inner, max_size=3) | st.dictionaries(st.sampled_from(["ips", "address", "interfaces", "ip4", "ip", "routes", "dst",
-                                                         "gw", "dns", "name"]), inner, max_size=4), max_leaves=12))
+@given(
+    st.recursive(
+        st.none() | st.booleans() | st.integers() | st.text(max_size=8),
+        lambda inner: (
+            st.lists(inner, max_size=3)
+            | st.dictionaries(
+                st.sampled_from(["ips", "address", "interfaces", "ip4", "ip", "routes", "dst", "gw", "dns", "name"]),
+                inner,
+                max_size=4,
+            )
+        ),
+        max_leaves=12,
+    )
+)
 def test_a_reader_raises_one_type(value: object) -> None:
     try:
         read_result(Fields(value if isinstance(value, dict) else {"ips": value}))

@@ -31,17 +31,20 @@ def test_an_invited_host_gets_the_options_of_its_cluster() -> None:
     assert parse_settings([f"{name}={value}" for name, value in options.items()], {}) == settings
 
 
-@pytest.mark.parametrize(("words", "message"), [
-    ("--cluster-name west", "needs a --network-range"),
-    ("--network-range 10.32.0.0/11", "needs a --cluster-name"),
-    ("--cluster-peer 192.0.2.1", "needs a --cluster-name"),
-    ("--cluster-name West --network-range 10.32.0.0/11", "not a valid cluster name"),
-    ("--cluster-name west --network-range 10.32.0.0/12", "use a range such as 10.32.0.0/11"),
-    ("--cluster-name west --network-range 10.64.0.0/10", "must contain --ipalloc-range 10.32.0.0/12"),
-    (f"{NAMED} --network-range 10.0.0.0/8", "--network-range .* has two ranges of one family"),
-    (f"{NAMED} --dns-address 10.48.0.53", "is in the container range"),
-    (f"{NAMED} --cluster-peer host:0", "host:0"),
-])
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("--cluster-name west", "needs a --network-range"),
+        ("--network-range 10.32.0.0/11", "needs a --cluster-name"),
+        ("--cluster-peer 192.0.2.1", "needs a --cluster-name"),
+        ("--cluster-name West --network-range 10.32.0.0/11", "not a valid cluster name"),
+        ("--cluster-name west --network-range 10.32.0.0/12", "use a range such as 10.32.0.0/11"),
+        ("--cluster-name west --network-range 10.64.0.0/10", "must contain --ipalloc-range 10.32.0.0/12"),
+        (f"{NAMED} --network-range 10.0.0.0/8", "--network-range .* has two ranges of one family"),
+        (f"{NAMED} --dns-address 10.48.0.53", "is in the container range"),
+        (f"{NAMED} --cluster-peer host:0", "host:0"),
+    ],
+)
 def test_invalid_options_are_refused(words: str, message: str) -> None:
     with pytest.raises(LocalError, match=message):
         parse_settings(words.split(), {})
@@ -68,4 +71,5 @@ def test_kube_proxy_cannot_masquerade_packets_to_other_clusters() -> None:
     table = nat_table([own, ip_network("fd00::/64")], bridge="weave", local=frozenset(), joined=[(whole, own)])
     assert table is not None
     assert [rule.partition(" comment ")[0] for rule in table.chains[0].rules if str(whole) in rule] == [
-        'oifname "weave" ip saddr 10.32.0.0/12 ip daddr 10.32.0.0/11 ip daddr != 10.32.0.0/12 snat ip to ip saddr']
+        'oifname "weave" ip saddr 10.32.0.0/12 ip daddr 10.32.0.0/11 ip daddr != 10.32.0.0/12 snat ip to ip saddr'
+    ]

@@ -125,8 +125,13 @@ class FakeKernel:
 
     async def inspect(self, container: str, interface: str, _netns: Path) -> InsideState | None:
         found = self._attachment(container, interface) if (container, interface) in self.inside else None
-        return None if found is None else InsideState(
-            found.mac, MTU, True, frozenset(found.addresses), frozenset(), found.host_interface, found.mac, True)
+        return (
+            None
+            if found is None
+            else InsideState(
+                found.mac, MTU, True, frozenset(found.addresses), frozenset(), found.host_interface, found.mac, True
+            )
+        )
 
     async def links_changed(self) -> None:
         await trio.sleep_forever()
@@ -136,8 +141,14 @@ class FakeKernel:
         return [self._attachment(*key) for key in sorted(self.inside) if key not in self.unlisted]
 
     def _attachment(self, container: str, interface: str) -> Attachment:
-        return Attachment(container=container, interface=interface, mac=self._mac_of(container, interface),
-                          addresses=self.inside[container, interface], mtu=MTU, host_interface="vethwe0")
+        return Attachment(
+            container=container,
+            interface=interface,
+            mac=self._mac_of(container, interface),
+            addresses=self.inside[container, interface],
+            mtu=MTU,
+            host_interface="vethwe0",
+        )
 
     def are_admitted(self, addresses: Sequence[IPAddress]) -> bool:
         return self.admits
@@ -163,8 +174,9 @@ class FakeKernel:
     def masqueraded(self) -> set[IPNetwork]:
         return {interface.network for interface in self.lent}
 
-    async def restore_exposed(self, interfaces: Collection[IPInterface], lent: Collection[IPInterface],
-                              exposed: Collection[IPInterface]) -> None:
+    async def restore_exposed(
+        self, interfaces: Collection[IPInterface], lent: Collection[IPInterface], exposed: Collection[IPInterface]
+    ) -> None:
         await self._work()
         self.bridge.update(interfaces)
         self.own, self.lent, self.exposed = set(interfaces), set(lent), set(exposed)
@@ -210,9 +222,17 @@ class FakeHost:
     async def state(self) -> object:
         """Return everything that there is of containers, addresses and names, to be compared."""
         tables = [await self.store.read(table) for table in (records.TABLE, exposure.TABLE, naming.TABLE)]
-        return (dict(self.kernel.inside), set(self.kernel.bridge), set(self.kernel.masqueraded),
-                set(self.kernel.exposed), self.service.owned(),
-                tables, self.containers.attachments(), self.announcer.local(), self.catalogue.entries())
+        return (
+            dict(self.kernel.inside),
+            set(self.kernel.bridge),
+            set(self.kernel.masqueraded),
+            set(self.kernel.exposed),
+            self.service.owned(),
+            tables,
+            self.containers.attachments(),
+            self.announcer.local(),
+            self.catalogue.entries(),
+        )
 
 
 @asynccontextmanager
@@ -220,10 +240,22 @@ async def fake_host(*, has_bridge: bool = True) -> AsyncIterator[FakeHost]:
     """Run a host alone, which owns the range; its bridge has an address, unless it shall have none yet."""
     remote: list[Endpoint] = []
     store, mesh, kernel = SlowStore(), FakeMesh(), FakeKernel()
-    service = IpamService(me=ME, range_=RANGE, default_subnet=None, init=Seed((ME,)), store=store,
-                          publish=lambda _key, _value: None, send=lambda _peer, _payload: None, rng=Random(1))
-    addressing = Addressing(Allocators({4: service}), kernel, [RANGE],  # type: ignore[arg-type]
-                            RemoteEndpoints(lambda: remote))
+    service = IpamService(
+        me=ME,
+        range_=RANGE,
+        default_subnet=None,
+        init=Seed((ME,)),
+        store=store,
+        publish=lambda _key, _value: None,
+        send=lambda _peer, _payload: None,
+        rng=Random(1),
+    )
+    addressing = Addressing(
+        Allocators({4: service}),
+        kernel,
+        [RANGE],  # type: ignore[arg-type]
+        RemoteEndpoints(lambda: remote),
+    )
     catalogue = Catalogue(me=ME, ranges=[RANGE])
     names = Naming(store=store, mesh=mesh, catalogue=catalogue, me=ME)  # type: ignore[arg-type]
     announcer = Announcer(mesh, ME)  # type: ignore[arg-type]
@@ -231,12 +263,32 @@ async def fake_host(*, has_bridge: bool = True) -> AsyncIterator[FakeHost]:
         await nursery.start(service.run)
         service.assume_standalone()
         made = FakeHost(
-            store, kernel, service, addressing, catalogue, names, announcer,
-            Containers(store=store, datapath=kernel, addressing=addressing,  # type: ignore[arg-type]
-                       naming=names, announcer=announcer, admission=Admission(kernel),  # type: ignore[arg-type]
-                       remote_endpoints=RemoteEndpoints(lambda: remote)),
-            HostExposure(store=store, datapath=kernel, addressing=addressing,  # type: ignore[arg-type]
-                         naming=names, announcer=announcer, remote_endpoints=RemoteEndpoints(lambda: remote)), remote)
+            store,
+            kernel,
+            service,
+            addressing,
+            catalogue,
+            names,
+            announcer,
+            Containers(
+                store=store,
+                datapath=kernel,
+                addressing=addressing,  # type: ignore[arg-type]
+                naming=names,
+                announcer=announcer,
+                admission=Admission(kernel),  # type: ignore[arg-type]
+                remote_endpoints=RemoteEndpoints(lambda: remote),
+            ),
+            HostExposure(
+                store=store,
+                datapath=kernel,
+                addressing=addressing,  # type: ignore[arg-type]
+                naming=names,
+                announcer=announcer,
+                remote_endpoints=RemoteEndpoints(lambda: remote),
+            ),
+            remote,
+        )
         await names.recover()
         await made.exposure.recover()
         await made.containers.recovery.recover()
@@ -246,11 +298,26 @@ async def fake_host(*, has_bridge: bool = True) -> AsyncIterator[FakeHost]:
         nursery.cancel_scope.cancel()
 
 
-def spec(container: str = "blue", *requests: str, interface: str = "ethwe", fqdns: Sequence[str] = (),
-         mac: str | None = None, own_fqdn: str | None = None, mtu: int | None = None) -> AttachSpec:
+def spec(
+    container: str = "blue",
+    *requests: str,
+    interface: str = "ethwe",
+    fqdns: Sequence[str] = (),
+    mac: str | None = None,
+    own_fqdn: str | None = None,
+    mtu: int | None = None,
+) -> AttachSpec:
     """Return what `weave attach` would ask for."""
-    return AttachSpec(container, NETNS, interface, parse_address_requests(requests or ("net:default",)), tuple(fqdns),
-                      own_fqdn, mac, mtu)
+    return AttachSpec(
+        container,
+        NETNS,
+        interface,
+        parse_address_requests(requests or ("net:default",)),
+        tuple(fqdns),
+        own_fqdn,
+        mac,
+        mtu,
+    )
 
 
 async def cut_short(job: Callable[[], Awaitable[object]], steps: int) -> bool:
@@ -268,4 +335,3 @@ async def cut_short(job: Callable[[], Awaitable[object]], steps: int) -> bool:
             await trio.lowlevel.cancel_shielded_checkpoint()
         nursery.cancel_scope.cancel()
     return not ended
-

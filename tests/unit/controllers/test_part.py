@@ -14,12 +14,20 @@ PEER = PeerName("02:00:00:00:00:01")
 
 def test_events_reach_the_parts_that_want_them() -> None:
     seen: list[object] = []
-    parts = Parts([
-        Part(name="first", channels={"dns": lambda changes: seen.append(("first", changes))},
-             messages={"ask": lambda peer, octets: seen.append((peer, octets))}),
-        Part(name="second", peers_changed=seen.append,
-             channels={"dns": lambda changes: seen.append(("second", changes))}),
-    ])
+    parts = Parts(
+        [
+            Part(
+                name="first",
+                channels={"dns": lambda changes: seen.append(("first", changes))},
+                messages={"ask": lambda peer, octets: seen.append((peer, octets))},
+            ),
+            Part(
+                name="second",
+                peers_changed=seen.append,
+                channels={"dns": lambda changes: seen.append(("second", changes))},
+            ),
+        ]
+    )
     parts.entries_changed("dns", [])
     parts.entries_changed("of a newer version", [])
     parts.message("ask", PEER, b"1")
@@ -29,8 +37,17 @@ def test_events_reach_the_parts_that_want_them() -> None:
 
 
 async def test_features_metrics_and_warnings_of_all_parts_are_combined() -> None:
-    parts = Parts([Part(name=name, warnings=lambda name=name: [f"{name} is full"], features={name: True},
-                        refused=lambda: Counter({"malformed": 2})) for name in ("disk", "queue")])
+    parts = Parts(
+        [
+            Part(
+                name=name,
+                warnings=lambda name=name: [f"{name} is full"],
+                features={name: True},
+                refused=lambda: Counter({"malformed": 2}),
+            )
+            for name in ("disk", "queue")
+        ]
+    )
     assert parts.warnings() == ["disk is full", "queue is full"]
     assert parts.refused() == {"malformed": 4}
     assert parts.metrics() == []
@@ -52,4 +69,5 @@ async def test_a_failing_reconciler_appears_in_warnings_and_metrics(nursery) -> 
     assert parts.warnings() == ["egress rules are not applied: nft is not installed"]
     assert {(metric.name, metric.labels, metric.value) for metric in parts.metrics()} == {
         (f"weave_reconcile_{name}", (("reconciler", "egress"),), 1)
-        for name in ("passes_total", "failures_total", "failing")}
+        for name in ("passes_total", "failures_total", "failing")
+    }

@@ -32,7 +32,8 @@ def decode(_key: str, value: bytes) -> Versioned[str]:
 
 
 CODEC: Codec[str, Versioned[str]] = Codec(
-    "egress", str.encode, bytes.decode, lambda entry: f"{entry.version} {entry.value or ''}".encode(), decode)
+    "egress", str.encode, bytes.decode, lambda entry: f"{entry.version} {entry.value or ''}".encode(), decode
+)
 
 
 class FullDisk(MemoryStore):
@@ -45,7 +46,7 @@ class Host:
 
     def __init__(self, store: MemoryStore | None = None) -> None:
         self.store, self.mesh = store or MemoryStore(), make_service("me", seed=SEED)
-        self.me, = self.mesh.core.reachable()
+        (self.me,) = self.mesh.core.reachable()
         self.values, self.notified = LwwMap[str, str](), list[Sequence[str]]()
         self.published: list[Change] = []
         self.mesh.on_persist = self.published.extend
@@ -54,10 +55,22 @@ class Host:
     async def restarted(self) -> "Host":
         identity, host = Identity.from_seed(SEED), Host(self.store)
         core = MeshCore(
-            me=LocalPeer(name=self.me, identity=identity.public.encode(), nickname="me", uid=2, incarnation=2,
-                         control_port=1, addresses=()),
-            signer=identity, verifier=KeyVerifier(), config=MeshConfig(), rng=random.Random(0), now=0.0,
-            restored={table: await self.store.read(table) for table in TABLES})
+            me=LocalPeer(
+                name=self.me,
+                identity=identity.public.encode(),
+                nickname="me",
+                uid=2,
+                incarnation=2,
+                control_port=1,
+                addresses=(),
+            ),
+            signer=identity,
+            verifier=KeyVerifier(),
+            config=MeshConfig(),
+            rng=random.Random(0),
+            now=0.0,
+            restored={table: await self.store.read(table) for table in TABLES},
+        )
         for effect in core.start(0.0):
             if isinstance(effect, Changed) and effect.channel == CODEC.channel:
                 host.map.receive(effect.changes)
@@ -115,5 +128,6 @@ async def test_compaction_withdraws_superseded_entries_and_settles_a_tie_with_a_
 async def test_a_gossip_table_ignores_entries_of_the_previous_router_process() -> None:
     host, table = Host(), PeerTable[str, Versioned[str]]()
     GossipTable(host.mesh, host.me, CODEC, table, host.notified.append).receive(
-        [ChannelChange(host.me, b"key", b"1 old"), ChannelChange(OTHER, b"key", b"1 a")])
+        [ChannelChange(host.me, b"key", b"1 old"), ChannelChange(OTHER, b"key", b"1 a")]
+    )
     assert table.entries("key").keys() == {OTHER}

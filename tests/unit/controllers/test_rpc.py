@@ -105,5 +105,8 @@ async def test_each_host_responds_or_is_reported_missing(autojump_clock: MockClo
 
     responses, errors = await call_all(HOSTS, call, 3.0)
     assert responses == {"good": "good is well"}
-    assert errors == {"odd": "answered in a form that this version does not understand",
-                      "hurried": "did not answer within 3 s", "mute": "did not answer within 3 s"}
+    assert errors == {
+        "odd": "answered in a form that this version does not understand",
+        "hurried": "did not answer within 3 s",
+        "mute": "did not answer within 3 s",
+    }

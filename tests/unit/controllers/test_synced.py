@@ -13,13 +13,22 @@ async def test_a_router_without_peers_is_synced_at_once() -> None:
     assert Synced(ME, expects_peers=False).is_set()
 
 
-@pytest.mark.parametrize(("connects_at", "reachable", "synced_at"), [
-    (3.0, {ME, OTHER}, 3.0 + CATCH_UP_S),
-    (SYNC_TIMEOUT_S - CATCH_UP_S / 2, {ME, OTHER}, SYNC_TIMEOUT_S),
-    (3.0, {ME}, SYNC_TIMEOUT_S),
-], ids=["peer connects", "peer connects late", "no peer"])
-async def test_time_of_the_sync(connects_at: float, reachable: set[PeerName], synced_at: float, nursery: trio.Nursery,
-                                autojump_clock: trio.abc.Clock) -> None:
+@pytest.mark.parametrize(
+    ("connects_at", "reachable", "synced_at"),
+    [
+        (3.0, {ME, OTHER}, 3.0 + CATCH_UP_S),
+        (SYNC_TIMEOUT_S - CATCH_UP_S / 2, {ME, OTHER}, SYNC_TIMEOUT_S),
+        (3.0, {ME}, SYNC_TIMEOUT_S),
+    ],
+    ids=["peer connects", "peer connects late", "no peer"],
+)
+async def test_time_of_the_sync(
+    connects_at: float,
+    reachable: set[PeerName],
+    synced_at: float,
+    nursery: trio.Nursery,
+    autojump_clock: trio.abc.Clock,
+) -> None:
     synced = Synced(ME, expects_peers=True)
     await nursery.start(synced.run)
     await trio.sleep(connects_at)

@@ -1,6 +1,6 @@
 """Our server and upstream servers of our making, on addresses of the loopback interface.
 
-    client 127.0.0.1 ---> DnsServer 127.0.0.2 ---> FakeUpstream 127.0.0.11, 127.0.0.12, ... (all on one port)
+client 127.0.0.1 ---> DnsServer 127.0.0.2 ---> FakeUpstream 127.0.0.11, 127.0.0.12, ... (all on one port)
 """
 
 from collections.abc import AsyncIterator, Callable, Sequence

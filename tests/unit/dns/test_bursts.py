@@ -73,7 +73,7 @@ def test_a_reply_that_cannot_be_sent_does_not_stop_the_others():
         for place, data, _ in bursts.receive():
             bursts.reply(place, data)
         port_at = 32 + 2  # of the second socket address: nothing can be sent to port 0
-        bursts._names[port_at:port_at + 2] = bytes(2)
+        bursts._names[port_at : port_at + 2] = bytes(2)
         assert bursts.send() == 1
         assert (client.recv(100), client.recv(100)) == (b"one", b"three")
 

@@ -28,15 +28,18 @@ def test_add_changes_nothing_until_it_comes_back_as_an_entry() -> None:
     assert catalogue.entries() == []
 
 
-@pytest.mark.parametrize(("container", "fqdn", "address", "left"), [
-    (None, None, None, []),
-    ("a", None, None, ["x b", "y b"]),
-    (None, "X", None, ["y a", "y b"]),
-    ("a", "x.weave.local.", None, ["x b", "y a", "y b"]),
-    (None, None, "10.32.0.1", ["x b", "y b"]),
-    ("a", "y", "10.32.0.2", ["x a", "x b", "y a", "y b"]),
-    ("nobody", None, None, ["x a", "x b", "y a", "y b"]),
-])
+@pytest.mark.parametrize(
+    ("container", "fqdn", "address", "left"),
+    [
+        (None, None, None, []),
+        ("a", None, None, ["x b", "y b"]),
+        (None, "X", None, ["y a", "y b"]),
+        ("a", "x.weave.local.", None, ["x b", "y a", "y b"]),
+        (None, None, "10.32.0.1", ["x b", "y b"]),
+        ("a", "y", "10.32.0.2", ["x a", "x b", "y a", "y b"]),
+        ("nobody", None, None, ["x a", "x b", "y a", "y b"]),
+    ],
+)
 def test_remove_returns_our_keys_that_match_everything_given(
     container: str | None, fqdn: str | None, address: str | None, left: list[str]
 ) -> None:
@@ -140,7 +143,7 @@ def test_lookup_classifies_every_name(labels: list[bytes], qtype: int) -> None:
     for suffix in ((), catalogue.apex, (b"in-addr", b"arpa"), (b"32", b"10", b"in-addr", b"arpa"), (b"ip6", b"arpa")):
         finding = catalogue.lookup(name + suffix, qtype)
         assert bool(finding.rdatas) == (finding.outcome is LookupOutcome.RECORDS)
-        assert name + suffix == () or finding.zone == (name + suffix)[-len(finding.zone):] or not finding.zone
+        assert name + suffix == () or finding.zone == (name + suffix)[-len(finding.zone) :] or not finding.zone
 
 
 class CatalogueMachine(RuleBasedStateMachine):

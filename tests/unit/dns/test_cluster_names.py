@@ -43,7 +43,8 @@ def test_addresses_of_a_service_are_found_as_a_person_types_it() -> None:
 def test_the_name_that_kubernetes_has_for_an_address_goes_first() -> None:
     responder = cluster_responder()
     assert records(ask(responder, "100.0.32.10.in-addr.arpa", "PTR")) == [
-        "PTR my-pet.headless.default.svc.cluster.local."]
+        "PTR my-pet.headless.default.svc.cluster.local."
+    ]
     assert records(ask(responder, "4.0.32.10.in-addr.arpa", "PTR")) == ["PTR v4.weave.local."]
 
 
@@ -65,26 +66,39 @@ def aliases(responder: Responder, **targets: str) -> Responder:
     """Add services of type ExternalName."""
     assert responder._catalogue.cluster is not None
     for name, target in targets.items():
-        responder._catalogue.cluster.put(name, read_service(
-            {"namespace": "default", "name": name, "external_name": target}))
+        responder._catalogue.cluster.put(
+            name, read_service({"namespace": "default", "name": name, "external_name": target})
+        )
     responder._catalogue.cluster_changed()
     return responder
 
 
 def test_an_alias_of_an_alias_comes_with_its_addresses() -> None:
-    responder = aliases(cluster_responder(), a="b.default.svc.cluster.local", b="kubernetes.default.svc.cluster.local",
-                        c="inside.default.svc.cluster.local")
+    responder = aliases(
+        cluster_responder(),
+        a="b.default.svc.cluster.local",
+        b="kubernetes.default.svc.cluster.local",
+        c="inside.default.svc.cluster.local",
+    )
     reply = ask(responder, "a.default.svc.cluster.local")
-    assert records(reply) == ["CNAME b.default.svc.cluster.local.", "CNAME kubernetes.default.svc.cluster.local.",
-                              "A 10.3.0.1"]
+    assert records(reply) == [
+        "CNAME b.default.svc.cluster.local.",
+        "CNAME kubernetes.default.svc.cluster.local.",
+        "A 10.3.0.1",
+    ]
     assert [str(rrset.name) for rrset in reply.answer] == [
-        f"{name}.default.svc.cluster.local." for name in ("a", "b", "kubernetes")]
+        f"{name}.default.svc.cluster.local." for name in ("a", "b", "kubernetes")
+    ]
     assert records(ask(responder, "c.default.svc.cluster.local"))[-1] == "A 10.32.0.1"
 
 
 def test_aliases_in_a_circle_are_a_failure_and_not_the_end() -> None:
-    responder = aliases(cluster_responder(), a="b.default.svc.cluster.local", b="a.default.svc.cluster.local",
-                        me="me.default.svc.cluster.local")
+    responder = aliases(
+        cluster_responder(),
+        a="b.default.svc.cluster.local",
+        b="a.default.svc.cluster.local",
+        me="me.default.svc.cluster.local",
+    )
     for name in ("a", "me"):
         assert rcode(ask(responder, f"{name}.default.svc.cluster.local")) == "SERVFAIL"
 
@@ -97,7 +111,10 @@ def test_an_alias_of_an_alias_of_another_domain_is_asked_upstream_and_joined() -
     upstream = dns.message.make_response(make_query("www.example.com", id=forward.query.id))
     upstream.answer = [dns.rrset.from_text("www.example.com.", 60, "IN", "A", "192.0.2.53")]
     assert records(read(forward.finished(upstream.to_wire()), query)) == [
-        "CNAME foo.default.svc.cluster.local.", "CNAME www.example.com.", "A 192.0.2.53"]
+        "CNAME foo.default.svc.cluster.local.",
+        "CNAME www.example.com.",
+        "A 192.0.2.53",
+    ]
 
 
 def test_an_alias_is_all_for_who_wants_no_address() -> None:
@@ -116,8 +133,10 @@ def test_the_target_of_an_alias_is_asked_upstream_and_joined() -> None:
     query, forward = forwarded()
     assert forward.query.folded == (b"www", b"example", b"com")
     upstream = dns.message.make_response(make_query("www.example.com", id=forward.query.id))
-    upstream.answer = [dns.rrset.from_text("www.example.com.", 60, "IN", "CNAME", "edge.example.net."),
-                       dns.rrset.from_text("edge.example.net.", 30, "IN", "A", "192.0.2.53", "192.0.2.54")]
+    upstream.answer = [
+        dns.rrset.from_text("www.example.com.", 60, "IN", "CNAME", "edge.example.net."),
+        dns.rrset.from_text("edge.example.net.", 30, "IN", "A", "192.0.2.53", "192.0.2.54"),
+    ]
     reply = read(forward.finished(upstream.to_wire()), query)
     assert sorted(records(reply)) == ["A 192.0.2.53", "A 192.0.2.54", "CNAME www.example.com."]
     assert [str(rrset.name) for rrset in reply.answer] == ["Foo.default.svc.cluster.local.", "www.example.com."]

@@ -1,6 +1,6 @@
 """What a container of Docker finds under a name; everything else is left to Docker's own resolver.
 
-    shop_front 10.40.1.0/24: web, db        shop_back 10.40.2.0/24: db, cache        common: all others
+shop_front 10.40.1.0/24: web, db        shop_back 10.40.2.0/24: db, cache        common: all others
 """
 
 from ipaddress import ip_network
@@ -45,34 +45,51 @@ def ask(view: ContainerView, name: str, *networks: str, qtype: str = "A") -> dns
     return None if reply is None else read(reply, query)
 
 
-@pytest.mark.parametrize(("name", "networks", "found"), [
-    ("web", ["shop_front"], ["10.40.1.2"]),
-    ("WEB.weave.local", ["shop_front"], ["10.40.1.2"]),
-    ("db", ["shop_front"], ["10.40.1.3"]),
-    ("db", ["shop_back"], ["10.40.2.3"]),
-    ("db.example.org", ["shop_back"], ["10.40.2.3"]),
-    ("db.shop_back", ["shop_front", "shop_back"], ["10.40.2.3"]),
-    ("db.shop_back.weave.local", [""], ["10.40.2.3"]),
-    ("both", [""], ["10.32.0.1"]),
-    ("six", [""], ["10.33.0.6"]),
-])
+@pytest.mark.parametrize(
+    ("name", "networks", "found"),
+    [
+        ("web", ["shop_front"], ["10.40.1.2"]),
+        ("WEB.weave.local", ["shop_front"], ["10.40.1.2"]),
+        ("db", ["shop_front"], ["10.40.1.3"]),
+        ("db", ["shop_back"], ["10.40.2.3"]),
+        ("db.example.org", ["shop_back"], ["10.40.2.3"]),
+        ("db.shop_back", ["shop_front", "shop_back"], ["10.40.2.3"]),
+        ("db.shop_back.weave.local", [""], ["10.40.2.3"]),
+        ("both", [""], ["10.32.0.1"]),
+        ("six", [""], ["10.33.0.6"]),
+    ],
+)
 def test_a_name_has_the_addresses_of_the_askers_networks(
-        view: ContainerView, name: str, networks: list[str], found: list[str]) -> None:
+    view: ContainerView, name: str, networks: list[str], found: list[str]
+) -> None:
     reply = ask(view, name, *networks)
     assert reply is not None
     assert records(reply) == [f"A {address}" for address in found]
 
 
-@pytest.mark.parametrize(("name", "networks"), [
-    ("cache", ["shop_front"]), ("db", [""]), ("db.example.org", ["shop_front"]), ("db.shop_back", ["shop_front"]),
-    ("www.example.org", [""]), ("unknown", [""]), ("localhost", [""]), (".", [""]), ("9.2.0.192.in-addr.arpa", [""]),
-])
+@pytest.mark.parametrize(
+    ("name", "networks"),
+    [
+        ("cache", ["shop_front"]),
+        ("db", [""]),
+        ("db.example.org", ["shop_front"]),
+        ("db.shop_back", ["shop_front"]),
+        ("www.example.org", [""]),
+        ("unknown", [""]),
+        ("localhost", [""]),
+        (".", [""]),
+        ("9.2.0.192.in-addr.arpa", [""]),
+    ],
+)
 def test_docker_answers_for_all_other_names(view: ContainerView, name: str, networks: list[str]) -> None:
     assert ask(view, name, *networks) is None
 
 
-@pytest.mark.parametrize("junk", [b"", b"\0" * 11, b"\xff" * 40, make_query("web").to_wire()[:-1]],
-                         ids=["empty", "zeros", "ones", "cut short"])  # the query has another number each time
+@pytest.mark.parametrize(
+    "junk",
+    [b"", b"\0" * 11, b"\xff" * 40, make_query("web").to_wire()[:-1]],
+    ids=["empty", "zeros", "ones", "cut short"],
+)  # the query has another number each time
 def test_what_is_no_query_is_left_to_docker(view: ContainerView, junk: bytes) -> None:
     assert view.reply(junk, [""]) is None
 

@@ -60,20 +60,23 @@ async def test_short_answers(tmp_path: Path, words: str, expected: list[str]) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("words", "code", "flags"), [
-    ("c1.weave.local", "NOERROR", "qr aa rd ra"),
-    ("+norec c1.weave.local", "NOERROR", "qr aa ra"),
-    ("c1.weave.local TXT", "NOERROR", "qr aa rd ra"),
-    ("nope.weave.local", "NXDOMAIN", "qr aa rd ra"),
-    ("+tcp nope.weave.local", "NXDOMAIN", "qr aa rd ra"),
-    ("+edns=1 +noednsneg c1.weave.local", "BADVERS", "qr rd ra"),
-    ("+opcode=notify c1.weave.local", "NOTIMP", "qr rd ra"),
-    ("version.bind CH TXT", "REFUSED", "qr rd ra"),
-    ("+qr +header-only", "FORMERR", "qr rd ra"),
-    ("+ignore big.weave.local", "NOERROR", "qr aa tc rd ra"),
-    ("big.weave.local", "NOERROR", "qr aa rd ra"),
-    ("example.com", "NOERROR", "qr rd ra"),
-])
+@pytest.mark.parametrize(
+    ("words", "code", "flags"),
+    [
+        ("c1.weave.local", "NOERROR", "qr aa rd ra"),
+        ("+norec c1.weave.local", "NOERROR", "qr aa ra"),
+        ("c1.weave.local TXT", "NOERROR", "qr aa rd ra"),
+        ("nope.weave.local", "NXDOMAIN", "qr aa rd ra"),
+        ("+tcp nope.weave.local", "NXDOMAIN", "qr aa rd ra"),
+        ("+edns=1 +noednsneg c1.weave.local", "BADVERS", "qr rd ra"),
+        ("+opcode=notify c1.weave.local", "NOTIMP", "qr rd ra"),
+        ("version.bind CH TXT", "REFUSED", "qr rd ra"),
+        ("+qr +header-only", "FORMERR", "qr rd ra"),
+        ("+ignore big.weave.local", "NOERROR", "qr aa tc rd ra"),
+        ("big.weave.local", "NOERROR", "qr aa rd ra"),
+        ("example.com", "NOERROR", "qr rd ra"),
+    ],
+)
 async def test_headers(tmp_path: Path, words: str, code: str, flags: str) -> None:
     async with running_server(tmp_path, [always()]) as served:
         for number in range(100):

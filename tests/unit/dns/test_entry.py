@@ -41,26 +41,29 @@ def _entry(*fields: wire.Plain) -> tuple[bytes, bytes]:
 ADDRESS = b"\x0a\x20\0\1"
 
 
-@pytest.mark.parametrize("entry", [
-    pytest.param((encode_name_entry(ENTRY)[0], b""), id="empty"),
-    pytest.param((b"n" + bytes(16), encode_name_entry(ENTRY)[1]), id="another key"),
-    pytest.param((encode_name_entry(ENTRY)[0], encode_name_entry(ENTRY)[1] + b"\0"), id="trailing octet"),
-    pytest.param(_entry("c1.weave.local.", ADDRESS), id="a field less"),
-    pytest.param(_entry("c1.weave.local.", ADDRESS, "abc", 1), id="a field more"),
-    pytest.param(_entry("C1.weave.local.", ADDRESS, "abc"), id="upper case"),
-    pytest.param(_entry("c1.weave.local", ADDRESS, "abc"), id="no final dot"),
-    pytest.param(_entry("c 1.weave.local.", ADDRESS, "abc"), id="blank"),
-    pytest.param(_entry(".", ADDRESS, "abc"), id="the root"),
-    pytest.param(_entry("a" * 64 + ".", ADDRESS, "abc"), id="a long label"),
-    pytest.param(_entry("a." * 128, ADDRESS, "abc"), id="a long name"),
-    pytest.param(_entry("c1.weave.local.", b"\x0a\x20\0", "abc"), id="three octets"),
-    pytest.param(_entry("c1.weave.local.", b"\x7f\0\0\1", "abc"), id="loopback"),
-    pytest.param(_entry("c1.weave.local.", b"\xe0\0\0\1", "abc"), id="multicast"),
-    pytest.param(_entry("c1.weave.local.", bytes(16), "abc"), id="unspecified"),
-    pytest.param(_entry("c1.weave.local.", ADDRESS, "a" * 129), id="a long container"),
-    pytest.param(_entry("c1.weave.local.", ADDRESS, "a\n"), id="a control character"),
-    pytest.param(_entry(1, ADDRESS, "abc"), id="no text"),
-])
+@pytest.mark.parametrize(
+    "entry",
+    [
+        pytest.param((encode_name_entry(ENTRY)[0], b""), id="empty"),
+        pytest.param((b"n" + bytes(16), encode_name_entry(ENTRY)[1]), id="another key"),
+        pytest.param((encode_name_entry(ENTRY)[0], encode_name_entry(ENTRY)[1] + b"\0"), id="trailing octet"),
+        pytest.param(_entry("c1.weave.local.", ADDRESS), id="a field less"),
+        pytest.param(_entry("c1.weave.local.", ADDRESS, "abc", 1), id="a field more"),
+        pytest.param(_entry("C1.weave.local.", ADDRESS, "abc"), id="upper case"),
+        pytest.param(_entry("c1.weave.local", ADDRESS, "abc"), id="no final dot"),
+        pytest.param(_entry("c 1.weave.local.", ADDRESS, "abc"), id="blank"),
+        pytest.param(_entry(".", ADDRESS, "abc"), id="the root"),
+        pytest.param(_entry("a" * 64 + ".", ADDRESS, "abc"), id="a long label"),
+        pytest.param(_entry("a." * 128, ADDRESS, "abc"), id="a long name"),
+        pytest.param(_entry("c1.weave.local.", b"\x0a\x20\0", "abc"), id="three octets"),
+        pytest.param(_entry("c1.weave.local.", b"\x7f\0\0\1", "abc"), id="loopback"),
+        pytest.param(_entry("c1.weave.local.", b"\xe0\0\0\1", "abc"), id="multicast"),
+        pytest.param(_entry("c1.weave.local.", bytes(16), "abc"), id="unspecified"),
+        pytest.param(_entry("c1.weave.local.", ADDRESS, "a" * 129), id="a long container"),
+        pytest.param(_entry("c1.weave.local.", ADDRESS, "a\n"), id="a control character"),
+        pytest.param(_entry(1, ADDRESS, "abc"), id="no text"),
+    ],
+)
 def test_anything_else_is_refused(entry: tuple[bytes, bytes]) -> None:
     with pytest.raises(WireError):
         decode_name_entry(*entry)

@@ -30,11 +30,23 @@ def answer(catalogue: Catalogue, name: str) -> str:
     return " ".join(str(ip_address(rdata)) for rdata in found.rdatas) or found.outcome.name
 
 
-@pytest.mark.parametrize(("name", "expected"), [
-    ("web", "10.32.0.1"), ("web.west", "10.32.0.1"), ("web.east", "10.40.0.1"), ("db", "10.40.0.2"),
-    ("a.prod.east", "10.40.0.4"), ("db.west", "NXDOMAIN"), ("db.north", "NXDOMAIN"),
-    ("down", "NODATA"), ("down.west", "NODATA"), ("east", "NODATA"), ("west", "NODATA"), ("prod.east", "NODATA"),
-])
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        ("web", "10.32.0.1"),
+        ("web.west", "10.32.0.1"),
+        ("web.east", "10.40.0.1"),
+        ("db", "10.40.0.2"),
+        ("a.prod.east", "10.40.0.4"),
+        ("db.west", "NXDOMAIN"),
+        ("db.north", "NXDOMAIN"),
+        ("down", "NODATA"),
+        ("down.west", "NODATA"),
+        ("east", "NODATA"),
+        ("west", "NODATA"),
+        ("prod.east", "NODATA"),
+    ],
+)
 def test_local_names_win_and_qualified_names_select_a_cluster(name: str, expected: str) -> None:
     assert answer(west(), name) == expected
 
@@ -57,19 +69,30 @@ def test_isolated_networks_and_dockers_own_names_do_not_resolve_to_other_cluster
     assert catalogue.in_networks(name, ("shop_back",)) == catalogue.in_networks(name, (COMMON,), (COMMON,)) == []
 
 
-@pytest.mark.parametrize(("name", "rtype", "expected"), [
-    ("api.weave.local", "A", "SERVFAIL"), ("e4.east.weave.local", "AAAA", "SERVFAIL"),
-    ("down.weave.local", "A", "SERVFAIL"), ("web.shop.svc.clusterset.local", "A", "SERVFAIL"),
-    ("web.weave.local", "A", "NOERROR"), ("web.weave.local", "AAAA", "NOERROR"), ("weave.local", "A", "NOERROR")])
-def test_a_name_without_addresses_gets_servfail_until_the_router_has_synced(name: str, rtype: str,
-                                                                            expected: str) -> None:
+@pytest.mark.parametrize(
+    ("name", "rtype", "expected"),
+    [
+        ("api.weave.local", "A", "SERVFAIL"),
+        ("e4.east.weave.local", "AAAA", "SERVFAIL"),
+        ("down.weave.local", "A", "SERVFAIL"),
+        ("web.shop.svc.clusterset.local", "A", "SERVFAIL"),
+        ("web.weave.local", "A", "NOERROR"),
+        ("web.weave.local", "AAAA", "NOERROR"),
+        ("weave.local", "A", "NOERROR"),
+    ],
+)
+def test_a_name_without_addresses_gets_servfail_until_the_router_has_synced(
+    name: str, rtype: str, expected: str
+) -> None:
     catalogue, query = west(), make_query(name, rtype)
     catalogue.clusterset = ClusterZone("clusterset.local", (), is_clusterset=True)
     responder = Responder(catalogue)
 
     def rcodes() -> set[str]:
-        replies = responder.datagram(query.to_wire(), "127.0.0.1"), ContainerView(catalogue).reply(
-            query.to_wire(), [COMMON])
+        replies = (
+            responder.datagram(query.to_wire(), "127.0.0.1"),
+            ContainerView(catalogue).reply(query.to_wire(), [COMMON]),
+        )
         return {rcode(read(reply, query)) for reply in replies}
 
     catalogue.is_syncing = lambda: True

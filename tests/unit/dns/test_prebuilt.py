@@ -71,8 +71,15 @@ def test_the_limits_in_c_are_those_of_python() -> None:
     python = {**vars(limits), **vars(prebuilt)}
     same = {name: value for name, value in in_c.items() if name in python}
     assert same == {name: python[name] for name in same}
-    assert same.keys() == {"MAX_PREBUILT_QUERY_BYTES", "MAX_ROTATIONS", "MAX_TABLE_BYTES", "UDP_BURST",
-                           "MAX_QUICK_BURSTS", "KINDS", "NETWORKS"}
+    assert same.keys() == {
+        "MAX_PREBUILT_QUERY_BYTES",
+        "MAX_ROTATIONS",
+        "MAX_TABLE_BYTES",
+        "UDP_BURST",
+        "MAX_QUICK_BURSTS",
+        "KINDS",
+        "NETWORKS",
+    }
 
 
 def in_any_case(rng: random.Random, name: str) -> str:
@@ -81,16 +88,28 @@ def in_any_case(rng: random.Random, name: str) -> str:
 
 def queries(rng: random.Random) -> Iterator[bytes]:
     """Yield queries of all kinds; some are damaged."""
-    names = ("c1.weave.local.", "v4.weave.local.", "many.weave.local.", "nope.weave.local.", "c1.", "example.com.",
-             "1.0.32.10.in-addr.arpa.", "prod.weave.local.", "a1.weave.local.", "A1.weave.local.", "localhost.")
+    names = (
+        "c1.weave.local.",
+        "v4.weave.local.",
+        "many.weave.local.",
+        "nope.weave.local.",
+        "c1.",
+        "example.com.",
+        "1.0.32.10.in-addr.arpa.",
+        "prod.weave.local.",
+        "a1.weave.local.",
+        "A1.weave.local.",
+        "localhost.",
+    )
     for _ in range(1000):
         edns = rng.choice(({"use_edns": -1}, {"use_edns": 0, "payload": rng.choice((512, 1232))}))
-        data = bytearray(make_query(in_any_case(rng, rng.choice(names)), rng.choice(("A", "AAAA", "HTTPS", "PTR")),
-                                    **edns).to_wire())
+        data = bytearray(
+            make_query(in_any_case(rng, rng.choice(names)), rng.choice(("A", "AAAA", "HTTPS", "PTR")), **edns).to_wire()
+        )
         if rng.random() < 0.3:
             data[rng.randrange(len(data))] ^= 1 << rng.randrange(8)
         if rng.random() < 0.1:
-            del data[rng.randrange(len(data)):]
+            del data[rng.randrange(len(data)) :]
         yield bytes(data)
 
 
@@ -147,8 +166,12 @@ def test_unauthorised_clients_get_no_prebuilt_reply(asked: Asked) -> None:
     asked.records(query)
     hits = count(1)
     no_networks, all_networks = ("127.0.0.0/32", "::/128"), ("0.0.0.0/0", "::/0")
-    for networks, is_served in ((RANGES, False), (LOOPBACK, True), (map(ip_network, no_networks), False),
-                                (map(ip_network, all_networks), True)):
+    for networks, is_served in (
+        (RANGES, False),
+        (LOOPBACK, True),
+        (map(ip_network, no_networks), False),
+        (map(ip_network, all_networks), True),
+    ):
         expected = next(hits) if is_served else asked.responder.prebuilt_hits
         asked.table.admit(tuple(networks))
         asked.records(query)

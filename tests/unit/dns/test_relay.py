@@ -51,9 +51,7 @@ def taken(query: dns.message.Message, data: bytes) -> UpstreamReply:
     return read_reply(data, outgoing)
 
 
-def handed(
-    query: dns.message.Message, data: bytes, limit: int = 65535, age: int = 0
-) -> dns.message.Message:
+def handed(query: dns.message.Message, data: bytes, limit: int = 65535, age: int = 0) -> dns.message.Message:
     reply = relay(parse_query(query.to_wire()), taken(query, data), limit, age)
     assert len(reply) <= limit
     return read(reply, query)
@@ -88,8 +86,12 @@ def test_rd_and_cd_are_the_clients_and_nothing_counts_as_verified() -> None:
 
 
 def test_queries_that_need_different_answers_are_not_coalesced() -> None:
-    queries = [make_query("example.com."), make_query("example.com.", "AAAA"), make_query("example.org."),
-               make_query("example.com.", want_dnssec=True)]
+    queries = [
+        make_query("example.com."),
+        make_query("example.com.", "AAAA"),
+        make_query("example.org."),
+        make_query("example.com.", want_dnssec=True),
+    ]
     assert len({upstream_query(parse_query(query.to_wire())).key for query in queries}) == 4
 
 
@@ -102,22 +104,25 @@ def test_ttls_go_down_with_age() -> None:
 ALIAS = "example.com. 50 CNAME b."
 
 
-@pytest.mark.parametrize(("answers", "authority", "code", "lifetime"), [
-    (["example.com. 60 A 192.0.2.1"], "", "NOERROR", 60),
-    (["example.com. 60 CNAME b.", "b. 7 A 192.0.2.1"], "", "NOERROR", 7),
-    (["example.com. 0 A 192.0.2.1"], "", "NOERROR", 0),
-    (["example.com. 999999 A 192.0.2.1"], "", "NOERROR", 3600),
-    (["example.com. 4294967295 A 192.0.2.1"], "", "NOERROR", 0),
-    ([], SOA, "NXDOMAIN", 30),
-    ([], SOA.replace(" 300 ", " 20 "), "NOERROR", 20),
-    ([], SOA.replace(" 4 30", " 4 3000"), "NXDOMAIN", 60),
-    ([], "", "NXDOMAIN", 0),
-    ([], SOA, "SERVFAIL", 0),
-    ([ALIAS], SOA, "NOERROR", 30),
-    ([ALIAS], SOA.replace(" 4 30", " 4 3000"), "NOERROR", 50),
-    ([ALIAS], "", "NOERROR", 0),
-    ([ALIAS], SOA, "NXDOMAIN", 30),
-])
+@pytest.mark.parametrize(
+    ("answers", "authority", "code", "lifetime"),
+    [
+        (["example.com. 60 A 192.0.2.1"], "", "NOERROR", 60),
+        (["example.com. 60 CNAME b.", "b. 7 A 192.0.2.1"], "", "NOERROR", 7),
+        (["example.com. 0 A 192.0.2.1"], "", "NOERROR", 0),
+        (["example.com. 999999 A 192.0.2.1"], "", "NOERROR", 3600),
+        (["example.com. 4294967295 A 192.0.2.1"], "", "NOERROR", 0),
+        ([], SOA, "NXDOMAIN", 30),
+        ([], SOA.replace(" 300 ", " 20 "), "NOERROR", 20),
+        ([], SOA.replace(" 4 30", " 4 3000"), "NXDOMAIN", 60),
+        ([], "", "NXDOMAIN", 0),
+        ([], SOA, "SERVFAIL", 0),
+        ([ALIAS], SOA, "NOERROR", 30),
+        ([ALIAS], SOA.replace(" 4 30", " 4 3000"), "NOERROR", 50),
+        ([ALIAS], "", "NOERROR", 0),
+        ([ALIAS], SOA, "NXDOMAIN", 30),
+    ],
+)
 def test_lifetime(answers: list[str], authority: str, code: str, lifetime: int) -> None:
     query = make_query("example.com.")
     if answers and "4294967295" in answers[0]:
@@ -169,17 +174,20 @@ def test_additional_records_are_dropped_without_a_word() -> None:
     assert (len(short.additional), has_flag(short, TC)) == (0, False)
 
 
-@pytest.mark.parametrize("spoil", [
-    pytest.param(lambda data: b"\0\0" + data[2:], id="another id"),
-    pytest.param(lambda data: data[:2] + b"\0" + data[3:], id="a query"),
-    pytest.param(lambda data: data[:2] + b"\xa8" + data[3:], id="another opcode"),
-    pytest.param(lambda data: data.replace(b"example", b"3xample"), id="another name"),
-    pytest.param(lambda data: data[:25] + b"\0\x1c" + data[27:], id="another type"),
-    pytest.param(lambda data: data[:4] + b"\0\2" + data[6:], id="two questions"),
-    pytest.param(lambda data: data[:4] + b"\0\0" + data[6:], id="no question"),
-    pytest.param(lambda data: data[:11], id="cut off"),
-    pytest.param(lambda data: b"", id="nothing"),
-])
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        pytest.param(lambda data: b"\0\0" + data[2:], id="another id"),
+        pytest.param(lambda data: data[:2] + b"\0" + data[3:], id="a query"),
+        pytest.param(lambda data: data[:2] + b"\xa8" + data[3:], id="another opcode"),
+        pytest.param(lambda data: data.replace(b"example", b"3xample"), id="another name"),
+        pytest.param(lambda data: data[:25] + b"\0\x1c" + data[27:], id="another type"),
+        pytest.param(lambda data: data[:4] + b"\0\2" + data[6:], id="two questions"),
+        pytest.param(lambda data: data[:4] + b"\0\0" + data[6:], id="no question"),
+        pytest.param(lambda data: data[:11], id="cut off"),
+        pytest.param(lambda data: b"", id="nothing"),
+    ],
+)
 def test_what_is_no_reply_to_our_question_is_ignored(spoil: "object") -> None:
     query = make_query("example.com.")
     data = answered(query, "example.com. 60 A 192.0.2.1")
@@ -223,11 +231,14 @@ def test_the_cache_forgets_in_time_and_makes_room(monkeypatch: pytest.MonkeyPatc
     assert len(cache) == 2
 
 
-@pytest.mark.parametrize("reply", [
-    UpstreamReply(bytes(12), 0, 0, (), (), 0),
-    UpstreamReply(b"\0\0\2" + bytes(9), 0, 0, (), (), 60),
-    UpstreamReply(bytes(5000), 0, 0, (), (), 60),
-])
+@pytest.mark.parametrize(
+    "reply",
+    [
+        UpstreamReply(bytes(12), 0, 0, (), (), 0),
+        UpstreamReply(b"\0\0\2" + bytes(9), 0, 0, (), (), 60),
+        UpstreamReply(bytes(5000), 0, 0, (), (), 60),
+    ],
+)
 def test_the_cache_keeps_no_truncated_large_or_mortal_reply(reply: UpstreamReply) -> None:
     cache = ReplyCache()
     cache.put((b"", 0, False), reply, 0.0)

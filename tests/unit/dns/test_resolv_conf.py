@@ -5,15 +5,18 @@ from hypothesis import strategies as st
 from weave.dns.resolv_conf import UpstreamServers, name_servers
 
 
-@pytest.mark.parametrize(("text", "servers"), [
-    ("", ()),
-    ("nameserver 192.0.2.1\nnameserver 192.0.2.2\n", ("192.0.2.1", "192.0.2.2")),
-    ("search a b\n  nameserver\t127.0.0.53 # stub\noptions edns0\n", ("127.0.0.53",)),
-    ("nameserver 192.0.2.1\nnameserver 192.0.2.1", ("192.0.2.1",)),
-    ("nameserver fe80::1%eth0\nnameserver 2001:db8::1", ("fe80::1%eth0", "2001:db8::1")),
-    ("#nameserver 192.0.2.1\n;nameserver 192.0.2.1\nnameserver\nnameserver host\nnameserver 1.2.3", ()),
-    ("\n".join(f"nameserver 192.0.2.{n}" for n in range(20)), tuple(f"192.0.2.{n}" for n in range(8))),
-])
+@pytest.mark.parametrize(
+    ("text", "servers"),
+    [
+        ("", ()),
+        ("nameserver 192.0.2.1\nnameserver 192.0.2.2\n", ("192.0.2.1", "192.0.2.2")),
+        ("search a b\n  nameserver\t127.0.0.53 # stub\noptions edns0\n", ("127.0.0.53",)),
+        ("nameserver 192.0.2.1\nnameserver 192.0.2.1", ("192.0.2.1",)),
+        ("nameserver fe80::1%eth0\nnameserver 2001:db8::1", ("fe80::1%eth0", "2001:db8::1")),
+        ("#nameserver 192.0.2.1\n;nameserver 192.0.2.1\nnameserver\nnameserver host\nnameserver 1.2.3", ()),
+        ("\n".join(f"nameserver 192.0.2.{n}" for n in range(20)), tuple(f"192.0.2.{n}" for n in range(8))),
+    ],
+)
 def test_name_servers(text: str, servers: tuple[str, ...]) -> None:
     assert name_servers(text) == servers
 

@@ -119,21 +119,24 @@ def test_streams_get_the_same_as_datagrams(case: Case) -> None:
     assert (rcode(message), records(message)) == (case.rcode, case.answer)
 
 
-@pytest.mark.parametrize(("name", "qtype"), [
-    ("example.com.", "A"),
-    ("com.", "A"),
-    ("nope.", "AAAA"),
-    ("local.", "NS"),
-    ("com.", "DS"),
-    (".", "NS"),
-    ("xweave.local.", "A"),
-    ("10.in-addr.arpa.", "PTR"),
-    ("1.0.48.10.in-addr.arpa.", "PTR"),
-    ("7.2.0.192.in-addr.arpa.", "TXT"),
-    ("8.2.0.192.in-addr.arpa.", "PTR"),
-    ("1.2.3.4.5.in-addr.arpa.", "PTR"),
-    ("x.ip6.arpa.", "PTR"),
-])
+@pytest.mark.parametrize(
+    ("name", "qtype"),
+    [
+        ("example.com.", "A"),
+        ("com.", "A"),
+        ("nope.", "AAAA"),
+        ("local.", "NS"),
+        ("com.", "DS"),
+        (".", "NS"),
+        ("xweave.local.", "A"),
+        ("10.in-addr.arpa.", "PTR"),
+        ("1.0.48.10.in-addr.arpa.", "PTR"),
+        ("7.2.0.192.in-addr.arpa.", "TXT"),
+        ("8.2.0.192.in-addr.arpa.", "PTR"),
+        ("1.2.3.4.5.in-addr.arpa.", "PTR"),
+        ("x.ip6.arpa.", "PTR"),
+    ],
+)
 def test_forwards(name: str, qtype: str) -> None:
     assert is_forwarded(small_responder(), name, qtype)
 
@@ -258,33 +261,36 @@ def test_rd_is_repeated() -> None:
 
 PLAIN = make_query("c1.weave.local.", use_edns=-1).to_wire()
 EDNS = make_query("c1.weave.local.", use_edns=0).to_wire()
-OPT = EDNS[len(PLAIN):]
+OPT = EDNS[len(PLAIN) :]
 
 
 def _with(data: bytes, at: int, value: int, size: int = 2) -> bytes:
-    return data[:at] + value.to_bytes(size) + data[at + size:]
+    return data[:at] + value.to_bytes(size) + data[at + size :]
 
 
-@pytest.mark.parametrize(("data", "expected"), [
-    pytest.param(_with(PLAIN, 4, 0), "FORMERR", id="no question"),
-    pytest.param(_with(PLAIN, 4, 2) + PLAIN[12:], "FORMERR", id="two questions"),
-    pytest.param(_with(PLAIN, 6, 1), "FORMERR", id="an answer"),
-    pytest.param(PLAIN + b"x", "FORMERR", id="trailing garbage"),
-    pytest.param(EDNS + b"x", "FORMERR", id="trailing garbage after OPT"),
-    pytest.param(_with(PLAIN + OPT + OPT, 10, 2), "FORMERR", id="two OPTs"),
-    pytest.param(_with(PLAIN + b"\1a" + OPT, 10, 1), "FORMERR", id="an OPT with a name"),
-    pytest.param(_with(PLAIN, 10, 1), "FORMERR", id="a missing record"),
-    pytest.param(_with(PLAIN, 10, 65535), "FORMERR", id="65535 missing records"),
-    pytest.param(PLAIN[:12] + b"\xc0\x0c" + PLAIN[-4:], "FORMERR", id="a name that points to itself"),
-    pytest.param(PLAIN[:12] + b"\x40" + PLAIN[13:], "FORMERR", id="an unknown kind of label"),
-    pytest.param(PLAIN[:12] + b"\x01a" * 128 + PLAIN[-5:], "FORMERR", id="a name of 257 octets"),
-    pytest.param(PLAIN[:-1], "FORMERR", id="cut off"),
-    pytest.param(PLAIN[:12], "FORMERR", id="a header"),
-    pytest.param(PLAIN + bytes(5000), "FORMERR", id="too long"),
-    pytest.param(_with(PLAIN, 2, 0x2000), "NOTIMP", id="NOTIFY"),
-    pytest.param(_with(PLAIN, 2, 0x2800), "NOTIMP", id="UPDATE"),
-    pytest.param(_with(PLAIN, 2, 0x0800), "NOTIMP", id="IQUERY"),
-])
+@pytest.mark.parametrize(
+    ("data", "expected"),
+    [
+        pytest.param(_with(PLAIN, 4, 0), "FORMERR", id="no question"),
+        pytest.param(_with(PLAIN, 4, 2) + PLAIN[12:], "FORMERR", id="two questions"),
+        pytest.param(_with(PLAIN, 6, 1), "FORMERR", id="an answer"),
+        pytest.param(PLAIN + b"x", "FORMERR", id="trailing garbage"),
+        pytest.param(EDNS + b"x", "FORMERR", id="trailing garbage after OPT"),
+        pytest.param(_with(PLAIN + OPT + OPT, 10, 2), "FORMERR", id="two OPTs"),
+        pytest.param(_with(PLAIN + b"\1a" + OPT, 10, 1), "FORMERR", id="an OPT with a name"),
+        pytest.param(_with(PLAIN, 10, 1), "FORMERR", id="a missing record"),
+        pytest.param(_with(PLAIN, 10, 65535), "FORMERR", id="65535 missing records"),
+        pytest.param(PLAIN[:12] + b"\xc0\x0c" + PLAIN[-4:], "FORMERR", id="a name that points to itself"),
+        pytest.param(PLAIN[:12] + b"\x40" + PLAIN[13:], "FORMERR", id="an unknown kind of label"),
+        pytest.param(PLAIN[:12] + b"\x01a" * 128 + PLAIN[-5:], "FORMERR", id="a name of 257 octets"),
+        pytest.param(PLAIN[:-1], "FORMERR", id="cut off"),
+        pytest.param(PLAIN[:12], "FORMERR", id="a header"),
+        pytest.param(PLAIN + bytes(5000), "FORMERR", id="too long"),
+        pytest.param(_with(PLAIN, 2, 0x2000), "NOTIMP", id="NOTIFY"),
+        pytest.param(_with(PLAIN, 2, 0x2800), "NOTIMP", id="UPDATE"),
+        pytest.param(_with(PLAIN, 2, 0x0800), "NOTIMP", id="IQUERY"),
+    ],
+)
 def test_malformed_queries_get_an_error_and_nothing_else(data: bytes, expected: str) -> None:
     reply = small_responder().datagram(data, CLIENT)
     assert isinstance(reply, bytes)

@@ -158,7 +158,8 @@ async def test_streams_over_the_bound_are_closed_and_counted(tmp_path: Path, mon
 
 @pytest.mark.slow
 async def test_a_stream_that_does_not_take_its_replies_is_cut_off(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("weave.dns.tcp.TCP_SEND_S", 0.1)
 
     async with running_server(tmp_path) as served:

@@ -69,6 +69,7 @@ async def test_our_query_is_our_own(tmp_path: Path) -> None:
 
 async def test_equal_questions_at_one_time_are_one(tmp_path: Path) -> None:
     async with running_server(tmp_path, [always(ttl=0)]) as served:
+
         async def ask() -> None:
             assert records(await served.ask(make_query("example.com."))) == ["A 192.0.2.1"]
 
@@ -139,11 +140,14 @@ def test_an_error_that_comes_together_with_an_answer_is_ignored(tmp_path: Path) 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("behaviours", "expected"), [
-    ([], "SERVFAIL"),
-    ([failing(dns.rcode.REFUSED), failing(dns.rcode.REFUSED)], "REFUSED"),
-    ([failing(dns.rcode.NXDOMAIN), always()], "NXDOMAIN"),
-])
+@pytest.mark.parametrize(
+    ("behaviours", "expected"),
+    [
+        ([], "SERVFAIL"),
+        ([failing(dns.rcode.REFUSED), failing(dns.rcode.REFUSED)], "REFUSED"),
+        ([failing(dns.rcode.NXDOMAIN), always()], "NXDOMAIN"),
+    ],
+)
 async def test_reply_to_the_client(tmp_path: Path, behaviours: list[object], expected: str) -> None:
     async with running_server(tmp_path, behaviours) as served:
         assert rcode(await served.ask(make_query("example.com."))) == expected

@@ -61,17 +61,26 @@ def test_reference_documents_every_command(words: tuple[str, ...]) -> None:
     assert f"`weave {' '.join(words)}" in REFERENCE
 
 
-@pytest.mark.parametrize(("words", "command"), list(_commands(weave)), ids=lambda item: " ".join(item)
-                         if isinstance(item, tuple) else "")
+@pytest.mark.parametrize(
+    ("words", "command"), list(_commands(weave)), ids=lambda item: " ".join(item) if isinstance(item, tuple) else ""
+)
 def test_reference_documents_every_option_of_the_commands(words: tuple[str, ...], command: click.Command) -> None:
-    options = {option for parameter in command.params if isinstance(parameter, click.Option)
-               for option in parameter.opts if option.startswith("--")} - INHERITED
+    options = {
+        option
+        for parameter in command.params
+        if isinstance(parameter, click.Option)
+        for option in parameter.opts
+        if option.startswith("--")
+    } - INHERITED
     assert sorted(option for option in options if f"`{option}" not in REFERENCE) == []
 
 
 def test_reference_documents_every_variable_of_router_and_commands() -> None:
-    sources = [ROOT / "weave" / "config" / "settings.py", ROOT / "weave" / "api" / "client.py",
-               *(ROOT / "weave" / "cli").rglob("*.py")]
+    sources = [
+        ROOT / "weave" / "config" / "settings.py",
+        ROOT / "weave" / "api" / "client.py",
+        *(ROOT / "weave" / "cli").rglob("*.py"),
+    ]
     named = {name for source in sources for name in re.findall(r"WEAVE_[A-Z_]+", source.read_text(encoding="utf-8"))}
     assert len(named) > 4
     assert sorted(name for name in named if f"| `{name}` |" not in REFERENCE) == []
@@ -126,8 +135,18 @@ def test_the_reference_lists_every_step_of_a_trace() -> None:
 
 
 def test_the_reference_lists_every_variable_of_the_environment() -> None:
-    of_systems = {"PATH", "TERM", "DISPLAY", "WAYLAND_DISPLAY", "NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID",
-                  "JOURNAL_STREAM", "KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"}
+    of_systems = {
+        "PATH",
+        "TERM",
+        "DISPLAY",
+        "WAYLAND_DISPLAY",
+        "NOTIFY_SOCKET",
+        "WATCHDOG_USEC",
+        "WATCHDOG_PID",
+        "JOURNAL_STREAM",
+        "KUBERNETES_SERVICE_HOST",
+        "KUBERNETES_SERVICE_PORT",
+    }
     section = REFERENCE.partition("## Environment")[2].partition("\n## ")[0]
     named = set(re.findall(r'environ(?:\.get\(|\[)"([A-Z_]+)"', _sources())) - of_systems
     assert len(named) > 10

@@ -26,8 +26,12 @@ def _is_known(name: str) -> bool:
 @pytest.mark.slow
 @pytest.mark.parametrize("paths", [PAGES, SOURCES], ids=["docs", "sources"])
 def test_modules_that_are_named_exist(paths):
-    named = {(str(path.relative_to(ROOT)), name) for path in paths for name in DOTTED.findall(path.read_text("utf-8"))
-             if not name.startswith(NOT_MODULES)}
+    named = {
+        (str(path.relative_to(ROOT)), name)
+        for path in paths
+        for name in DOTTED.findall(path.read_text("utf-8"))
+        if not name.startswith(NOT_MODULES)
+    }
     assert named
     assert sorted((path, name) for path, name in named if not _is_known(name)) == []
 
@@ -41,8 +45,12 @@ def test_the_design_page_describes_every_package():
 @pytest.mark.slow
 def test_what_the_recipes_name_is_defined():
     text = (ROOT / "CONTRIBUTING.md").read_text("utf-8")
-    named = {name for word in re.findall(r"`([A-Za-z_]+(?:\.[A-Za-z_]+)?)(?:\(\.\.\.\))?`", text)
-             for name in word.split(".") if re.search(r"[a-z]_[a-z]|[a-z][A-Z]", name)}
+    named = {
+        name
+        for word in re.findall(r"`([A-Za-z_]+(?:\.[A-Za-z_]+)?)(?:\(\.\.\.\))?`", text)
+        for name in word.split(".")
+        if re.search(r"[a-z]_[a-z]|[a-z][A-Z]", name)
+    }
     sources = "\n".join(path.read_text("utf-8") for path in SOURCES)
     assert "KernelTunnel" in named
     assert sorted(name for name in named if not re.search(rf"(class|def) {name}\b", sources)) == []

@@ -7,16 +7,19 @@ from weave.install.environment import OPTIONS, PEERS, is_unedited, with_network,
 from weave.mesh.invitations import JoinSettings
 
 
-@pytest.mark.parametrize(("before", "after"), [
-    ("WEAVE_PEERS=\n", "WEAVE_PEERS=h1 h2\n"),
-    ("WEAVE_PEERS=h3\n# end", "WEAVE_PEERS=h3 h1 h2\n# end\n"),
-    ('WEAVE_PEERS="h2 h3"\n', "WEAVE_PEERS=h2 h3 h1\n"),
-    (' WEAVE_PEERS = h1\n', "WEAVE_PEERS=h1 h2\n"),
-    ("#WEAVE_PEERS=h1 h2\n", "#WEAVE_PEERS=h1 h2\nWEAVE_PEERS=h1 h2\n"),
-    ("WEAVE_PEERS=h9\nWEAVE_PEERS=h8", "WEAVE_PEERS=h9\nWEAVE_PEERS=h8 h1 h2\n"),
-    ('WEAVE_PEERS="h2 h1"', 'WEAVE_PEERS="h2 h1"'),
-    ("", "WEAVE_PEERS=h1 h2\n"),
-])
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("WEAVE_PEERS=\n", "WEAVE_PEERS=h1 h2\n"),
+        ("WEAVE_PEERS=h3\n# end", "WEAVE_PEERS=h3 h1 h2\n# end\n"),
+        ('WEAVE_PEERS="h2 h3"\n', "WEAVE_PEERS=h2 h3 h1\n"),
+        (" WEAVE_PEERS = h1\n", "WEAVE_PEERS=h1 h2\n"),
+        ("#WEAVE_PEERS=h1 h2\n", "#WEAVE_PEERS=h1 h2\nWEAVE_PEERS=h1 h2\n"),
+        ("WEAVE_PEERS=h9\nWEAVE_PEERS=h8", "WEAVE_PEERS=h9\nWEAVE_PEERS=h8 h1 h2\n"),
+        ('WEAVE_PEERS="h2 h1"', 'WEAVE_PEERS="h2 h1"'),
+        ("", "WEAVE_PEERS=h1 h2\n"),
+    ],
+)
 def test_peers_are_added_to_those_that_are_named(before: str, after: str) -> None:
     assert with_peers(before, ["h1", "h2"]) == after
     assert with_peers(after, ["h1", "h2"]) == after
@@ -28,11 +31,14 @@ def test_a_line_that_is_not_plain_is_named(line: str) -> None:
         with_peers(f"# mine\n{line}\n", ["h1"])
 
 
-@pytest.mark.parametrize(("before", "after"), [
-    ("--password-file=/etc/weave/password --mtu=9", "--password-file=/etc/weave/password --mtu=9 --vxlan-port=7"),
-    ("--vxlan-port 8 --password x --no-dns", "--password-file=/etc/weave/password --no-dns --vxlan-port=7"),
-    ("", "--password-file=/etc/weave/password --vxlan-port=7"),
-])
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("--password-file=/etc/weave/password --mtu=9", "--password-file=/etc/weave/password --mtu=9 --vxlan-port=7"),
+        ("--vxlan-port 8 --password x --no-dns", "--password-file=/etc/weave/password --no-dns --vxlan-port=7"),
+        ("", "--password-file=/etc/weave/password --vxlan-port=7"),
+    ],
+)
 def test_options_of_the_network_replace_those_of_another(before: str, after: str) -> None:
     text = with_network(f"WEAVE_OPTIONS={before}\n", JoinSettings("x", (), {"--vxlan-port": "7"}))
     assert text == f"WEAVE_OPTIONS={after}\n"

@@ -33,9 +33,15 @@ def _files(root: Path) -> list[str]:
 
 def test_writes_a_service_for_the_place_where_weave_is_installed(package: Package, root: Path) -> None:
     lines = list(files.install(package, root, []))
-    assert _files(root) == ["etc/systemd/system/weave-npc.service", "etc/systemd/system/weave.service",
-                            "etc/weave/password", "etc/weave/weave.env", "usr/local/bin/weave",
-                            "usr/local/lib/netavark/weave", "usr/local/share/man/man1/weave.1"]
+    assert _files(root) == [
+        "etc/systemd/system/weave-npc.service",
+        "etc/systemd/system/weave.service",
+        "etc/weave/password",
+        "etc/weave/weave.env",
+        "usr/local/bin/weave",
+        "usr/local/lib/netavark/weave",
+        "usr/local/share/man/man1/weave.1",
+    ]
     assert len(lines) == len(_files(root))
     assert f"ExecStart={package.programs}/weave router" in (root / "etc/systemd/system/weave.service").read_text()
     assert (root / "etc/weave/password").stat().st_mode & 0o777 == 0o600
@@ -89,8 +95,13 @@ def test_a_host_that_joins_has_the_password_and_the_options_of_the_network(packa
     list(files.install(package, root, ["h1", *NETWORK.peers], NETWORK))
     assert (root / "etc/weave/password").read_text().splitlines()[0] == "remote"
     assert (root / "etc/weave/password").stat().st_mode & 0o777 == 0o600
-    assert files.router_words(root) == ["--password-file=/etc/weave/password", "--mtu=1400",
-                                        "--ipalloc-range=10.0.0.0/16", "h1", "192.0.2.2"]
+    assert files.router_words(root) == [
+        "--password-file=/etc/weave/password",
+        "--mtu=1400",
+        "--ipalloc-range=10.0.0.0/16",
+        "h1",
+        "192.0.2.2",
+    ]
 
 
 def test_a_host_that_joins_an_open_network_uses_no_password(package: Package, root: Path) -> None:
@@ -135,8 +146,9 @@ def test_a_service_is_made_where_usr_is_read_only(
 
     monkeypatch.setattr(Path, "symlink_to", refuse)
     lines = list(files.install(package, root, []))
-    assert ("cannot link /usr/local/bin/weave, which is on a read-only file system; "
-            f"use {package.programs}/weave") in lines
+    assert (
+        f"cannot link /usr/local/bin/weave, which is on a read-only file system; use {package.programs}/weave"
+    ) in lines
     assert (root / "etc/systemd/system/weave.service").exists()
 
 
@@ -149,7 +161,8 @@ def test_the_next_steps_fit_the_host() -> None:
     here, program = Path("/"), "/opt/weave/bin/weave"
     assert start_command(["h2"], here, has_systemd=True, program=program) == "systemctl enable --now weave"
     assert start_command(["--mtu=1400", "h2"], here, has_systemd=False, program=program) == (
-        f"{program} launch --mtu=1400 h2")
+        f"{program} launch --mtu=1400 h2"
+    )
     assert start_command([], Path("/mnt"), has_systemd=False, program=program) == "systemctl --root=/mnt enable weave"
     assert f"`{program} install --join h2`" in next_steps(["h2"], start="x", program=program)[1]
     assert f"`{program} invite`" in next_steps([], start="x", program=program)[1]

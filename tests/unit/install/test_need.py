@@ -22,8 +22,14 @@ esac
 
 
 def need(script: str, *words: str, **variables: str) -> "subprocess.CompletedProcess[str]":
-    return subprocess.run(["bash", "-c", script, "need.sh", *words], env={**os.environ, **variables},
-                          capture_output=True, text=True, check=False, timeout=30)
+    return subprocess.run(
+        ["bash", "-c", script, "need.sh", *words],
+        env={**os.environ, **variables},
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=30,
+    )
 
 
 def test_prints_nothing_when_nothing_is_missing() -> None:
@@ -34,8 +40,9 @@ def test_prints_nothing_when_nothing_is_missing() -> None:
 def test_names_all_that_is_missing_with_the_command_that_installs_it() -> None:
     done = need(SCRIPT.replace("$(id -u)", "1000"), "sh:dash", "no-such-b:bb", "no-such-a:aa", "/no/such:aa")
     assert done.returncode == 1
-    assert done.stderr == ("these packages are missing: aa bb; install them as root: "
-                           "apt-get install --no-install-recommends aa bb\n")
+    assert done.stderr == (
+        "these packages are missing: aa bb; install them as root: apt-get install --no-install-recommends aa bb\n"
+    )
 
 
 def test_finds_files_that_are_no_programs(tmp_path: Path) -> None:
@@ -55,7 +62,8 @@ def test_scripts_that_compile_need_the_headers_of_the_c_library() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(("had_policy", "apt_status"), [(False, 0), (True, 0), (True, 1)])
 def test_installs_once_apt_is_free_and_lets_no_service_start_now_or_at_boot(
-        tmp_path: Path, had_policy: bool, apt_status: int) -> None:
+    tmp_path: Path, had_policy: bool, apt_status: int
+) -> None:
     policy, units, log, apt = (tmp_path / name for name in ("policy-rc.d", "systemd", "log", "apt-get"))
     (units / "multi-user.target.wants").mkdir(parents=True)
     (units / "multi-user.target.wants" / "old.service").symlink_to("/x")
@@ -65,10 +73,22 @@ def test_installs_once_apt_is_free_and_lets_no_service_start_now_or_at_boot(
     apt.chmod(0o755)
     if had_policy:
         policy.write_text("of the administrator")
-    script = (SCRIPT.replace("/usr/sbin/policy-rc.d", str(policy)).replace("/etc/systemd", str(units))
-              .replace("/etc/rc", f"{tmp_path}/rc").replace("$(id -u)", "0").replace("sleep 5", "sleep 0"))
-    done = need(script, "no-such:pkg", PATH=f"{tmp_path}:{os.environ['PATH']}", LOG=str(log), POLICY=str(policy),
-                UNITS=str(units), STATUS=str(apt_status))
+    script = (
+        SCRIPT.replace("/usr/sbin/policy-rc.d", str(policy))
+        .replace("/etc/systemd", str(units))
+        .replace("/etc/rc", f"{tmp_path}/rc")
+        .replace("$(id -u)", "0")
+        .replace("sleep 5", "sleep 0")
+    )
+    done = need(
+        script,
+        "no-such:pkg",
+        PATH=f"{tmp_path}:{os.environ['PATH']}",
+        LOG=str(log),
+        POLICY=str(policy),
+        UNITS=str(units),
+        STATUS=str(apt_status),
+    )
     assert (done.returncode, bool(done.stderr)) == (apt_status, bool(apt_status))
     assert [line.split()[-1] for line in log.read_text().splitlines()] == ["update", "update", "pkg", "101"]
     links = sorted(path.name for path in tmp_path.rglob("*") if path.is_symlink())

@@ -16,10 +16,17 @@ def test_no_upper_bound_keeps_a_security_update_away() -> None:
     assert [line for line in PROJECT["dependencies"] if "<" in line or "==" in line or "~=" in line] == []
 
 
-@pytest.mark.parametrize(("sqlite", "kernel", "complaint"), [
-    ((3, 34, 1), "5.14.0-503.el9", "this Python has SQLite 3.34.1, and the state file needs 3.37.0 or newer; install"),
-    ((3, 37, 0), "4.19.0-27-amd64", "this host runs Linux 4.19.0-27-amd64, and weave needs 5.4 or newer; update"),
-])
+@pytest.mark.parametrize(
+    ("sqlite", "kernel", "complaint"),
+    [
+        (
+            (3, 34, 1),
+            "5.14.0-503.el9",
+            "this Python has SQLite 3.34.1, and the state file needs 3.37.0 or newer; install",
+        ),
+        ((3, 37, 0), "4.19.0-27-amd64", "this host runs Linux 4.19.0-27-amd64, and weave needs 5.4 or newer; update"),
+    ],
+)
 def test_an_outdated_host_gets_an_error_with_the_fix(sqlite: tuple[int, ...], kernel: str, complaint: str) -> None:
     with pytest.raises(EnvironmentFailure) as failure:
         check_versions(sqlite, kernel)

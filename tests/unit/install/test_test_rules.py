@@ -62,7 +62,12 @@ def test_a_missing_program_names_the_command_that_installs_it(monkeypatch: pytes
 @pytest.mark.slow
 def test_a_lab_is_rebuilt_after_a_failure_and_only_then(tmp_path: Path) -> None:
     (tmp_path / "test_leaking.py").write_text(LEAKING_TESTS)
-    done = subprocess.run([sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest", "-o", "markers=lab"],
-                          cwd=tmp_path, env={**os.environ, "PYTHONPATH": str(programs.PROJECT)}, capture_output=True,
-                          text=True, check=False)
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest", "-o", "markers=lab"],
+        cwd=tmp_path,
+        env={**os.environ, "PYTHONPATH": str(programs.PROJECT)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     assert done.stdout.splitlines()[-1].startswith("1 failed, 3 passed, 1 error"), done.stdout

@@ -38,8 +38,13 @@ def test_systemd_understands_every_line_of_the_units(tmp_path: Path) -> None:
     units = [tmp_path / unit.name for unit in UNITS.glob("*.service")]
     for unit in units:  # it also checks that the program exists
         unit.write_text((UNITS / unit.name).read_text().replace("/opt/weave/bin/weave", "/bin/true #"))
-    done = subprocess.run(["systemd-analyze", "verify", "--man=no", "--recursive-errors=no", *units],
-                          capture_output=True, text=True, check=False, timeout=60)
+    done = subprocess.run(
+        ["systemd-analyze", "verify", "--man=no", "--recursive-errors=no", *units],
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=60,
+    )
     assert (len(units), done.returncode, done.stderr) == (2, 0, "")
 
 
@@ -56,6 +61,7 @@ def test_the_sleeve_that_the_router_starts_may_go_first() -> None:
 
 def test_the_environment_file_holds_what_the_units_put_in() -> None:
     given = {line.partition("=")[0] for line in (UNITS / "weave.env").read_text().splitlines() if "=" in line}
-    used = {word[1:] for unit in UNITS.glob("*.service")
-            for word in unit.read_text().split() if word.startswith("$WEAVE_")}
+    used = {
+        word[1:] for unit in UNITS.glob("*.service") for word in unit.read_text().split() if word.startswith("$WEAVE_")
+    }
     assert used == given

@@ -216,9 +216,13 @@ class Chaos:
             self.cluster.allocate(taker, f"e{self.serial}")
         self.world.run(self.world.now + 3 * SETTLE_S)
         used: list[IPInterface] = [
-            address for host in self.cluster.alive() if host.core is not None
-            for addresses in host.core.owned().values() for address in addresses
-            if int(address.ip) in host.core.space.owned]  # an old database may list what moved on, as a conflict
+            address
+            for host in self.cluster.alive()
+            if host.core is not None
+            for addresses in host.core.owned().values()
+            for address in addresses
+            if int(address.ip) in host.core.space.owned
+        ]  # an old database may list what moved on, as a conflict
         usable = {address.ip for address in used} - {self.cluster.network[0], self.cluster.network[-1]}
         if len(usable) != 254 or len(used) != len({address.ip for address in used}):
             missing = set(self.cluster.network.hosts()) - usable
@@ -233,9 +237,19 @@ class Chaos:
 
 
 ACTS = (
-    *[Chaos.allocate] * 6, *[Chaos.again] * 2, *[Chaos.claim] * 3, *[Chaos.release] * 3, *[Chaos.crash] * 2,
-    Chaos.crash_busy,     *[Chaos.restart] * 5, *[Chaos.split] * 2, *[Chaos.heal] * 3, Chaos.die, Chaos.leave,
-    *[Chaos.copy] * 2, Chaos.roll_back,
+    *[Chaos.allocate] * 6,
+    *[Chaos.again] * 2,
+    *[Chaos.claim] * 3,
+    *[Chaos.release] * 3,
+    *[Chaos.crash] * 2,
+    Chaos.crash_busy,
+    *[Chaos.restart] * 5,
+    *[Chaos.split] * 2,
+    *[Chaos.heal] * 3,
+    Chaos.die,
+    Chaos.leave,
+    *[Chaos.copy] * 2,
+    Chaos.roll_back,
 )
 
 
@@ -243,8 +257,12 @@ def live(seed: int, *, hosts: int = 5, steps: int = 40, lateness: int = 1) -> Wo
     """Let a cluster live; raise where it does what it must not."""
     world = World(seed)
     rng = world.rng("setup")
-    faults = Faults(loss=rng.choice((0.0, 0.1, 0.3)), delay=rng.choice((0.01, 0.2, 1.0)),
-                    repeat=rng.choice((0.0, 0.3)), sync=rng.choice((0.004, 0.5)))
+    faults = Faults(
+        loss=rng.choice((0.0, 0.1, 0.3)),
+        delay=rng.choice((0.01, 0.2, 1.0)),
+        repeat=rng.choice((0.0, 0.3)),
+        sync=rng.choice((0.004, 0.5)),
+    )
     electors = hosts - lateness
     inits: list[InitMode] = [*[Consensus(electors)] * electors, *[Observer()] * lateness]
     Chaos(world, inits, faults).run(steps)

@@ -128,10 +128,14 @@ class Cluster:
         host.reachable = frozenset()
         host.is_committing = False
         host.core = IpamCore(
-            me=host.name, range_=self.network, default_subnet=None, init=host.init,
+            me=host.name,
+            range_=self.network,
+            default_subnet=None,
+            init=host.init,
             rng=Random(f"{self.world.seed}/{host.name}/{host.life}"),
             stored={table: host.disk.read(table) for table in table_names(self.network.version)},
-            is_copied=host.is_copied)
+            is_copied=host.is_copied,
+        )
         self._feed(host, host.core.start(self.world.now))
         replay = [(owner, key, value) for (owner, key), (_, value) in sorted(host.replica.items())]
         if replay:
@@ -195,20 +199,27 @@ class Cluster:
     # --- requests ----------------------------------------------------------------------------------------------------
 
     def allocate(self, number: int, ident: str, subnet: IPNetwork | None = None) -> int:
-        return self._request(number, lambda core, request, now: core.allocate(request, ident, subnet, now),
-                             self._recorder(number, ident))
+        return self._request(
+            number, lambda core, request, now: core.allocate(request, ident, subnet, now), self._recorder(number, ident)
+        )
 
     def claim(self, number: int, ident: str, text: str) -> int:
-        return self._request(number, lambda core, request, now: core.claim(request, ident, ip_interface(text), now),
-                             self._recorder(number, ident))
+        return self._request(
+            number,
+            lambda core, request, now: core.claim(request, ident, ip_interface(text), now),
+            self._recorder(number, ident),
+        )
 
     def release(self, number: int, ident: str) -> int:
         host = self[number]
         host.held.pop(ident, None)  # from now on it may be gone
         host.releases[ident] = host.releases.get(ident, 0) + 1
         host.unsure.add(ident)
-        return self._request(number, lambda core, request, now: core.release(request, ident, None, now),
-                             lambda host, _outcome: host.unsure.discard(ident))
+        return self._request(
+            number,
+            lambda core, request, now: core.release(request, ident, None, now),
+            lambda host, _outcome: host.unsure.discard(ident),
+        )
 
     def takeover(self, number: int, dead: int) -> int:
         return self._request(number, lambda core, request, now: core.takeover(request, peer(dead), now))
@@ -229,8 +240,12 @@ class Cluster:
         assert core is not None
         self._feed(self[number], core.assume_standalone(self.world.now))
 
-    def _request(self, number: int, begin: Callable[[IpamCore, int, float], list[Effect]],
-                 then: Callable[[Host, Outcome], None] = lambda _host, _outcome: None) -> int:
+    def _request(
+        self,
+        number: int,
+        begin: Callable[[IpamCore, int, float], list[Effect]],
+        then: Callable[[Host, Outcome], None] = lambda _host, _outcome: None,
+    ) -> int:
         host, request = self[number], self._next_request
         self._next_request += 1
         assert host.core is not None
@@ -349,8 +364,10 @@ class Cluster:
         if others:
             other = self.rng.choice(others)
             for source, target in ((host.name, other), (other, host.name)):
-                entries = [(owner, key, version, value)
-                           for (owner, key), (version, value) in sorted(self.hosts[source].replica.items())]
+                entries = [
+                    (owner, key, version, value)
+                    for (owner, key), (version, value) in sorted(self.hosts[source].replica.items())
+                ]
                 self._send(source, target, self._learn, entries)
         self.world.after(HEAL_S * self.rng.uniform(0.5, 1.0), self._heal, host, life)
 
@@ -372,8 +389,7 @@ class Cluster:
     def _recorder(self, number: int, ident: str) -> Callable[[Host, Outcome], None]:
         """Return what notes an acknowledgement, unless the ident was released since."""
         count = self[number].releases.get(ident, 0)
-        return lambda host, outcome: (
-            self._hold(host, ident, outcome) if host.releases.get(ident, 0) == count else None)
+        return lambda host, outcome: self._hold(host, ident, outcome) if host.releases.get(ident, 0) == count else None
 
     def _hold(self, host: Host, ident: str, outcome: Outcome) -> None:
         """Record an acknowledged address, which no other container may have."""
@@ -392,8 +408,10 @@ class Cluster:
 
     def _check_owners(self) -> None:
         views = {
-            host.name: (host.core.ownership.segments, host.core.space.quarantined) for host in self.alive()
-            if host.core is not None and host.core.ownership is not None and host.core.is_active()}
+            host.name: (host.core.ownership.segments, host.core.space.quarantined)
+            for host in self.alive()
+            if host.core is not None and host.core.ownership is not None and host.core.is_active()
+        }
         if views == self._owned:
             return
         self._owned = dict(views)

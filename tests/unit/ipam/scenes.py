@@ -62,5 +62,6 @@ def owners(cluster: Cluster, number: int) -> str:
     ownership = core_of(cluster, number).ownership
     assert ownership is not None
     start = cluster.network.network_address
-    return "".join(ownership.ring.at(int(start) + offset).owner[-1]
-                   for offset in range(0, cluster.network.num_addresses, 8))
+    return "".join(
+        ownership.ring.at(int(start) + offset).owner[-1] for offset in range(0, cluster.network.num_addresses, 8)
+    )

@@ -21,10 +21,21 @@ NARROW = ip_network("fd00:32::100/120")
 @asynccontextmanager
 async def both(*ranges: object) -> AsyncIterator[Allocators]:
     store = MemoryStore(auto_sync=True)
-    allocators = Allocators({range_.version: IpamService(
-        me=peer(1), range_=range_, default_subnet=None, init=Seed((peer(1),)), store=store,
-        publish=lambda key, value: None, send=lambda name, payload: None, rng=Random(1))
-        for range_ in ranges or (V4, V6)})
+    allocators = Allocators(
+        {
+            range_.version: IpamService(
+                me=peer(1),
+                range_=range_,
+                default_subnet=None,
+                init=Seed((peer(1),)),
+                store=store,
+                publish=lambda key, value: None,
+                send=lambda name, payload: None,
+                rng=Random(1),
+            )
+            for range_ in ranges or (V4, V6)
+        }
+    )
     async with trio.open_nursery() as nursery:
         await nursery.start(allocators.run)
         yield allocators

@@ -88,4 +88,3 @@ def is_broken(seed: int) -> bool:
 @pytest.mark.slow
 def test_chaos_runs_replay_from_their_seed() -> None:
     assert live(3, steps=15).trace == live(3, steps=15).trace
-

@@ -14,8 +14,12 @@ HOSTS = 4
 
 
 class ClusterMachine(RuleBasedStateMachine):
-    @initialize(seed=st.integers(0, 1000), loss=st.sampled_from((0.0, 0.2)), delay=st.sampled_from((0.01, 0.5)),
-                sync=st.sampled_from((0.004, 0.3)))
+    @initialize(
+        seed=st.integers(0, 1000),
+        loss=st.sampled_from((0.0, 0.2)),
+        delay=st.sampled_from((0.01, 0.5)),
+        sync=st.sampled_from((0.004, 0.3)),
+    )
     def build(self, seed: int, loss: float, delay: float, sync: float) -> None:
         inits: list[InitMode] = [*[Consensus(HOSTS - 1)] * (HOSTS - 1), Observer()]
         self.chaos = Chaos(World(seed), inits, Faults(loss=loss, delay=delay, repeat=0.2, sync=sync))
@@ -75,4 +79,5 @@ class ClusterMachine(RuleBasedStateMachine):
 
 TestCluster = pytest.mark.slow(ClusterMachine.TestCase)
 TestCluster.settings = settings(
-    max_examples=25, stateful_step_count=20, deadline=None, suppress_health_check=list(HealthCheck))
+    max_examples=25, stateful_step_count=20, deadline=None, suppress_health_check=list(HealthCheck)
+)

@@ -47,13 +47,16 @@ def test_entries_round_trip(address_range: AddressRange) -> None:
     initial = InitialAllocation.among(address_range.network, [peer(3), peer(1)])
     vote = Vote(3, True, Ballot(5, peer(1)), Ballot(4, peer(2)), (peer(1), peer(3)))
     assert keys.decode(keys.range(range_.block), entries.encode_range(RING, range_)) == entries.RangeEntry(
-        range_.block, RING, range_)
+        range_.block, RING, range_
+    )
     encoded = codec.encode_initial_allocation(initial)
     assert keys.decode(keys.initial, encoded) == entries.InitialAllocationEntry(initial)
     assert keys.decode(keys.vote, codec.encode_vote(address_range.network, vote)) == entries.VoteEntry(
-        address_range.network, vote)
+        address_range.network, vote
+    )
     assert keys.decode(keys.observer, entries.encode_observer(address_range.network)) == entries.ObserverEntry(
-        address_range.network)
+        address_range.network
+    )
     assert keys.decode(keys.hint, entries.encode_hint(RING, 20)) == entries.HintEntry(RING, 20)
 
 
@@ -73,17 +76,24 @@ def test_families_do_not_meet_in_one_channel() -> None:
 
 
 BAD_ENTRIES = [
-    ("range", b""), ("range", wire.pack([RING, b"short", 1, b"123456"])),
-    ("range", wire.pack([RING, b"123456", 0, b"123456"])), ("range", wire.pack([RING, b"123456", 1 << 60, b"123456"])),
-    ("range", wire.pack([b"ring", b"123456", 1, b"123456"])), ("range", wire.pack([RING, b"123456"])),
-    ("initial", wire.pack(["10.32.0.0/12", b""])), ("initial", wire.pack(["10.32.0.1/12", b"123456"])),
-    ("initial", wire.pack(["fd00::/48", b"123456"])), ("initial", wire.pack(["10.32.0.0/12", b"123456123456"])),
+    ("range", b""),
+    ("range", wire.pack([RING, b"short", 1, b"123456"])),
+    ("range", wire.pack([RING, b"123456", 0, b"123456"])),
+    ("range", wire.pack([RING, b"123456", 1 << 60, b"123456"])),
+    ("range", wire.pack([b"ring", b"123456", 1, b"123456"])),
+    ("range", wire.pack([RING, b"123456"])),
+    ("initial", wire.pack(["10.32.0.0/12", b""])),
+    ("initial", wire.pack(["10.32.0.1/12", b"123456"])),
+    ("initial", wire.pack(["fd00::/48", b"123456"])),
+    ("initial", wire.pack(["10.32.0.0/12", b"123456123456"])),
     ("initial", wire.pack(["10.32.0.0/12", b"1234567"])),
     ("vote", wire.pack(["10.32.0.0/12", 0, False, [0, b""], [0, b""], b""])),
     ("vote", wire.pack(["10.32.0.0/12", 3, False, [1, b"123456"], [2, b"123456"], b"123456"])),
     ("vote", wire.pack(["10.32.0.0/12", 3, False, [2, b"123456"], [2, b"123456"], b""])),
     ("vote", wire.pack(["10.32.0.0/12", 3, 1, [0, b""], [0, b""], b""])),
-    ("hint", wire.pack([RING, 34])), ("hint", wire.pack([RING, -1])), ("observer", wire.pack([4])),
+    ("hint", wire.pack([RING, 34])),
+    ("hint", wire.pack([RING, -1])),
+    ("observer", wire.pack([4])),
 ]
 
 
@@ -95,8 +105,9 @@ def test_bad_values_are_refused(kind: str, value: bytes) -> None:
         keys.decode(key, value)
 
 
-@pytest.mark.parametrize("octets", [bytes([10, 0, 0, 0, 12]), bytes([10, 32, 0, 1, 24]), bytes([10, 32, 0, 0, 33]),
-                                    bytes([10, 32, 0, 0, 8])])
+@pytest.mark.parametrize(
+    "octets", [bytes([10, 0, 0, 0, 12]), bytes([10, 32, 0, 1, 24]), bytes([10, 32, 0, 0, 33]), bytes([10, 32, 0, 0, 8])]
+)
 def test_blocks_outside_of_the_range_are_refused(octets: bytes) -> None:
     with pytest.raises(RemoteError):
         entries.EntryKeys(V4).decode(b"t" + octets, entries.encode_range(RING, a_range(V4)))
@@ -113,10 +124,16 @@ def test_fields_of_a_later_version_are_skipped() -> None:
 def all_messages(address_range: AddressRange) -> list[Message]:
     ranges = (a_range(address_range), a_range(address_range, size=1))
     used = ((address_range.start, address_range.start + 3), (address_range.end - 1, address_range.end))
-    return [RequestSpace(7, address_range.start + 1, address_range.end),
-            RequestSpace(7, address_range.start, address_range.start + 2, is_in_use=True), GrantSpace(8, ranges),
-            DenySpace(9, Denial.IN_USE, "c1", ranges),
-            ViewRequest(10, peer(5)), View(11, ()), View(11, ranges, used), HandoverMessage(1 << 62, ranges)]
+    return [
+        RequestSpace(7, address_range.start + 1, address_range.end),
+        RequestSpace(7, address_range.start, address_range.start + 2, is_in_use=True),
+        GrantSpace(8, ranges),
+        DenySpace(9, Denial.IN_USE, "c1", ranges),
+        ViewRequest(10, peer(5)),
+        View(11, ()),
+        View(11, ranges, used),
+        HandoverMessage(1 << 62, ranges),
+    ]
 
 
 @BOTH
@@ -153,8 +170,12 @@ def test_request_outside_of_the_range_is_refused(low: int, high: int) -> None:
 
 def tables_of(address_range: AddressRange, vote: Vote | None = None) -> dict[str, dict[bytes, bytes]]:
     rows, initial = Rows(address_range), InitialAllocation.among(address_range.network, [peer(1), peer(2)])
-    changes = [*rows.initial_allocation(initial), rows.range(initial.ring_id, a_range(address_range)),
-               rows.used(address_range.start + 9, Allocation("c1", 24)), *([rows.vote(vote)] if vote else [])]
+    changes = [
+        *rows.initial_allocation(initial),
+        rows.range(initial.ring_id, a_range(address_range)),
+        rows.used(address_range.start + 9, Allocation("c1", 24)),
+        *([rows.vote(vote)] if vote else []),
+    ]
     tables: dict[str, dict[bytes, bytes]] = {}
     for change in changes:
         if isinstance(change, Put):

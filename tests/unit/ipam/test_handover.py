@@ -53,8 +53,10 @@ def test_partitioned_takeovers_converge() -> None:
 
 
 def test_without_the_quarantine_two_peers_would_own_the_same_space() -> None:
-    with (patch.object(Space, "quarantine", lambda *_arguments: None),
-          pytest.raises(InvariantBroken, match="own the same addresses")):
+    with (
+        patch.object(Space, "quarantine", lambda *_arguments: None),
+        pytest.raises(InvariantBroken, match="own the same addresses"),
+    ):
         test_partitioned_takeovers_converge()
 
 
@@ -308,6 +310,9 @@ def test_entries_are_as_many_as_ranges_owned() -> None:
     ownership = core_of(cluster, 1).ownership
     assert ownership is not None
     for name in (peer(1), peer(2), peer(3), peer(4)):
-        published = [key for (owner, key), (_, value) in cluster[1].replica.items()
-                     if owner == name and key[:1] == b"t" and value is not None]
+        published = [
+            key
+            for (owner, key), (_, value) in cluster[1].replica.items()
+            if owner == name and key[:1] == b"t" and value is not None
+        ]
         assert len(published) == len([range_ for range_ in ownership.ring.ranges() if range_.owner == name])

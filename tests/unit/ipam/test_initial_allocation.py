@@ -17,12 +17,15 @@ def shares(count: int, prefix: int = 24) -> list[str]:
     return [f"{AddressRange(network).text(block)} {owner[-1]}" for block, owner in initial.shares()]
 
 
-@pytest.mark.parametrize(("count", "expected"), [
-    (1, ["10.32.0.0/24 1"]),
-    (2, ["10.32.0.0/25 1", "10.32.0.128/25 2"]),
-    (3, ["10.32.0.0/26 1", "10.32.0.64/26 2", "10.32.0.128/25 3"]),
-    (4, ["10.32.0.0/26 1", "10.32.0.64/26 2", "10.32.0.128/26 3", "10.32.0.192/26 4"]),
-])
+@pytest.mark.parametrize(
+    ("count", "expected"),
+    [
+        (1, ["10.32.0.0/24 1"]),
+        (2, ["10.32.0.0/25 1", "10.32.0.128/25 2"]),
+        (3, ["10.32.0.0/26 1", "10.32.0.64/26 2", "10.32.0.128/25 3"]),
+        (4, ["10.32.0.0/26 1", "10.32.0.64/26 2", "10.32.0.128/26 3", "10.32.0.192/26 4"]),
+    ],
+)
 def test_each_peer_gets_one_aligned_block(count: int, expected: list[str]) -> None:
     assert shares(count) == expected
 

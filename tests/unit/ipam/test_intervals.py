@@ -35,8 +35,9 @@ def test_intervals_are_sorted_and_never_touch(changes: list[tuple[bool, tuple[in
 
 @pytest.mark.slow
 @given(CHANGES, BOUNDS)
-def test_first_count_and_between_respect_their_bounds(changes: list[tuple[bool, tuple[int, int]]],
-                                                      bounds: tuple[int, int]) -> None:
+def test_first_count_and_between_respect_their_bounds(
+    changes: list[tuple[bool, tuple[int, int]]], bounds: tuple[int, int]
+) -> None:
     intervals, model = build(changes)
     part = sorted(model & set(range(*bounds)))
     assert intervals.first(*bounds) == (part[0] if part else None)

@@ -44,10 +44,15 @@ def test_one_ident_has_one_address_in_each_subnet() -> None:
     assert [str(each) for each in core.lookup("c", SMALL)] == ["10.32.0.65/29"]
 
 
-@pytest.mark.parametrize(("subnet", "words"), [
-    ("10.32.1.0/24", "does not lie in the range"), ("10.0.0.0/8", "does not lie in the range"),
-    ("fd00::/64", "does not lie in the range"), ("10.32.0.0/31", "too small"),
-])
+@pytest.mark.parametrize(
+    ("subnet", "words"),
+    [
+        ("10.32.1.0/24", "does not lie in the range"),
+        ("10.0.0.0/8", "does not lie in the range"),
+        ("fd00::/64", "does not lie in the range"),
+        ("10.32.0.0/31", "too small"),
+    ],
+)
 def test_impossible_subnet_is_refused(subnet: str, words: str) -> None:
     assert words in allocated(seeded(1), 1, "c", ip_network(subnet))
 

@@ -34,7 +34,12 @@ def owners(ring: Ring) -> str:
 
 RANGES = st.builds(
     lambda power, index, owner, version, writer: written((index << power) % 256, 1 << power, owner, version, writer),
-    st.integers(0, 8), st.integers(0, 255), st.integers(1, 4), st.integers(1, 3), st.integers(1, 4))
+    st.integers(0, 8),
+    st.integers(0, 255),
+    st.integers(1, 4),
+    st.integers(1, 3),
+    st.integers(1, 4),
+)
 
 
 def test_first_division_owns_everything() -> None:
@@ -48,12 +53,15 @@ def test_smaller_blocks_come_before_larger_ones() -> None:
     assert owners(ring)[:16] == "2222222233112222"
 
 
-@pytest.mark.parametrize(("new", "expected"), [
-    (written(0, 16, 3, version=2), "3"),
-    (written(0, 16, 3, version=0), "2"),
-    (written(0, 16, 3, version=1), "3"),
-    (written(0, 16, 1, version=1), "2"),
-])
+@pytest.mark.parametrize(
+    ("new", "expected"),
+    [
+        (written(0, 16, 3, version=2), "3"),
+        (written(0, 16, 3, version=0), "2"),
+        (written(0, 16, 3, version=1), "3"),
+        (written(0, 16, 1, version=1), "2"),
+    ],
+)
 def test_of_one_block_the_higher_version_wins_then_the_higher_name(new: Range, expected: str) -> None:
     ring = make_ring()
     ring.merge(written(0, 16, 2))
@@ -108,7 +116,11 @@ def test_takeover_stays_known_of_what_is_passed_on_whole_or_in_parts() -> None:
     for range_ in ring.transfer_all(ring.of(peer(1)), peer(3), peer(1)):
         ring.merge(range_)
     assert [(segment.start, segment.takeovers) for segment in ring.of(peer(3))] == [
-        (BASE, 0), (BASE + 128, 0), (taken.start + 16, 1), (taken.start + 32, 1)]
+        (BASE, 0),
+        (BASE + 128, 0),
+        (taken.start + 16, 1),
+        (taken.start + 32, 1),
+    ]
 
 
 class History:

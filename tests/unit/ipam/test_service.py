@@ -50,8 +50,15 @@ async def running(init: InitMode | None = None, store: CountingStore | None = No
             rig.published[key] = value
 
     service = IpamService(
-        me=peer(1), range_=RANGE, default_subnet=None, init=init or Seed((peer(1),)), store=store, publish=publish,
-        send=lambda name, payload: rig.sent.append((name, payload)), rng=Random(1))
+        me=peer(1),
+        range_=RANGE,
+        default_subnet=None,
+        init=init or Seed((peer(1),)),
+        store=store,
+        publish=publish,
+        send=lambda name, payload: rig.sent.append((name, payload)),
+        rng=Random(1),
+    )
     rig = Rig(service, store)
     async with trio.open_nursery() as nursery:
         await nursery.start(service.run)
@@ -69,7 +76,8 @@ async def test_allocate_claim_lookup_release(autojump_clock: MockClock) -> None:
         assert service.lookup("c", SMALL) == [ip_interface("10.32.0.9/29")]
         assert service.owned() == {
             "c": [ip_interface("10.32.0.1/24"), ip_interface("10.32.0.9/29")],
-            "d": [ip_interface("10.32.0.77/24")]}
+            "d": [ip_interface("10.32.0.77/24")],
+        }
         await service.release("c", ip_address("10.32.0.1"))
         await service.release("c")
         assert service.lookup("c") == []
@@ -199,8 +207,14 @@ async def test_failing_disk_fails_callers_and_the_service(autojump_clock: MockCl
 async def test_events_before_the_start_are_kept(autojump_clock: MockClock) -> None:
     store = CountingStore()
     service = IpamService(
-        me=peer(1), range_=RANGE, default_subnet=None, init=Seed((peer(1), peer(2))), store=store,
-        publish=lambda _key, _value: None, send=lambda _peer, _payload: None)
+        me=peer(1),
+        range_=RANGE,
+        default_subnet=None,
+        init=Seed((peer(1), peer(2))),
+        store=store,
+        publish=lambda _key, _value: None,
+        send=lambda _peer, _payload: None,
+    )
     service.peers_changed(frozenset({peer(2)}), {peer(2): "h2"})
     with pytest.raises(EnvironmentFailure, match="not started"):
         await service.allocate("c")
@@ -224,8 +238,14 @@ async def test_state_of_another_range_ends_the_start(autojump_clock: MockClock) 
     async with running(store=store) as rig:
         await rig.service.prime()
     service = IpamService(
-        me=peer(1), range_=ip_network("10.40.0.0/16"), default_subnet=None, init=Seed((peer(1),)), store=store,
-        publish=lambda _key, _value: None, send=lambda _peer, _payload: None)
+        me=peer(1),
+        range_=ip_network("10.40.0.0/16"),
+        default_subnet=None,
+        init=Seed((peer(1),)),
+        store=store,
+        publish=lambda _key, _value: None,
+        send=lambda _peer, _payload: None,
+    )
     with pytest.raises(LocalError, match="weave reset"):
         await service.run()
 

@@ -14,8 +14,7 @@ from weave.names import PeerName
 BASE = AddressRange(RANGE).start
 SIZE = 32
 ADDRESSES = st.integers(BASE, BASE + SIZE - 1)
-BOUNDS = st.tuples(st.integers(0, SIZE), st.integers(0, SIZE)).map(
-    lambda pair: (BASE + min(pair), BASE + max(pair)))
+BOUNDS = st.tuples(st.integers(0, SIZE), st.integers(0, SIZE)).map(lambda pair: (BASE + min(pair), BASE + max(pair)))
 HOLD_S = 30.0
 
 

@@ -18,8 +18,14 @@ RANGE = ip_network("10.32.0.0/24")
 
 
 def two() -> IpamCore:
-    core = IpamCore(me=peer(1), range_=RANGE, default_subnet=ip_network("10.32.0.0/25"), init=Seed((peer(1), peer(2))),
-                    rng=Random(1), stored={})
+    core = IpamCore(
+        me=peer(1),
+        range_=RANGE,
+        default_subnet=ip_network("10.32.0.0/25"),
+        init=Seed((peer(1), peer(2))),
+        rng=Random(1),
+        stored={},
+    )
     core.start(0.0)
     core.peers_changed(frozenset({peer(1), peer(2)}), {peer(1): "h1", peer(2): "h2"}, 0.0)
     return core
@@ -31,10 +37,14 @@ def test_view_of_a_ring() -> None:
     view = core.view()
     assert (view.status, view.network, view.active, view.paxos) == ("ready", RANGE, 1, None)
     assert view.default_subnet == ip_network("10.32.0.0/25")
-    assert view.ranges == (RangeView(RANGE[0], 128, peer(1), "h1", True, 0),
-                           RangeView(RANGE[128], 128, peer(2), "h2", True, 0))
-    assert view.owners == (OwnerView(peer(1), "h1", 128, 50.0, 1, True),
-                           OwnerView(peer(2), "h2", 128, 50.0, None, True))
+    assert view.ranges == (
+        RangeView(RANGE[0], 128, peer(1), "h1", True, 0),
+        RangeView(RANGE[128], 128, peer(2), "h2", True, 0),
+    )
+    assert view.owners == (
+        OwnerView(peer(1), "h1", 128, 50.0, 1, True),
+        OwnerView(peer(2), "h2", 128, 50.0, None, True),
+    )
 
 
 def test_view_of_an_election() -> None:
@@ -56,7 +66,8 @@ def test_peers_of_another_range_are_named() -> None:
     core.entries_changed([(peer(2), keys.observer, entries.encode_observer(other))], 0.0)
     assert core.status() == (
         f"conflict: h2 ({peer(2)}) uses the IP range 10.40.0.0/16, but this peer is configured for 10.32.0.0/24; "
-        "start all peers with the same --ipalloc-range")
+        "start all peers with the same --ipalloc-range"
+    )
 
 
 def test_records_that_contradict_each_other_are_shown_until_one_follows() -> None:
@@ -67,7 +78,8 @@ def test_records_that_contradict_each_other_are_shown_until_one_follows() -> Non
         record = Range(block, peer(owner), 5, peer(owner))
         core.entries_changed([(peer(owner), keys.range(block), entries.encode_range(ring, record))], 1.0)
     assert core.view().conflicts == (
-        f"10.32.0.128/25 was given to {peer(3)} and to h2 ({peer(2)}) concurrently; {peer(3)} owns it now",)
+        f"10.32.0.128/25 was given to {peer(3)} and to h2 ({peer(2)}) concurrently; {peer(3)} owns it now",
+    )
     later = Range(block, peer(2), 6, peer(3))
     core.entries_changed([(peer(3), keys.range(block), entries.encode_range(ring, later))], 2.0)
     assert core.view().conflicts == ()
@@ -79,9 +91,15 @@ def test_malformed_entries_are_dropped_individually_and_counted() -> None:
     good = Block(core.address_range.start + 192, 64)
     ring = core.ownership.initial.ring_id if core.ownership else b""
     record = Range(good, peer(3), 1, peer(2))
-    core.entries_changed([
-        (peer(2), keys.initial, b"\xc1"), (peer(2), keys.range(good)[:-1] + b"\xff", b"x"), (peer(2), b"unknown", b"x"),
-        (peer(2), keys.range(good), entries.encode_range(ring, record))], 1.0)
+    core.entries_changed(
+        [
+            (peer(2), keys.initial, b"\xc1"),
+            (peer(2), keys.range(good)[:-1] + b"\xff", b"x"),
+            (peer(2), b"unknown", b"x"),
+            (peer(2), keys.range(good), entries.encode_range(ring, record)),
+        ],
+        1.0,
+    )
     assert core.refused == {MALFORMED_ENTRY: 2}
     assert core.ownership is not None
     assert core.ownership.ring.at(good.start).owner == peer(3)

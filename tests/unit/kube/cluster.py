@@ -34,9 +34,13 @@ class FakeCluster:
         self.moved = trio.Event()
 
     def add_node(self, name, address):
-        self.nodes[name] = {"metadata": {"name": name, "uid": f"{name}-{self.version}"}, "status": {
-            "addresses": [{"type": "InternalIP", "address": address}],
-            "conditions": [{"type": "Ready", "status": "True"}]}}
+        self.nodes[name] = {
+            "metadata": {"name": name, "uid": f"{name}-{self.version}"},
+            "status": {
+                "addresses": [{"type": "InternalIP", "address": address}],
+                "conditions": [{"type": "Ready", "status": "True"}],
+            },
+        }
         self._event("ADDED", name)
 
     def delete_node(self, name):

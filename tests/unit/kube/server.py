@@ -81,17 +81,24 @@ class Server:
             else:
                 return False
         url = urlsplit(head.target.decode())
-        request = Request(head.method.decode(), url.path,
-                          {name: values[0] for name, values in parse_qs(url.query, keep_blank_values=True).items()},
-                          {name.decode(): value.decode() for name, value in head.headers}, body)
+        request = Request(
+            head.method.decode(),
+            url.path,
+            {name: values[0] for name, values in parse_qs(url.query, keep_blank_values=True).items()},
+            {name.decode(): value.decode() for name, value in head.headers},
+            body,
+        )
         self.requests.append(request)
         reply = self.script(request)
         return await self._answer(stream, connection, reply if isinstance(reply, Reply) else await reply)
 
     async def _answer(self, stream, connection, reply):
         pieces = (json.dumps(reply.value).encode(),) if reply.pieces is None else reply.pieces
-        await stream.send_all(connection.send(h11.Response(
-            status_code=reply.status, headers=[("Transfer-Encoding", "chunked"), *reply.headers])))
+        await stream.send_all(
+            connection.send(
+                h11.Response(status_code=reply.status, headers=[("Transfer-Encoding", "chunked"), *reply.headers])
+            )
+        )
         for piece in pieces:
             await stream.send_all(connection.send(h11.Data(data=piece)))
         if reply.hangs:
@@ -108,8 +115,11 @@ async def serving(script, ssl_context=None):
     """Give a server on a port of its own."""
     server = Server(script)
     async with trio.open_nursery() as nursery:
-        opening = partial(trio.serve_tcp, server.serve, 0, host="127.0.0.1") if ssl_context is None else partial(
-            trio.serve_ssl_over_tcp, server.serve, 0, ssl_context, host="127.0.0.1")
+        opening = (
+            partial(trio.serve_tcp, server.serve, 0, host="127.0.0.1")
+            if ssl_context is None
+            else partial(trio.serve_ssl_over_tcp, server.serve, 0, ssl_context, host="127.0.0.1")
+        )
         listeners = await nursery.start(opening)
         listener = listeners[0] if ssl_context is None else listeners[0].transport_listener
         port = listener.socket.getsockname()[1]

@@ -41,8 +41,10 @@ class Scene:
         for peer, node in ((ME, "n1"), (YOU, "n2")):
             record = admit(record, peer, node)
         self.record = seal(record, {"n1", "n2"})
-        self.cluster.config_map = {"metadata": {"name": "weave-net", "resourceVersion": "1"},
-                                   "data": {"cluster": encode(self.record)}}
+        self.cluster.config_map = {
+            "metadata": {"name": "weave-net", "resourceVersion": "1"},
+            "data": {"cluster": encode(self.record)},
+        }
         self.ready, self.conflist = path / "agent-ready", path / "net.d" / "10-weave.conflist"
         (path / "weave-net").write_bytes(b"\x7fELF")
         save_membership(path, SavedMembership(ME, self.record.seed, RANGE, "b"))
@@ -52,9 +54,25 @@ class Scene:
         """Set the agent's environment. All its sockets and files stay in the scene's directory."""
         path, source = self.path, self.path / "weave-net"
         self.options = parse_options(
-            ["agent", "--state-dir", str(path), "--socket", str(path / "weave.sock"), "--ready-file", str(self.ready),
-             "--npc-socket", str(path / "npc.sock"), "--cni-source", str(source), "--cni-bin", str(path / "bin"),
-             "--cni-conf", str(path / "net.d")], {"NODE_NAME": "n1", **environ})
+            [
+                "agent",
+                "--state-dir",
+                str(path),
+                "--socket",
+                str(path / "weave.sock"),
+                "--ready-file",
+                str(self.ready),
+                "--npc-socket",
+                str(path / "npc.sock"),
+                "--cni-source",
+                str(source),
+                "--cni-bin",
+                str(path / "bin"),
+                "--cni-conf",
+                str(path / "net.d"),
+            ],
+            {"NODE_NAME": "n1", **environ},
+        )
 
     def lose(self, peer):
         """Have the router reach a peer no more."""
@@ -77,6 +95,7 @@ class Scene:
 
     async def serve_policy(self, task_status):
         """Answer every request as the policy controller answers for its status."""
+
         async def answer(stream):
             await stream.receive_some()
             body = json.dumps({"kernel": {"stands": self.has_policy_table}}).encode()
@@ -164,7 +183,8 @@ async def test_agent_that_was_removed_ends_its_router(scene):
     async with scene.playing():
         await until(scene.ready.exists)
         scene.cluster.config_map["data"]["cluster"] = encode(
-            type(scene.record)("b", RANGE, scene.record.seed, {YOU: scene.record.members[YOU]}, {}))
+            type(scene.record)("b", RANGE, scene.record.seed, {YOU: scene.record.members[YOU]}, {})
+        )
         await until(scene.control.stopped.is_set)
         assert not scene.control.wiped
 

@@ -39,7 +39,10 @@ async def test_objects_are_read_and_written_where_they_are():
         await client.replace(path, {"a": 2})
         await client.patch(NODES.path(name="n1", sub="status"), {"a": 3}, STRATEGIC_PATCH)
         assert [(each.method, each.json) for each in server.requests[1:]] == [
-            ("POST", {"a": 1}), ("PUT", {"a": 2}), ("PATCH", {"a": 3})]
+            ("POST", {"a": 1}),
+            ("PUT", {"a": 2}),
+            ("PATCH", {"a": 3}),
+        ]
         assert server.requests[-1].headers["content-type"] == STRATEGIC_PATCH
         assert server.requests[-1].path == "/api/v1/nodes/n1/status"
 
@@ -49,25 +52,35 @@ async def test_list_and_watch_requests_match_the_state_machine():
         async with client.watch(PODS, ANY_WATCH, {"fieldSelector": "a=b"}) as lines:
             assert [line async for line in lines] == [b'{"a":1}', b'{"b":2}']
         assert server.requests[0].query == {
-            "fieldSelector": "a=b", "watch": "true", "allowWatchBookmarks": "true", "resourceVersion": "5",
-            "timeoutSeconds": "200"}
+            "fieldSelector": "a=b",
+            "watch": "true",
+            "allowWatchBookmarks": "true",
+            "resourceVersion": "5",
+            "timeoutSeconds": "200",
+        }
     async with asking(lambda request: Reply(value={"items": []})) as (server, client):
         await client.page(PODS, List(500, "more"), {})
         await client.page(PODS, List(0, ""), {})
         await client.page(PODS, List(500, "", "0"), {})
         assert [each.query for each in server.requests] == [
-            {"limit": "500", "continue": "more"}, {}, {"resourceVersion": "0", "limit": "500"}]
+            {"limit": "500", "continue": "more"},
+            {},
+            {"resourceVersion": "0", "limit": "500"},
+        ]
 
 
-@pytest.mark.parametrize(("reply", "status"), [
-    (Reply(403, {"message": "no rights"}), 403),
-    (Reply(500, pieces=(b"\xff",)), 500),
-    (Reply(429, {}, headers=(("Retry-After", "7"),)), 429),
-    (Reply(302, {}, headers=(("Location", "/elsewhere"),)), 302),
-    (Reply(200, pieces=(b"no json",)), None),
-    (Reply(200, pieces=(b"[]",)), None),
-    (Reply(200, pieces=(b'{"a"',), breaks=True), None),
-])
+@pytest.mark.parametrize(
+    ("reply", "status"),
+    [
+        (Reply(403, {"message": "no rights"}), 403),
+        (Reply(500, pieces=(b"\xff",)), 500),
+        (Reply(429, {}, headers=(("Retry-After", "7"),)), 429),
+        (Reply(302, {}, headers=(("Location", "/elsewhere"),)), 302),
+        (Reply(200, pieces=(b"no json",)), None),
+        (Reply(200, pieces=(b"[]",)), None),
+        (Reply(200, pieces=(b'{"a"',), breaks=True), None),
+    ],
+)
 async def test_what_is_no_object_is_one_kind_of_failure(reply, status):
     async def scene():
         async with asking(lambda request: reply) as (_, client):
@@ -183,6 +196,7 @@ async def test_mutual_tls(pki, tmp_path):
 
 async def test_certificate_authority_is_read_again_when_its_file_changes(tmp_path):
     """As when a cluster gets a new one: `ca.crt` of a pod is replaced, and so is the certificate of the server."""
+
     def use(pki):
         authority, (cert, key, *_) = pki
         (tmp_path / "server.pem").write_text(cert + key)
@@ -214,8 +228,9 @@ async def test_server_that_cannot_prove_its_name_gets_no_token(pki, tmp_path, na
     seen = []
 
     async def scene():
-        async with serving(lambda request: seen.append(request) or Reply(value={}),
-                           server_side(pki, tmp_path)) as server:
+        async with serving(
+            lambda request: seen.append(request) or Reply(value={}), server_side(pki, tmp_path)
+        ) as server:
             config = ApiConfig(server.url, ca, token="secret", certificate=cert, key=key, server_name=name)
             async with open_client(config, "tests") as client:
                 await client.get("/x")

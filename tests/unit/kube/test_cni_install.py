@@ -36,25 +36,30 @@ def test_plugins_and_configuration_are_put_in_place(paths):
         assert stat.S_IMODE(path.stat().st_mode) == 0o755
     capabilities = {"bandwidth": True, "ips": True, "mac": True, "dns": True, "aliases": True}
     assert configured(paths) == {
-        "cniVersion": "1.0.0", "cniVersions": ["0.4.0", "1.0.0", "1.1.0"], "name": "weave", "plugins": [
-            {"type": "weave-net", "hairpinMode": True, "podNames": True, "capabilities": capabilities}]}
+        "cniVersion": "1.0.0",
+        "cniVersions": ["0.4.0", "1.0.0", "1.1.0"],
+        "name": "weave",
+        "plugins": [{"type": "weave-net", "hairpinMode": True, "podNames": True, "capabilities": capabilities}],
+    }
     assert sorted(path.name for path in paths.configuration.iterdir()) == [CONFLIST]
 
 
 def test_portmap_is_chained_where_it_is_installed(paths):
     install(paths, hairpin=True, portmap_versions=ALL)
-    assert configured(paths)["plugins"][1] == {
-        "type": "portmap", "capabilities": {"portMappings": True}, "snat": True}
+    assert configured(paths)["plugins"][1] == {"type": "portmap", "capabilities": {"portMappings": True}, "snat": True}
 
 
-@pytest.mark.parametrize(("knows", "version", "offered"), [
-    (ALL, "1.0.0", ["0.4.0", "1.0.0", "1.1.0"]),
-    (ALL[:-1], "1.0.0", ["0.4.0", "1.0.0"]),  # Debian 12
-    (ALL[:-2], "0.4.0", ["0.4.0"]),
-    (("1.1.0",), "1.1.0", ["1.1.0"]),
-    (ALL[:-3], "0.3.1", None),
-    ((), "1.0.0", None),  # it could not be asked
-])
+@pytest.mark.parametrize(
+    ("knows", "version", "offered"),
+    [
+        (ALL, "1.0.0", ["0.4.0", "1.0.0", "1.1.0"]),
+        (ALL[:-1], "1.0.0", ["0.4.0", "1.0.0"]),  # Debian 12
+        (ALL[:-2], "0.4.0", ["0.4.0"]),
+        (("1.1.0",), "1.1.0", ["1.1.0"]),
+        (ALL[:-3], "0.3.1", None),
+        ((), "1.0.0", None),  # it could not be asked
+    ],
+)
 def test_only_versions_that_portmap_supports_are_offered(paths, knows, version, offered):
     install(paths, hairpin=True, portmap_versions=knows)
     document = configured(paths)

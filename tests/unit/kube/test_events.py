@@ -10,9 +10,21 @@ NOW = "2026-01-01T00:00:00Z"
 
 
 def problem(sentence="spec.x is unknown", namespace="shop", generation=1, name="allow"):
-    return Event({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {
-        "name": name, "uid": "u", "generation": generation, "resourceVersion": "5",
-        **({"namespace": namespace} if namespace else {})}}, "PolicyNotUnderstood", sentence)
+    return Event(
+        {
+            "apiVersion": "networking.k8s.io/v1",
+            "kind": "NetworkPolicy",
+            "metadata": {
+                "name": name,
+                "uid": "u",
+                "generation": generation,
+                "resourceVersion": "5",
+                **({"namespace": namespace} if namespace else {}),
+            },
+        },
+        "PolicyNotUnderstood",
+        sentence,
+    )
 
 
 def name_of(*arguments, **changes):
@@ -22,8 +34,14 @@ def name_of(*arguments, **changes):
 def test_event_is_about_its_object_and_lies_beside_it():
     event = event_for(problem(), "weave-npc", "n1", NOW)
     assert event["metadata"]["namespace"] == "shop"
-    assert event["involvedObject"] == {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "name": "allow",
-                                       "namespace": "shop", "uid": "u", "resourceVersion": "5"}
+    assert event["involvedObject"] == {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "name": "allow",
+        "namespace": "shop",
+        "uid": "u",
+        "resourceVersion": "5",
+    }
     assert event_for(problem(namespace=""), "weave-npc", "n1", NOW)["metadata"]["namespace"] == "default"
 
 
@@ -47,7 +65,11 @@ async def test_events_are_posted_within_a_rate_and_what_another_node_posted_is_n
 
 
 def test_normal_events_can_repeat():
-    first, second = (event_for(Event(problem().subject, "IPAllocated", "got one", is_normal=True, nonce=nonce),
-                               "weave-kube", "n1", NOW) for nonce in "ab")
+    first, second = (
+        event_for(
+            Event(problem().subject, "IPAllocated", "got one", is_normal=True, nonce=nonce), "weave-kube", "n1", NOW
+        )
+        for nonce in "ab"
+    )
     assert first["type"] == "Normal"
     assert first["metadata"]["name"] != second["metadata"]["name"]

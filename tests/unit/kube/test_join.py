@@ -21,8 +21,9 @@ def record_of(*peers, sealed=True, birth="b"):
 
 
 def situation(**changes):
-    base = Situation("p", "np", RANGE, FRESH, None, {"np"}, frozenset(), is_registered=False, waited_s=0.0,
-                     fresh_birth="new")
+    base = Situation(
+        "p", "np", RANGE, FRESH, None, {"np"}, frozenset(), is_registered=False, waited_s=0.0, fresh_birth="new"
+    )
     return replace(base, **changes)
 
 
@@ -130,8 +131,20 @@ def test_one_ring_however_nodes_start_and_crash(seed):
             mine["clock"] += 1.0
         else:
             record, version = mine["read"]
-            verdict = decide(Situation(name, f"n{name}", RANGE, FRESH, record, {f"n{each}" for each in names}, set(),
-                                       mine["registered"], mine["clock"], f"b{name}"))
+            verdict = decide(
+                Situation(
+                    name,
+                    f"n{name}",
+                    RANGE,
+                    FRESH,
+                    record,
+                    {f"n{each}" for each in names},
+                    set(),
+                    mine["registered"],
+                    mine["clock"],
+                    f"b{name}",
+                )
+            )
             if isinstance(verdict, Write) and version == shared["version"]:
                 shared.update(record=verdict.record, version=version + 1)
                 mine["registered"] |= verdict.registers
@@ -147,8 +160,20 @@ def test_nodes_that_start_together_all_come_to_run(peers):
     record, seeds, registered, clock = None, {}, set(), 0.0
     while len(seeds) < peers and clock < 100:
         for name in names:
-            verdict = decide(Situation(name, f"n{name}", RANGE, FRESH, record, {f"n{each}" for each in names}, set(),
-                                       name in registered, clock, "b"))
+            verdict = decide(
+                Situation(
+                    name,
+                    f"n{name}",
+                    RANGE,
+                    FRESH,
+                    record,
+                    {f"n{each}" for each in names},
+                    set(),
+                    name in registered,
+                    clock,
+                    "b",
+                )
+            )
             match verdict:
                 case Write(written, registers):
                     record = written

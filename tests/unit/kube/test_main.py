@@ -15,20 +15,27 @@ DEADLINE_S = 60
 
 
 def environment(**changes):
-    kept = {name: value for name, value in os.environ.items()
-            if name not in ("KUBECONFIG", "KUBERNETES_SERVICE_HOST", "NODE_NAME")}
+    kept = {
+        name: value
+        for name, value in os.environ.items()
+        if name not in ("KUBECONFIG", "KUBERNETES_SERVICE_HOST", "NODE_NAME")
+    }
     return {**kept, **changes}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("words", "environ", "sentence"), [
-    (["agent"], {}, "NODE_NAME"),
-    (["agent"], {"NODE_NAME": "n1"}, "--kubeconfig"),
-    (["router"], {"NODE_NAME": "n1", "EXTRA_ARGS": "--wipe"}, "--wipe cannot be used here"),
-])
+@pytest.mark.parametrize(
+    ("words", "environ", "sentence"),
+    [
+        (["agent"], {}, "NODE_NAME"),
+        (["agent"], {"NODE_NAME": "n1"}, "--kubeconfig"),
+        (["router"], {"NODE_NAME": "n1", "EXTRA_ARGS": "--wipe"}, "--wipe cannot be used here"),
+    ],
+)
 def test_what_cannot_be_is_one_sentence(words, environ, sentence):
-    done = subprocess.run([*COMMAND, *words], env=environment(**environ), capture_output=True, text=True,
-                          timeout=DEADLINE_S, check=False)
+    done = subprocess.run(
+        [*COMMAND, *words], env=environment(**environ), capture_output=True, text=True, timeout=DEADLINE_S, check=False
+    )
     assert done.returncode == 1
     assert sentence in done.stderr
     assert "Traceback" not in done.stderr
@@ -46,17 +53,32 @@ def test_second_password_is_one_that_is_not_empty(tmp_path, content, is_there):
 @pytest.mark.parametrize("command", ["agent", "router"])
 def test_process_exits_on_sigterm_while_the_api_server_is_down(tmp_path, closed_port, command):
     kubeconfig = tmp_path / "config"
-    kubeconfig.write_text("""
+    kubeconfig.write_text(
+        """
 current-context: c
 contexts: [{name: c, context: {cluster: k, user: u}}]
 clusters: [{name: k, cluster: {server: "https://127.0.0.1:PORT"}}]
 users: [{name: u, user: {}}]
-""".replace("PORT", str(closed_port)))
-    words = [command, "--kubeconfig", str(kubeconfig), "--state-dir", str(tmp_path / "state"),
-             "--socket", str(tmp_path / "weave.sock"), "--ready-file", str(tmp_path / "ready"),
-             "--npc-socket", str(tmp_path / "npc.sock"), "--cni-conf", str(tmp_path / "net.d")]
-    with subprocess.Popen([*COMMAND, *words], env=environment(NODE_NAME="n1"), stderr=subprocess.PIPE,
-                          text=True) as process:
+""".replace("PORT", str(closed_port))
+    )
+    words = [
+        command,
+        "--kubeconfig",
+        str(kubeconfig),
+        "--state-dir",
+        str(tmp_path / "state"),
+        "--socket",
+        str(tmp_path / "weave.sock"),
+        "--ready-file",
+        str(tmp_path / "ready"),
+        "--npc-socket",
+        str(tmp_path / "npc.sock"),
+        "--cni-conf",
+        str(tmp_path / "net.d"),
+    ]
+    with subprocess.Popen(
+        [*COMMAND, *words], env=environment(NODE_NAME="n1"), stderr=subprocess.PIPE, text=True
+    ) as process:
         assert process.stderr is not None
         assert "all attempts to connect" in process.stderr.readline()
         process.send_signal(signal.SIGTERM)

@@ -45,8 +45,13 @@ def pod(objects):
 
 
 def allowed(rules):
-    return {(group, resource, verb): tuple(rule.get("resourceNames", ())) for rule in rules
-            for group in rule["apiGroups"] for resource in rule["resources"] for verb in rule["verbs"]}
+    return {
+        (group, resource, verb): tuple(rule.get("resourceNames", ()))
+        for rule in rules
+        for group in rule["apiGroups"]
+        for resource in rule["resources"]
+        for verb in rule["verbs"]
+    }
 
 
 def test_image_is_that_of_this_version(pod):
@@ -56,13 +61,20 @@ def test_image_is_that_of_this_version(pod):
 
 def test_rights_are_those_that_are_used(objects):
     rights = allowed(objects["ClusterRole", "weave-net"]["rules"])
-    followed = {(kind.group, kind.plural, verb) for kind in (*KINDS, NODES, SERVICES, ENDPOINT_SLICES,
-                                                                    NETWORK_DEFINITIONS)
-                for verb in ("list", "watch")}
+    followed = {
+        (kind.group, kind.plural, verb)
+        for kind in (*KINDS, NODES, SERVICES, ENDPOINT_SLICES, NETWORK_DEFINITIONS)
+        for verb in ("list", "watch")
+    }
     assert rights.keys() == followed | {
-        ("", "nodes", "get"), ("", "nodes/status", "patch"), ("", "pods/status", "patch"), ("", "events", "create"),
-        ("", "services", "get"), ("", "services/status", "patch"),
-        (CUSTOM_RESOURCE_DEFINITIONS.group, CUSTOM_RESOURCE_DEFINITIONS.plural, "create")}
+        ("", "nodes", "get"),
+        ("", "nodes/status", "patch"),
+        ("", "pods/status", "patch"),
+        ("", "events", "create"),
+        ("", "services", "get"),
+        ("", "services/status", "patch"),
+        (CUSTOM_RESOURCE_DEFINITIONS.group, CUSTOM_RESOURCE_DEFINITIONS.plural, "create"),
+    }
     record, coredns, *others = map(allowed, ([rule] for rule in objects["Role", "weave-net"]["rules"]))
     assert set(record.values()) == {(NAME, ADDRESS_RECORD)}
     assert set(coredns.values()) == {(*CONFIGURATIONS[:1], CUSTOM, *CONFIGURATIONS[1:])}
@@ -110,8 +122,12 @@ def test_only_what_touches_the_kernel_has_rights_on_it(pod):
 
 def test_only_the_containers_that_call_the_api_server_have_a_token(pod):
     assert pod["automountServiceAccountToken"] is False
-    assert [each["name"] for each in pod["initContainers"] + pod["containers"] for mount in each["volumeMounts"]
-            if Path(mount["mountPath"]) == SERVICE_ACCOUNT] == ["weave", "agent", "weave-npc"]
+    assert [
+        each["name"]
+        for each in pod["initContainers"] + pod["containers"]
+        for mount in each["volumeMounts"]
+        if Path(mount["mountPath"]) == SERVICE_ACCOUNT
+    ] == ["weave", "agent", "weave-npc"]
 
 
 def test_every_container_has_a_memory_limit(pod):
@@ -168,25 +184,35 @@ def pods_of(path):
     return [each["spec"]["template"]["spec"] for each in documents]
 
 
-@pytest.mark.parametrize("path", [
-    "kubernetes/weave.yaml", "kubernetes/http-proxy.yaml", "overlays/encrypted/sleeve.yaml"])
+@pytest.mark.parametrize(
+    "path", ["kubernetes/weave.yaml", "kubernetes/http-proxy.yaml", "overlays/encrypted/sleeve.yaml"]
+)
 def test_what_containers_restart_with_is_kept_on_the_node(path):
     """The kubelet forgets what is in the environment alone, and then needs the API server."""
     for pod in pods_of(DEPLOY / path):
         mounted = {mount["name"] for each in pod["containers"] for mount in each["volumeMounts"]}
         volumes = [volume for volume in pod["volumes"] if volume["name"] in mounted]
-        kept = {volume[kind][key] for volume in volumes
-                for kind, key in (("configMap", "name"), ("secret", "secretName")) if kind in volume}
+        kept = {
+            volume[kind][key]
+            for volume in volumes
+            for kind, key in (("configMap", "name"), ("secret", "secretName"))
+            if kind in volume
+        }
         needed = {source["configMapRef"]["name"] for each in pod["containers"] for source in each["envFrom"]}
-        needed |= {variable["valueFrom"]["secretKeyRef"]["name"] for each in pod["containers"]
-                   for variable in each.get("env", ()) if "secretKeyRef" in variable.get("valueFrom", {})}
+        needed |= {
+            variable["valueFrom"]["secretKeyRef"]["name"]
+            for each in pod["containers"]
+            for variable in each.get("env", ())
+            if "secretKeyRef" in variable.get("valueFrom", {})
+        }
         assert needed <= kept
 
 
 def test_prometheus_finds_the_ports_where_metrics_are_served(pod):
     monitor = yaml.safe_load((DEPLOY / "monitoring" / "podmonitor.yaml").read_text())["spec"]
-    declared = {port["name"]: (each, port["containerPort"]) for each in pod["containers"]
-                for port in each.get("ports", ())}
+    declared = {
+        port["name"]: (each, port["containerPort"]) for each in pod["containers"] for port in each.get("ports", ())
+    }
     assert [endpoint["port"] for endpoint in monitor["podMetricsEndpoints"]] == list(declared)
     router = parse_settings(parse_options(["router"], {"NODE_NAME": "n1"}).router_arguments(["7a:00:00:00:00:01"]), {})
     assert router.prometheus_addr == ("0.0.0.0", declared["metrics"][1])
@@ -210,7 +236,11 @@ def test_overlays_build_on_the_base(overlay, families, is_apart):
 
 def test_every_overlay_is_tried():
     assert sorted(path.parent.name for path in DEPLOY.glob("overlays/*/kustomization.yaml")) == [
-        "dual-stack", "encrypted", "k3s", "rke2"]
+        "dual-stack",
+        "encrypted",
+        "k3s",
+        "rke2",
+    ]
 
 
 def test_on_rke2_pods_are_not_in_the_range_of_services():
@@ -227,8 +257,10 @@ def test_k3s_overlay_sets_the_pod_range_and_cni_directories():
     assert not pods.overlaps(ip_network("10.43.0.0/16"))
     spec = daemon_set["spec"]["template"]["spec"]
     assert {volume["name"]: volume["hostPath"]["path"] for volume in spec["volumes"]} == {
-        "cni-bin": "/var/lib/rancher/k3s/data/cni", "cni-conf": "/var/lib/rancher/k3s/agent/etc/cni/net.d",
-        "k3s-data": "/var/lib/rancher/k3s/data"}
+        "cni-bin": "/var/lib/rancher/k3s/data/cni",
+        "cni-conf": "/var/lib/rancher/k3s/agent/etc/cni/net.d",
+        "k3s-data": "/var/lib/rancher/k3s/data",
+    }
     [mount] = spec["containers"][0]["volumeMounts"]
     assert mount["mountPath"] == "/var/lib/rancher/k3s/data", "the links of k3s are absolute"
 

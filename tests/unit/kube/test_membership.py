@@ -53,13 +53,26 @@ def test_claimed_peer_is_no_member_and_finished_one_is_forgotten():
 SOUND = encode(three())
 
 
-@pytest.mark.parametrize("content", [
-    "", "[]", "7", "{", "[" * 5000, SOUND.replace('"format":1', '"format":2'), SOUND.replace('"n1"', "7"),
-    SOUND.replace('"starts":1', '"starts":-1'), SOUND.replace('"starts":1', '"starts":true'),
-    SOUND.replace('"seed":[]', '"seed":[7]'), SOUND.replace('"seed":[]', '"seed":{}'),
-    SOUND.replace('"leaving":{}', '"leaving":[]'), SOUND.replace('"leaving":{}', '"leaving":{"p":7}'),
-    SOUND.replace('"p1"', '""'), "x" * 1_000_000,
-])
+@pytest.mark.parametrize(
+    "content",
+    [
+        "",
+        "[]",
+        "7",
+        "{",
+        "[" * 5000,
+        SOUND.replace('"format":1', '"format":2'),
+        SOUND.replace('"n1"', "7"),
+        SOUND.replace('"starts":1', '"starts":-1'),
+        SOUND.replace('"starts":1', '"starts":true'),
+        SOUND.replace('"seed":[]', '"seed":[7]'),
+        SOUND.replace('"seed":[]', '"seed":{}'),
+        SOUND.replace('"leaving":{}', '"leaving":[]'),
+        SOUND.replace('"leaving":{}', '"leaving":{"p":7}'),
+        SOUND.replace('"p1"', '""'),
+        "x" * 1_000_000,
+    ],
+)
 def test_record_that_is_none_is_refused(content):
     with pytest.raises(RemoteError):
         decode(content)

@@ -5,22 +5,29 @@ from weave.kube.node.nodes import choose_targets, network_condition, read_node
 
 
 def node(name, *addresses, conditions=()):
-    return {"metadata": {"name": name}, "status": {
-        "addresses": [{"type": kind, "address": address} for kind, address in addresses],
-        "conditions": list(conditions)}}
+    return {
+        "metadata": {"name": name},
+        "status": {
+            "addresses": [{"type": kind, "address": address} for kind, address in addresses],
+            "conditions": list(conditions),
+        },
+    }
 
 
 def views(*values):
     return {view.name: view for view in map(read_node, values)}
 
 
-@pytest.mark.parametrize(("addresses", "expected"), [
-    ([("InternalIP", "192.0.2.1"), ("ExternalIP", "198.51.100.1")], ("192.0.2.1",)),
-    ([("ExternalIP", "198.51.100.1"), ("Hostname", "n1")], ("198.51.100.1",)),
-    ([("InternalIP", "192.0.2.1"), ("InternalIP", "2001:db8::1")], ("192.0.2.1", "2001:db8::1")),
-    ([("InternalIP", "not one")], ()),
-    ([], ()),
-])
+@pytest.mark.parametrize(
+    ("addresses", "expected"),
+    [
+        ([("InternalIP", "192.0.2.1"), ("ExternalIP", "198.51.100.1")], ("192.0.2.1",)),
+        ([("ExternalIP", "198.51.100.1"), ("Hostname", "n1")], ("198.51.100.1",)),
+        ([("InternalIP", "192.0.2.1"), ("InternalIP", "2001:db8::1")], ("192.0.2.1", "2001:db8::1")),
+        ([("InternalIP", "not one")], ()),
+        ([], ()),
+    ],
+)
 def test_internal_addresses_go_before_external_ones(addresses, expected):
     assert read_node(node("n1", *addresses)).addresses == expected
 
@@ -39,19 +46,25 @@ def test_conditions_show_which_nodes_run_weave():
 
 
 def test_targets_are_the_other_nodes_in_the_local_family():
-    nodes = views(node("n1", ("InternalIP", "2001:db8::1"), ("InternalIP", "192.0.2.1")),
-                  node("n2", ("InternalIP", "192.0.2.2"), ("InternalIP", "2001:db8::2")),
-                  node("n3", ("InternalIP", "192.0.2.3")), node("n4"))
+    nodes = views(
+        node("n1", ("InternalIP", "2001:db8::1"), ("InternalIP", "192.0.2.1")),
+        node("n2", ("InternalIP", "192.0.2.2"), ("InternalIP", "2001:db8::2")),
+        node("n3", ("InternalIP", "192.0.2.3")),
+        node("n4"),
+    )
     assert choose_targets(nodes, "n1") == ("2001:db8::2", "192.0.2.3")
     assert choose_targets(nodes, "n3") == ("2001:db8::1", "192.0.2.2") or choose_targets(nodes, "n3") == (
-        "192.0.2.1", "192.0.2.2")
+        "192.0.2.1",
+        "192.0.2.2",
+    )
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [2, limits.MAX_TARGETS + 1, limits.MAX_TARGETS + 2, 100, 1000])
 def test_of_many_nodes_few_are_dialled_and_all_are_connected(count):
-    nodes = views(*(node(f"n{number:04}", ("InternalIP", f"10.0.{number >> 8}.{number & 255}"))
-                    for number in range(count)))
+    nodes = views(
+        *(node(f"n{number:04}", ("InternalIP", f"10.0.{number >> 8}.{number & 255}")) for number in range(count))
+    )
     names = {view.addresses[0]: name for name, view in nodes.items()}
     dialled = {name: [names[address] for address in choose_targets(nodes, name)] for name in sorted(nodes)}
     assert all(len(others) <= limits.MAX_TARGETS and name not in others for name, others in dialled.items())

@@ -19,9 +19,12 @@ def plugin(directory, script):
 
 
 async def test_plugin_is_queried_as_the_cni_specification_requires(tmp_path):
-    plugin(tmp_path, f"""
+    plugin(
+        tmp_path,
+        f"""
 env > {tmp_path}/env; cat > {tmp_path}/stdin
-echo '{{"cniVersion": "1.0.0", "supportedVersions": ["1.0.0", "0.4.0", "9.0.0"]}}'""")
+echo '{{"cniVersion": "1.0.0", "supportedVersions": ["1.0.0", "0.4.0", "9.0.0"]}}'""",
+    )
     assert await supported_versions(tmp_path) == ("0.4.0", "1.0.0")
     reported = dict(line.split("=", 1) for line in (tmp_path / "env").read_text().splitlines())
     assert reported.keys() - {"PWD", "_", "SHLVL", "OLDPWD"} == {"CNI_COMMAND", "CNI_PATH", "PATH"}
@@ -61,7 +64,17 @@ async def test_plugin_does_not_outlive_an_agent_that_ends(tmp_path):
     assert not await trio.Path("/proc", pid.read_text().strip()).exists()
 
 
-@pytest.mark.parametrize("answer", [b"", b"[]", b"{}", b'{"supportedVersions": "1.0.0"}', b"\xff", b"[" * 100_000,
-                                    b'{"supportedVersions": [1, null, {}]}'])
+@pytest.mark.parametrize(
+    "answer",
+    [
+        b"",
+        b"[]",
+        b"{}",
+        b'{"supportedVersions": "1.0.0"}',
+        b"\xff",
+        b"[" * 100_000,
+        b'{"supportedVersions": [1, null, {}]}',
+    ],
+)
 def test_answers_without_sense(answer):
     assert read_versions(answer) == ()

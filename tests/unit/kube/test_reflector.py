@@ -101,9 +101,19 @@ def test_line_that_cannot_be_read_may_have_been_a_change_so_all_is_listed_again(
     assert isinstance(made.action, List)
 
 
-@pytest.mark.parametrize("line", [b"[]", b"7", b'"x"', b'{"type":"ADDED"}', b'{"type":"ADDED","object":{}}',
-                                  b'{"type":"NEW","object":{}}', b'{"type":7}',
-                                  b'{"type":"ADDED","object":{"metadata":{"name":"a"}}}'])
+@pytest.mark.parametrize(
+    "line",
+    [
+        b"[]",
+        b"7",
+        b'"x"',
+        b'{"type":"ADDED"}',
+        b'{"type":"ADDED","object":{}}',
+        b'{"type":"NEW","object":{}}',
+        b'{"type":7}',
+        b'{"type":"ADDED","object":{"metadata":{"name":"a"}}}',
+    ],
+)
 def test_garbage_is_skipped_and_counted(line):
     made = following(thing("a", 1))
     assert made.line(line, 1.0) == []
@@ -140,8 +150,9 @@ def test_resource_version_rollback_causes_a_relist():
     assert made.action.version == "8"
 
 
-@pytest.mark.parametrize(("answer", "step"), [
-    ({}, Wait), (page(version="v-9"), List), (page(version="9"), WatchRequest)])
+@pytest.mark.parametrize(
+    ("answer", "step"), [({}, Wait), (page(version="v-9"), List), (page(version="9"), WatchRequest)]
+)
 def test_comparison_needs_a_version(answer, step):
     made = following()
     made.closed(1000.0)
@@ -167,7 +178,10 @@ def test_what_was_deleted_while_away_is_found_by_the_next_list():
     made.failed(failure(410), 1.0)
     assert made.action == List(limits.PAGE_OBJECTS, "")
     assert deltas(made.listed(page(thing("b", 2), thing("c", 3)), 2.0)) == [
-        Upsert("x/c", thing("c", 3)), ObjectDeleted("x/a"), Synced()]
+        Upsert("x/c", thing("c", 3)),
+        ObjectDeleted("x/a"),
+        Synced(),
+    ]
 
 
 def test_outdated_as_an_event_lists_again():
@@ -202,7 +216,10 @@ def test_expired_continue_token_restarts_the_list_then_disables_pagination():
         made.waited()
     assert made.action == List(0, "")
     assert deltas(made.listed(page(thing("b", 2)), now)) == [
-        Upsert("x/b", thing("b", 2)), ObjectDeleted("x/a"), Synced()]
+        Upsert("x/b", thing("b", 2)),
+        ObjectDeleted("x/a"),
+        Synced(),
+    ]
 
 
 def test_failed_page_is_retried_with_the_same_token():
@@ -214,8 +231,10 @@ def test_failed_page_is_retried_with_the_same_token():
     assert ObjectDeleted("x/a") not in made.listed(page(thing("b", 2)), 1.0)
 
 
-@pytest.mark.parametrize(("status", "times"), [
-    (400, 1), (500, limits.MAX_PAGE_FAILURES), (403, limits.MAX_PAGE_FAILURES), (None, limits.MAX_PAGE_FAILURES)])
+@pytest.mark.parametrize(
+    ("status", "times"),
+    [(400, 1), (500, limits.MAX_PAGE_FAILURES), (403, limits.MAX_PAGE_FAILURES), (None, limits.MAX_PAGE_FAILURES)],
+)
 def test_rejected_or_failing_page_restarts_the_list(status, times):
     made = machine()
     made.listed(page(thing("a", 1), more="next"), 0.0)
@@ -225,11 +244,15 @@ def test_rejected_or_failing_page_restarts_the_list(status, times):
         made.waited()
     assert made.action == List(limits.PAGE_OBJECTS, "")
     assert deltas(made.listed(page(thing("b", 2)), 1.0)) == [
-        Upsert("x/b", thing("b", 2)), ObjectDeleted("x/a"), Synced()]
+        Upsert("x/b", thing("b", 2)),
+        ObjectDeleted("x/a"),
+        Synced(),
+    ]
 
 
-@pytest.mark.parametrize(("status", "size"), [
-    (400, 0), (500, 0), (503, limits.PAGE_OBJECTS), (None, limits.PAGE_OBJECTS)])
+@pytest.mark.parametrize(
+    ("status", "size"), [(400, 0), (500, 0), (503, limits.PAGE_OBJECTS), (None, limits.PAGE_OBJECTS)]
+)
 def test_server_that_fails_every_continuation_is_asked_for_all_in_one_piece_unless_it_is_overloaded(status, size):
     made = machine()
     for _ in range(limits.MAX_STALE_PAGES):
@@ -330,8 +353,9 @@ def after_outage(made, outage_s, starting_s, says):
 
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("outage_s", [1.0, 25.0, 600.0])
-@pytest.mark.parametrize(("starting_s", "says"), [
-    (0.0, None), (3.0, 403), (3.0, 401), (3.0, 404), (3.0, 503), (3.0, 410)])
+@pytest.mark.parametrize(
+    ("starting_s", "says"), [(0.0, None), (3.0, 403), (3.0, 401), (3.0, 404), (3.0, 503), (3.0, 410)]
+)
 def test_changes_are_seen_soon_after_an_outage(seed, outage_s, starting_s, says):
     made = Reflector("things", Random(seed), may_be_absent=True)
     made.listed(page(thing("a", 1)), 0.0)
@@ -383,6 +407,7 @@ def test_invalid_list_is_retried(answer):
 
 # --- a server that misbehaves -------------------------------------------------------------------------------------
 
+
 class Server:
     """Objects with versions, a log of events that is cut now and then, and bad days."""
 
@@ -412,6 +437,7 @@ class Server:
 
 def play(server, made, follower, is_flaky, now):
     """Perform the actions of the state machine, with injected faults."""
+
     def take(changes):
         for change in changes:
             match change:
@@ -427,8 +453,11 @@ def play(server, made, follower, is_flaky, now):
             return max(now, until)
         case List():
             pages_change = action.continuation and server.rng.random() < 0.2
-            take(made.failed(failure(server.rng.choice([410, 500, None, 429, 403])), now) if is_flaky or pages_change
-                 else made.listed(server.page(action), now))
+            take(
+                made.failed(failure(server.rng.choice([410, 500, None, 429, 403])), now)
+                if is_flaky or pages_change
+                else made.listed(server.page(action), now)
+            )
         case Compare():
             take(made.failed(failure(503), now) if is_flaky else made.compared(page(version=str(server.version)), now))
         case WatchRequest(version):
@@ -461,4 +490,5 @@ def test_follower_ends_with_what_the_server_has_whatever_happened(seed):
     while not isinstance(made.action, WatchRequest):
         now = play(server, made, follower, False, now)
     assert {key: value["metadata"] for key, value in follower.items()} == {
-        f"x/{name}": value["metadata"] for name, value in server.objects.items()}
+        f"x/{name}": value["metadata"] for name, value in server.objects.items()
+    }

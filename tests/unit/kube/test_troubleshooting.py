@@ -6,8 +6,11 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[3]
-SOURCE = "".join(path.read_text() for package in ("kube", "controllers/cni", "cni", "features/networks")
-                 for path in sorted((ROOT / "weave" / package).rglob("*.py")))
+SOURCE = "".join(
+    path.read_text()
+    for package in ("kube", "controllers/cni", "cni", "features/networks")
+    for path in sorted((ROOT / "weave" / package).rglob("*.py"))
+)
 MESSAGES = re.sub(r'"\n\s*f?"', "", SOURCE)
 """The source, with the pieces of each string put together."""
 TABLE = (ROOT / "docs" / "kubernetes.md").read_text().partition("| message or symptom |")[2].partition("\n\n")[0]

@@ -25,8 +25,10 @@ COREDNS, RECORD = f"{CONFIG_MAPS}/coredns", f"{CONFIG_MAPS}/weave-load-balancers
 
 
 def service(uid, *addresses):
-    return {"metadata": {"uid": uid, "resourceVersion": "1"},
-            "status": {"loadBalancer": {"ingress": [{"ip": address} for address in addresses]}}}
+    return {
+        "metadata": {"uid": uid, "resourceVersion": "1"},
+        "status": {"loadBalancer": {"ingress": [{"ip": address} for address in addresses]}},
+    }
 
 
 @pytest.fixture
@@ -36,12 +38,17 @@ def scene(tmp_path):
     record = {"shop/web": "u1 192.0.2.50", "shop/recreated": "u2 192.0.2.51", "shop/deleted": "u3 192.0.2.52"}
     made.cluster.others |= {
         f"{DAEMON_SETS}/weave-uninstall": {
-            "status": {"observedGeneration": 1, "numberReady": 2, "desiredNumberScheduled": 2}},
-        COREDNS: {"metadata": {"name": "coredns", "resourceVersion": "1"},
-                  "data": {"Corefile": with_stub_zone(KUBEADM, stub)}},
+            "status": {"observedGeneration": 1, "numberReady": 2, "desiredNumberScheduled": 2}
+        },
+        COREDNS: {
+            "metadata": {"name": "coredns", "resourceVersion": "1"},
+            "data": {"Corefile": with_stub_zone(KUBEADM, stub)},
+        },
         RECORD: {"metadata": {"resourceVersion": "1"}, "data": {"addresses": json.dumps(record)}},
-        f"{SERVICES}/web": service("u1", "192.0.2.50", "198.51.100.1"), f"{SERVICES}/web/status": {},
-        f"{SERVICES}/recreated": service("other", "192.0.2.51")}
+        f"{SERVICES}/web": service("u1", "192.0.2.50", "198.51.100.1"),
+        f"{SERVICES}/web/status": {},
+        f"{SERVICES}/recreated": service("other", "192.0.2.51"),
+    }
     install(CniPaths(tmp_path / "weave-net", tmp_path / "bin", tmp_path / "net.d"), hairpin=True, portmap_versions=None)
     return made
 
@@ -61,8 +68,10 @@ def modules(monkeypatch):
 
 async def run(scene, command, *flags, conflicts=0):
     path = scene.path
-    options = parse_options([command, *flags, "--state-dir", str(path), "--cni-bin", str(path / "bin"),
-                             "--cni-conf", str(path / "net.d")], {"NODE_NAME": "n1"})
+    options = parse_options(
+        [command, *flags, "--state-dir", str(path), "--cni-bin", str(path / "bin"), "--cni-conf", str(path / "net.d")],
+        {"NODE_NAME": "n1"},
+    )
 
     def answer(request):
         nonlocal conflicts
@@ -85,7 +94,8 @@ def requests(scene, method):
 async def test_only_the_ips_that_weave_assigned_are_removed(scene):
     await run(scene, "uninstall", "--external-ips")
     assert [(request.path, request.json["status"]) for request in requests(scene, "PATCH")] == [
-        (f"{SERVICES}/web/status", {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}})]
+        (f"{SERVICES}/web/status", {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}})
+    ]
     assert scene.cluster.others[COREDNS]["data"]["Corefile"] == KUBEADM
     assert requests(scene, "DELETE") == []
 
@@ -103,8 +113,9 @@ async def test_a_purge_deletes_the_records(scene):
 async def test_a_late_node_fails_the_uninstall_after_the_cluster_is_cleaned(scene, monkeypatch):
     monkeypatch.setattr(limits, "UNINSTALL_NODES_S", 0.1)
     scene.cluster.others[f"{DAEMON_SETS}/weave-uninstall"]["status"]["numberReady"] = 1
-    with pytest.RaisesGroup(pytest.RaisesExc(EnvironmentFailure, match="incomplete"), allow_unwrapped=True,
-                            flatten_subgroups=True):
+    with pytest.RaisesGroup(
+        pytest.RaisesExc(EnvironmentFailure, match="incomplete"), allow_unwrapped=True, flatten_subgroups=True
+    ):
         await run(scene, "uninstall")
     assert scene.cluster.others[COREDNS]["data"]["Corefile"] == KUBEADM
 

@@ -62,29 +62,40 @@ def _short_backoff(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bad_watch", [
-    Reply(410, {"message": "too old"}),
-    Reply(pieces=(event("ERROR", {"code": 410}),), hangs=True),
-    Reply(pieces=(b"garbage\n",), hangs=True),
-    Reply(503, {}),
-    Reply(pieces=(), breaks=True),
-    Reply(pieces=(b'{"type":"ADD',), breaks=True),
-    Reply(pieces=()),
-    Reply(403, {}),
-])
+@pytest.mark.parametrize(
+    "bad_watch",
+    [
+        Reply(410, {"message": "too old"}),
+        Reply(pieces=(event("ERROR", {"code": 410}),), hangs=True),
+        Reply(pieces=(b"garbage\n",), hangs=True),
+        Reply(503, {}),
+        Reply(pieces=(), breaks=True),
+        Reply(pieces=(b'{"type":"ADD',), breaks=True),
+        Reply(pieces=()),
+        Reply(403, {}),
+    ],
+)
 async def test_bad_watches_are_survived_and_nothing_is_missed(bad_watch):
     good = Reply(pieces=(event("ADDED", pod("b", 20)), event("DELETED", pod("a", 21))), hangs=True)
-    seen, _, _ = await arriving(Script([page(pod("a", 1))], [bad_watch, bad_watch, good]),
-                                lambda seen, _: ObjectDeleted("x/a") in seen)
+    seen, _, _ = await arriving(
+        Script([page(pod("a", 1))], [bad_watch, bad_watch, good]), lambda seen, _: ObjectDeleted("x/a") in seen
+    )
     assert seen[:2] == [Upsert("x/a", pod("a", 1)), Synced()]
     assert Upsert("x/b", pod("b", 20)) in seen
 
 
-@pytest.mark.parametrize("bad_list", [Reply(500, {}), Reply(401, {}), Reply(200, pieces=(b"{",)),
-                                      Reply(pieces=(b"{",), breaks=True), Reply(200, {"items": 7})])
+@pytest.mark.parametrize(
+    "bad_list",
+    [
+        Reply(500, {}),
+        Reply(401, {}),
+        Reply(200, pieces=(b"{",)),
+        Reply(pieces=(b"{",), breaks=True),
+        Reply(200, {"items": 7}),
+    ],
+)
 async def test_bad_lists_are_reported_and_retried(bad_list):
-    seen, states, _ = await arriving(Script([bad_list, page(pod("a", 1))], [HANG]),
-                                     lambda seen, _: Synced() in seen)
+    seen, states, _ = await arriving(Script([bad_list, page(pod("a", 1))], [HANG]), lambda seen, _: Synced() in seen)
     assert seen == [Upsert("x/a", pod("a", 1)), Synced()]
     assert [state.is_healthy for state in states] == [False, True]
 
@@ -95,17 +106,20 @@ async def test_hanging_watch_is_closed_at_the_deadline(monkeypatch):
 
     _, _, server = await arriving(
         Script([page()], [HANG, HANG, Reply(pieces=(event("ADDED", pod("b", 20)),), hangs=True)]),
-        lambda seen, _: Upsert("x/b", pod("b", 20)) in seen)
-    assert [request.query.get("resourceVersion") for request in server.requests] == [
-        "0", "9", None, "9", None, "9"]
+        lambda seen, _: Upsert("x/b", pod("b", 20)) in seen,
+    )
+    assert [request.query.get("resourceVersion") for request in server.requests] == ["0", "9", None, "9", None, "9"]
 
 
 async def test_server_restored_from_a_backup_is_listed_again():
     """It accepts a watch from a version that it has not reached yet, and sends nothing."""
     seen, _, server = await arriving(
-        Script([page(pod("a", 90), pod("b", 91), version=91), page(version=50), page(pod("a", 40), version=50)],
-               [Reply(pieces=()), HANG]),
-        lambda seen, _: ObjectDeleted("x/b") in seen)
+        Script(
+            [page(pod("a", 90), pod("b", 91), version=91), page(version=50), page(pod("a", 40), version=50)],
+            [Reply(pieces=()), HANG],
+        ),
+        lambda seen, _: ObjectDeleted("x/b") in seen,
+    )
     assert Upsert("x/a", pod("a", 40)) in seen
     assert [request.query.get("limit") for request in server.requests[:4]] == ["500", None, "1", "500"]
 

@@ -67,8 +67,9 @@ def test_missing_programs_are_listed_with_the_install_command(monkeypatch: pytes
     monkeypatch.setattr("shutil.which", lambda program: None if program in ("dig", "sysctl") else "/bin/x")
     with pytest.raises(EnvironmentFailure) as failure:
         require_programs(DEMO_PROGRAMS)
-    assert str(failure.value) == ("these programs are missing: sysctl, dig; on Debian, "
-                                  "`apt install bind9-dnsutils procps` installs them")
+    assert str(failure.value) == (
+        "these programs are missing: sysctl, dig; on Debian, `apt install bind9-dnsutils procps` installs them"
+    )
 
 
 def test_advice_names_the_lab_that_is_meant(lab: Lab) -> None:

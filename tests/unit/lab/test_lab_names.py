@@ -3,10 +3,18 @@ import pytest
 from weave.lab.names import lab_of, namespace
 
 
-@pytest.mark.parametrize(("lab", "parts"), [
-    ("demo", ("net",)), ("demo", ("h1",)), ("demo-2", ("h1",)), ("demo", ("h1", "web-h2")), ("a-net", ("h12", "h1.x")),
-    ("h1", ("h1",)), ("demo-2", ("h3", "a-b-c")),
-])
+@pytest.mark.parametrize(
+    ("lab", "parts"),
+    [
+        ("demo", ("net",)),
+        ("demo", ("h1",)),
+        ("demo-2", ("h1",)),
+        ("demo", ("h1", "web-h2")),
+        ("a-net", ("h12", "h1.x")),
+        ("h1", ("h1",)),
+        ("demo-2", ("h3", "a-b-c")),
+    ],
+)
 def test_a_namespace_name_identifies_its_lab(lab: str, parts: tuple[str, ...]) -> None:
     assert lab_of(namespace(lab, *parts)) == lab
 

@@ -29,17 +29,34 @@ def free_port() -> int:
             return port
 
 
-def make_service(nickname: str, *, psk: bytes = OPEN_PSK, seed: bytes | None = None,
-                 port: int | None = None) -> MeshService:
+def make_service(
+    nickname: str, *, psk: bytes = OPEN_PSK, seed: bytes | None = None, port: int | None = None
+) -> MeshService:
     identity, uid = Identity.from_seed(seed or secrets.token_bytes(32)), secrets.randbits(63)
     port = port or free_port()
     core = MeshCore(
-        me=LocalPeer(name=identity.public.name, identity=identity.public.encode(), nickname=nickname, uid=uid,
-                     incarnation=1, control_port=port, addresses=("127.0.0.1",)),
-        signer=identity, verifier=KeyVerifier(), config=MeshConfig(default_port=port), rng=random.SystemRandom(),
-        now=trio.current_time())
-    return MeshService(identity, core, ServiceConfig(
-        listen=ip_address("127.0.0.1"), port=port, psks=(psk,), nickname=nickname, uid=uid, trusted_subnets=()))
+        me=LocalPeer(
+            name=identity.public.name,
+            identity=identity.public.encode(),
+            nickname=nickname,
+            uid=uid,
+            incarnation=1,
+            control_port=port,
+            addresses=("127.0.0.1",),
+        ),
+        signer=identity,
+        verifier=KeyVerifier(),
+        config=MeshConfig(default_port=port),
+        rng=random.SystemRandom(),
+        now=trio.current_time(),
+    )
+    return MeshService(
+        identity,
+        core,
+        ServiceConfig(
+            listen=ip_address("127.0.0.1"), port=port, psks=(psk,), nickname=nickname, uid=uid, trusted_subnets=()
+        ),
+    )
 
 
 def address_of(service: MeshService) -> str:

@@ -523,9 +523,15 @@ def test_hub_publishes_as_many_links_as_others_take(
 
 @pytest.mark.slow
 def test_links_of_a_hub_fit_at_their_most() -> None:
-    links = tuple(LinkRecord(PeerName(f"7a:01:00:00:{number >> 8:02x}:{number & 255:02x}"), outbound=False,
-                             address="[2001:db8:1234:5678:9abc:def0:1234:5678]:65535", established=True)
-                  for number in range(limits.MAX_LINKS + 1))
+    links = tuple(
+        LinkRecord(
+            PeerName(f"7a:01:00:00:{number >> 8:02x}:{number & 255:02x}"),
+            outbound=False,
+            address="[2001:db8:1234:5678:9abc:def0:1234:5678]:65535",
+            established=True,
+        )
+        for number in range(limits.MAX_LINKS + 1)
+    )
     value = topology.encode_links(links)
     assert len(value) <= limits.MAX_VALUE_BYTES
     assert len(topology.decode_links(name(1), value).established) == limits.MAX_LINKS

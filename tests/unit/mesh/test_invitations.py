@@ -20,8 +20,9 @@ from weave.wire import WireError, pack
 
 TOKEN = make_token(bytes(range(TOKEN_BYTES)))
 KEY = token_psk(TOKEN)
-SETTINGS = JoinSettings("geheim 1", ("192.0.2.2:6783", "[2001:db8::1]:6783"),
-                        {"--ipalloc-range": "10.0.0.0/16,fd00::/64"})
+SETTINGS = JoinSettings(
+    "geheim 1", ("192.0.2.2:6783", "[2001:db8::1]:6783"), {"--ipalloc-range": "10.0.0.0/16,fd00::/64"}
+)
 
 
 def an_invitation() -> Invitations:
@@ -90,11 +91,22 @@ def test_a_password_that_no_file_can_hold_is_not_sent(password: str):
 VALID = {"password": "x", "peers": ["h1"], "options": {}}
 
 
-@pytest.mark.parametrize("changes", [
-    {"password": None}, {"password": " x"}, {"password": "x\ny"}, {"peers": "h1"}, {"peers": ["h1 --wipe"]},
-    {"peers": ["$(id)"]}, {"peers": [1]}, {"options": []}, {"options": {"--dns-domain": "a --password=b"}},
-    {"options": {"--dns-domain": 'a"'}}, {"options": {"--vxlan-port": 1}},
-])
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"password": None},
+        {"password": " x"},
+        {"password": "x\ny"},
+        {"peers": "h1"},
+        {"peers": ["h1 --wipe"]},
+        {"peers": ["$(id)"]},
+        {"peers": [1]},
+        {"options": []},
+        {"options": {"--dns-domain": "a --password=b"}},
+        {"options": {"--dns-domain": 'a"'}},
+        {"options": {"--vxlan-port": 1}},
+    ],
+)
 def test_nothing_gets_into_the_configuration_that_does_not_belong_there(changes: dict[str, object]):
     with pytest.raises(WireError):
         JoinSettings.decode(pack({**VALID, **changes}))  # type: ignore[arg-type]

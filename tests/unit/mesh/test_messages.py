@@ -92,12 +92,15 @@ def test_heartbeat_is_small() -> None:
 
 def test_a_large_delta_is_merged_in_pieces_of_bounded_size() -> None:
     """No name is answered while a piece is merged: so much of one does not depend on how much gossip comes."""
-    groups = tuple(Group(name(owner), b"i", tuple(entry(owner, b"%04d" % n, n + 1, b"v") for n in range(count)))
-                   for owner, count in ((1, 100), (2, 1), (3, 1), (4, 40)))
+    groups = tuple(
+        Group(name(owner), b"i", tuple(entry(owner, b"%04d" % n, n + 1, b"v") for n in range(count)))
+        for owner, count in ((1, 100), (2, 1), (3, 1), (4, 40))
+    )
     found = list(pieces(Delta("dns", groups, 42, 3)))
     sizes = [sum(len(group.entries) for group in piece.groups) for piece in found]
     assert max(sizes) == limits.MERGE_BATCH_SIZE
     assert [each for piece in found for group in piece.groups for each in group.entries] == [
-        each for group in groups for each in group.entries]
+        each for group in groups for each in group.entries
+    ]
     assert [(piece.root, piece.malformed) for piece in found] == [(None, 0)] * (len(found) - 1) + [(42, 3)]
     assert list(pieces(Delta("dns", (), 42))) == [Delta("dns", (), 42)]

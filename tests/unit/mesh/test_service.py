@@ -143,8 +143,11 @@ async def test_our_own_address_is_no_peer():
         assert a.core.targets()[0].next_retry is None
 
 
-@pytest.mark.parametrize("noise", [b"", b"\0", b"GET / HTTP/1.1\r\n\r\n", os.urandom(64), os.urandom(1 << 16)],
-                         ids=["nothing", "zero", "http", "random", "much"])
+@pytest.mark.parametrize(
+    "noise",
+    [b"", b"\0", b"GET / HTTP/1.1\r\n\r\n", os.urandom(64), os.urandom(1 << 16)],
+    ids=["nothing", "zero", "http", "random", "much"],
+)
 async def test_unknown_client_is_rejected_and_counted_and_peers_still_join(noise):
     a, b = make_service("a"), make_service("b")
     async with running(a, b):

@@ -50,8 +50,9 @@ def forward(kind: int, device: int, state: int, mac: Mac = OWNED, vtep: Packed |
     return KernelReply(kind, 0, 0, body if vtep is None else body + attribute(NDA_DST, vtep))
 
 
-def address(kind: int, device: int, protocol: int, ip: Packed = HELD, state: int = FAILED,
-            mac: bytes = b"") -> KernelReply:
+def address(
+    kind: int, device: int, protocol: int, ip: Packed = HELD, state: int = FAILED, mac: bytes = b""
+) -> KernelReply:
     """Return a notice of the neighbour table; the kernel marks an entry as failed before it removes it."""
     body = NEIGHBOUR.pack(AF_INET, device, state, 0, 0) + attribute(NDA_DST, ip) + attribute(NDA_LLADDR, mac)
     return KernelReply(kind, 0, 0, body + u8(NDA_PROTOCOL, protocol))
@@ -63,30 +64,38 @@ def learned(device: int, mac: Mac, flags: int = 0) -> KernelReply:
     return KernelReply(RTM_NEWNEIGH, 0, 0, body + u32(NDA_MASTER, BRIDGE))
 
 
-@pytest.mark.parametrize(("notice", "damage"), [
-    (forward(RTM_NEWNEIGH, VXLAN, NUD_NOARP, vtep=PEER), False),
-    (forward(RTM_NEWNEIGH, VXLAN, NUD_NOARP, vtep=FORMER_PEER), True),
-    (forward(RTM_NEWNEIGH, VXLAN, NUD_NOARP, Mac(bytes(6)), FORMER_PEER), True),
-    (forward(RTM_NEWNEIGH, OTHER, NUD_NOARP, vtep=FORMER_PEER), False),
-    (learned(VXLAN, OWNED, NTF_EXT_LEARNED), False), (learned(VXLAN, FORGOTTEN, NTF_EXT_LEARNED), True),
-    (learned(OTHER, OWNED), True), (learned(OTHER, FORGOTTEN), False), (learned(VXLAN, FORGOTTEN), False),
-    (address(RTM_NEWNEIGH, BRIDGE, PROTOCOL, state=NUD_PERMANENT, mac=OWNED), False),
-    (address(RTM_NEWNEIGH, BRIDGE, PROTOCOL, state=NUD_PERMANENT, mac=FORGOTTEN), True),
-    (address(RTM_NEWNEIGH, BRIDGE, 0, state=NUD_PERMANENT, mac=OWNED), True),
-    (address(RTM_NEWNEIGH, BRIDGE, PROTOCOL, RELEASED, NUD_PERMANENT, OWNED), True),
-    (address(RTM_NEWNEIGH, BRIDGE, 0, RELEASED, LEARNED, OWNED), False),
-    (address(RTM_NEWNEIGH, BRIDGE, PROTOCOL, RELEASED), False),
-    (address(RTM_NEWNEIGH, OTHER, 0, state=LEARNED, mac=FORGOTTEN), False),
-    (forward(RTM_DELNEIGH, VXLAN, NUD_NOARP), True), (forward(RTM_DELNEIGH, VXLAN, NUD_NOARP, vtep=PEER), True),
-    (forward(RTM_DELNEIGH, VXLAN, NUD_NOARP, FORGOTTEN), False),
-    (forward(RTM_DELNEIGH, VXLAN, NUD_NOARP, vtep=FORMER_PEER), False),
-    (forward(RTM_DELNEIGH, VXLAN, LEARNED), False),
-    (forward(RTM_DELNEIGH, OTHER, NUD_NOARP), False),
-    (address(RTM_DELNEIGH, BRIDGE, PROTOCOL), True), (address(RTM_DELNEIGH, BRIDGE, PROTOCOL, RELEASED), False),
-    (address(RTM_DELNEIGH, OTHER, PROTOCOL), False),
-    (address(RTM_DELNEIGH, BRIDGE, 0), False),
-    (forward(RTM_NEWNEIGH, VXLAN, NUD_NOARP), False),
-])
+@pytest.mark.parametrize(
+    ("notice", "damage"),
+    [
+        (forward(RTM_NEWNEIGH, VXLAN, NUD_NOARP, vtep=PEER), False),
+        (forward(RTM_NEWNEIGH, VXLAN, NUD_NOARP, vtep=FORMER_PEER), True),
+        (forward(RTM_NEWNEIGH, VXLAN, NUD_NOARP, Mac(bytes(6)), FORMER_PEER), True),
+        (forward(RTM_NEWNEIGH, OTHER, NUD_NOARP, vtep=FORMER_PEER), False),
+        (learned(VXLAN, OWNED, NTF_EXT_LEARNED), False),
+        (learned(VXLAN, FORGOTTEN, NTF_EXT_LEARNED), True),
+        (learned(OTHER, OWNED), True),
+        (learned(OTHER, FORGOTTEN), False),
+        (learned(VXLAN, FORGOTTEN), False),
+        (address(RTM_NEWNEIGH, BRIDGE, PROTOCOL, state=NUD_PERMANENT, mac=OWNED), False),
+        (address(RTM_NEWNEIGH, BRIDGE, PROTOCOL, state=NUD_PERMANENT, mac=FORGOTTEN), True),
+        (address(RTM_NEWNEIGH, BRIDGE, 0, state=NUD_PERMANENT, mac=OWNED), True),
+        (address(RTM_NEWNEIGH, BRIDGE, PROTOCOL, RELEASED, NUD_PERMANENT, OWNED), True),
+        (address(RTM_NEWNEIGH, BRIDGE, 0, RELEASED, LEARNED, OWNED), False),
+        (address(RTM_NEWNEIGH, BRIDGE, PROTOCOL, RELEASED), False),
+        (address(RTM_NEWNEIGH, OTHER, 0, state=LEARNED, mac=FORGOTTEN), False),
+        (forward(RTM_DELNEIGH, VXLAN, NUD_NOARP), True),
+        (forward(RTM_DELNEIGH, VXLAN, NUD_NOARP, vtep=PEER), True),
+        (forward(RTM_DELNEIGH, VXLAN, NUD_NOARP, FORGOTTEN), False),
+        (forward(RTM_DELNEIGH, VXLAN, NUD_NOARP, vtep=FORMER_PEER), False),
+        (forward(RTM_DELNEIGH, VXLAN, LEARNED), False),
+        (forward(RTM_DELNEIGH, OTHER, NUD_NOARP), False),
+        (address(RTM_DELNEIGH, BRIDGE, PROTOCOL), True),
+        (address(RTM_DELNEIGH, BRIDGE, PROTOCOL, RELEASED), False),
+        (address(RTM_DELNEIGH, OTHER, PROTOCOL), False),
+        (address(RTM_DELNEIGH, BRIDGE, 0), False),
+        (forward(RTM_NEWNEIGH, VXLAN, NUD_NOARP), False),
+    ],
+)
 def test_an_entry_counts_if_it_is_not_as_we_wrote_it(notice: KernelReply, damage: bool) -> None:
     assert is_altered(notice) is damage
 

@@ -40,12 +40,19 @@ class Kernel:
         if self.card is None:
             raise NetlinkFailure(subject, errno.ENODEV)
         if message.kind == nl.RTM_GETROUTE:
-            return (messages.ROUTE.pack(nl.AF_INET, 32, 0, 0, 0, 0, 0, 0, 0) + codec.attribute(nl.RTA_DST, THERE.packed)
-                    + codec.u32(nl.RTA_OIF, self.card) + codec.attribute(nl.RTA_PREFSRC, HERE.packed))
+            return (
+                messages.ROUTE.pack(nl.AF_INET, 32, 0, 0, 0, 0, 0, 0, 0)
+                + codec.attribute(nl.RTA_DST, THERE.packed)
+                + codec.u32(nl.RTA_OIF, self.card)
+                + codec.attribute(nl.RTA_PREFSRC, HERE.packed)
+            )
         if message.kind == nl.RTM_GETNEIGH:
             return messages.set_neighbour(self.card, THERE.packed, mac_bytes(MAC)).body
-        return (messages.LINK.pack(0, 0, self.card, nl.IFF_UP, 0) + codec.text(nl.IFLA_IFNAME, "eth0")
-                + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(OWN_MAC)))
+        return (
+            messages.LINK.pack(0, 0, self.card, nl.IFF_UP, 0)
+            + codec.text(nl.IFLA_IFNAME, "eth0")
+            + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(OWN_MAC))
+        )
 
 
 def netlink(card: int | None) -> Netlink:

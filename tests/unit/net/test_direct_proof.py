@@ -67,11 +67,14 @@ def test_nothing_is_used_before_both_ends_have_proven_it() -> None:
     assert hosts.using() == {A, B}
 
 
-@pytest.mark.parametrize(("passes", "says"), [
-    (lambda _source, _frame: False, "no longer answered"),
-    (lambda source, _frame: source == A, "no longer answered"),
-    (lambda _source, frame: len(frame) < SMALL, "large packets vanish"),
-])
+@pytest.mark.parametrize(
+    ("passes", "says"),
+    [
+        (lambda _source, _frame: False, "no longer answered"),
+        (lambda source, _frame: source == A, "no longer answered"),
+        (lambda _source, frame: len(frame) < SMALL, "large packets vanish"),
+    ],
+)
 def test_both_ends_stop_when_packets_are_lost_and_return(passes: Passes, says: str) -> None:
     hosts = Hosts()
     hosts.run(PROVEN_S)

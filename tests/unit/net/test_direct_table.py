@@ -14,8 +14,9 @@ from weave.nft.table import replacement
 PEER = PeerName("02:00:00:00:00:0b")
 LAN = ip_network("192.0.2.0/24")
 ROUTE = LanRoute("eth0", 2, ip_address("192.0.2.1"), "02:00:00:00:01:01", "02:00:00:00:01:02")
-RULES = Rules("02:00:00:00:00:0a", (("vxlan-6784", 7),), 9, (ip_network("10.32.0.0/12"), ip_network("fd00::/64")),
-              {PEER: ROUTE})
+RULES = Rules(
+    "02:00:00:00:00:0a", (("vxlan-6784", 7),), 9, (ip_network("10.32.0.0/12"), ip_network("fd00::/64")), {PEER: ROUTE}
+)
 HERE = Mac(b"\2\0\0\0\0\6")
 
 
@@ -34,7 +35,8 @@ def test_announced_containers_get_packets_directly_after_a_while() -> None:
     assert all(f"chain {item.goto} {{" in text and f"map {item.name} {{" in text for item in found.added)
     assert containers.change([PEER], {}, ELIGIBLE_AFTER_S) == Change([], [])
     assert [item.key for item in containers.change([], {}, ELIGIBLE_AFTER_S).removed] == [
-        item.key for item in found.added]
+        item.key for item in found.added
+    ]
 
 
 def test_addresses_of_this_host_are_never_sent_away() -> None:

@@ -21,13 +21,19 @@ def rules(table: Table | None) -> list[tuple[str, str]]:
 def test_queries_are_forwarded_round_robin() -> None:
     forwarding = [(chain, rule) for chain, rule in rules(forwarding_table(ADDRESSES, SERVERS)) if "dnat ip to" in rule]
     assert Counter((chain, rule.split()[2]) for chain, rule in forwarding) == {
-        ("prerouting", "169.254.253.53"): 2, ("prerouting", "169.254.253.54"): 2, ("output", "169.254.253.54"): 2}
+        ("prerouting", "169.254.253.53"): 2,
+        ("prerouting", "169.254.253.54"): 2,
+        ("output", "169.254.253.54"): 2,
+    }
     assert all("numgen inc mod 2 map { 0 : 10.32.0.1, 1 : 10.40.0.1 }" in rule for _, rule in forwarding)
 
 
 def test_listening_local_router_has_priority() -> None:
-    first = [next(word for word in ("accept", "masquerade", "dnat") if word in rule)
-             for _, rule in rules(forwarding_table(ADDRESSES, SERVERS)) if "169.254.253.53" in rule]
+    first = [
+        next(word for word in ("accept", "masquerade", "dnat") if word in rule)
+        for _, rule in rules(forwarding_table(ADDRESSES, SERVERS))
+        if "169.254.253.53" in rule
+    ]
     assert first == ["accept", "dnat", "accept", "dnat", "masquerade"]
 
 

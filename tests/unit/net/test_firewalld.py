@@ -36,9 +36,14 @@ def elements(text: str) -> list[tuple[str, dict[str, str]]]:
 def test_the_bridge_has_a_zone_with_dns_and_the_ports_of_the_mesh_are_open():
     files = wanted()
     assert elements(files[ZONE]) == [
-        ("interface", {"name": "weave"}), ("port", {"port": "53", "protocol": "udp"}), ("forward", {})]
+        ("interface", {"name": "weave"}),
+        ("port", {"port": "53", "protocol": "udp"}),
+        ("forward", {}),
+    ]
     assert elements(files["policies/weave-hosts.xml"])[2:] == [
-        ("port", {"port": "6783", "protocol": "tcp"}), ("protocol", {"value": "esp"})]
+        ("port", {"port": "6783", "protocol": "tcp"}),
+        ("protocol", {"value": "esp"}),
+    ]
     assert set(files) == {ZONE, "policies/weave-hosts.xml"}
 
 
@@ -78,18 +83,22 @@ PERMANENT = {"active": "", "interfaces": "", "sources": "", "services": "ssh htt
 RULE = '\n\trule family="ipv4" source address="192.0.2.7" drop'
 
 
-@pytest.mark.parametrize(("changed", "lost"), [
-    ({"active": " (active)", "interfaces": "eth0", "services": "http ssh"}, []),
-    ({"services": "ssh http https"}, ["zone public"]),
-    ({"services": "ssh"}, ["zone public"]),
-    ({"rules": RULE}, ["zone public"]),
-    ({"trusted": "10.88.0.0/16"}, []),
-    ({"trusted": "10.88.0.0/16 10.9.0.0/16"}, ["zone trusted"]),
-    ({"sources": "10.88.0.0/16"}, ["zone public"]),
-])
+@pytest.mark.parametrize(
+    ("changed", "lost"),
+    [
+        ({"active": " (active)", "interfaces": "eth0", "services": "http ssh"}, []),
+        ({"services": "ssh http https"}, ["zone public"]),
+        ({"services": "ssh"}, ["zone public"]),
+        ({"rules": RULE}, ["zone public"]),
+        ({"trusted": "10.88.0.0/16"}, []),
+        ({"trusted": "10.88.0.0/16 10.9.0.0/16"}, ["zone trusted"]),
+        ({"sources": "10.88.0.0/16"}, ["zone public"]),
+    ],
+)
 def test_what_others_set_at_run_time_is_found(changed, lost):
-    running, permanent = (read_listed("zone", ZONES.format(**settings))
-                          for settings in ({**PERMANENT, **changed}, PERMANENT))
+    running, permanent = (
+        read_listed("zone", ZONES.format(**settings)) for settings in ({**PERMANENT, **changed}, PERMANENT)
+    )
     podman = subnets_of_podman('[{"subnets": [{"subnet": "10.88.0.0/16", "gateway": "10.88.0.1"}]}]')
     assert unsaved(running, permanent, podman) == lost
 

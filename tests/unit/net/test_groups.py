@@ -15,14 +15,21 @@ SIX = Packed(ip_address("2001:db8::1").packed)
 GROUP = mac_of(ip_address("239.1.2.3"))
 
 
-@pytest.mark.parametrize(("group", "mac", "pruned"), [
-    ("239.1.2.3", "01:00:5e:01:02:03", True), ("224.0.1.1", "01:00:5e:00:01:01", True),
-    ("224.0.0.251", "01:00:5e:00:00:fb", False), ("239.128.0.5", "01:00:5e:00:00:05", False),
-    ("239.255.2.3", "01:00:5e:7f:02:03", True),
-    ("ff15::8000:1", "33:33:80:00:00:01", True), ("ff02::fb", "33:33:00:00:00:fb", False),
-    ("ff05::fb", "33:33:00:00:00:fb", False), ("ff02::1:3", "33:33:00:01:00:03", False),
-    ("ff02::1:ff12:3456", "33:33:ff:12:34:56", False),
-])
+@pytest.mark.parametrize(
+    ("group", "mac", "pruned"),
+    [
+        ("239.1.2.3", "01:00:5e:01:02:03", True),
+        ("224.0.1.1", "01:00:5e:00:01:01", True),
+        ("224.0.0.251", "01:00:5e:00:00:fb", False),
+        ("239.128.0.5", "01:00:5e:00:00:05", False),
+        ("239.255.2.3", "01:00:5e:7f:02:03", True),
+        ("ff15::8000:1", "33:33:80:00:00:01", True),
+        ("ff02::fb", "33:33:00:00:00:fb", False),
+        ("ff05::fb", "33:33:00:00:00:fb", False),
+        ("ff02::1:3", "33:33:00:01:00:03", False),
+        ("ff02::1:ff12:3456", "33:33:ff:12:34:56", False),
+    ],
+)
 def test_groups_that_may_be_of_the_link_alone_are_not_pruned(group: str, mac: str, pruned: bool) -> None:
     assert mac_of(ip_address(group)).hex(":") == mac
     assert is_pruned(mac_of(ip_address(group))) is pruned

@@ -29,21 +29,28 @@ def test_unchanged_peers_need_no_transaction() -> None:
 def test_a_change_of_peers_changes_elements_only() -> None:
     assert guard(TWO, SIX).digest == guard(ONE).digest != guard_table([ONE], bridge="other", mac=MAC, port=1).digest
     assert difference(guard(ONE), guard(TWO, SIX)).splitlines() == [
-        "delete element inet weave vteps4 { 192.0.2.1 }", "add element inet weave vteps4 { 192.0.2.2 }",
-        "add element inet weave vteps6 { 2001:db8::1 }"]
+        "delete element inet weave vteps4 { 192.0.2.1 }",
+        "add element inet weave vteps4 { 192.0.2.2 }",
+        "add element inet weave vteps6 { 2001:db8::1 }",
+    ]
 
 
 def test_host_routes_within_each_subnet_but_not_between_subnets() -> None:
     blue, red = ip_network("10.33.1.0/24"), ip_network("fd00::/64")
     assert rules(guard_table([ONE], [red, blue], bridge="weave", mac=MAC, port=6784), "forward") == [
-        ("drop", "VXLAN from containers to other hosts"), ("accept", "within 10.33.1.0/24"),
-        ("accept", "within fd00::/64"), ("drop", "between subnets")]
+        ("drop", "VXLAN from containers to other hosts"),
+        ("accept", "within 10.33.1.0/24"),
+        ("accept", "within fd00::/64"),
+        ("drop", "between subnets"),
+    ]
     assert len(rules(guard(ONE), "forward")) == 1, "unless routing between subnets is enabled"
 
 
 def test_host_sends_no_redirects_while_it_isolates_subnets() -> None:
     assert rules(guard_table([ONE], [SUBNET], bridge="weave", mac=MAC, port=6784), "redirects") == [
-        ("drop", "ICMP redirects"), ("drop", "ICMPv6 redirects")]
+        ("drop", "ICMP redirects"),
+        ("drop", "ICMPv6 redirects"),
+    ]
     assert "redirects" not in guard(ONE).structure
 
 

@@ -53,8 +53,17 @@ COMMIT
 
 
 def base(table: str, name: str, policy: str, hook: str = "forward", family: str = "ip") -> dict[str, object]:
-    return {"chain": {"family": family, "table": table, "name": name, "type": "filter", "hook": hook, "prio": 0,
-                      "policy": policy}}
+    return {
+        "chain": {
+            "family": family,
+            "table": table,
+            "name": name,
+            "type": "filter",
+            "hook": hook,
+            "prio": 0,
+            "policy": policy,
+        }
+    }
 
 
 def chain(name: str, table: str = "filter") -> dict[str, object]:
@@ -92,22 +101,31 @@ def after(table: FilterTable, edits: list) -> FilterTable:
     return FilterTable(table.bases, tuple(steps), local)
 
 
-@pytest.mark.parametrize(("steps", "dropping"), [
-    ([], {"FORWARD": 0}),
-    ([("FORWARD", "?DROP"), ("FORWARD", DROP)], {"FORWARD": 2}),
-    ([("FORWARD", "DOCKER-USER"), ("DOCKER-USER", "?DROP"), ("DOCKER-USER", DROP)], {"DOCKER-USER": 2, "FORWARD": 0}),
-    ([("FORWARD", "ufw-before-forward"), ("FORWARD", "ufw-reject-forward"), ("ufw-reject-forward", DROP)],
-     {"ufw-reject-forward": 1, "FORWARD": 0}),
-    ([("FORWARD", "?BLOCKED"), ("BLOCKED", DROP)], {"FORWARD": 0}),  # about certain packets, which stay dropped
-    ([("FORWARD", "?LOGDROP"), ("FORWARD", "LOGDROP"), ("LOGDROP", DROP)], {"FORWARD": 2}),
-    ([("INPUT", "LOGDROP"), ("FORWARD", "LOGDROP"), ("LOGDROP", DROP)], {"FORWARD": 1}),
-])
+@pytest.mark.parametrize(
+    ("steps", "dropping"),
+    [
+        ([], {"FORWARD": 0}),
+        ([("FORWARD", "?DROP"), ("FORWARD", DROP)], {"FORWARD": 2}),
+        (
+            [("FORWARD", "DOCKER-USER"), ("DOCKER-USER", "?DROP"), ("DOCKER-USER", DROP)],
+            {"DOCKER-USER": 2, "FORWARD": 0},
+        ),
+        (
+            [("FORWARD", "ufw-before-forward"), ("FORWARD", "ufw-reject-forward"), ("ufw-reject-forward", DROP)],
+            {"ufw-reject-forward": 1, "FORWARD": 0},
+        ),
+        ([("FORWARD", "?BLOCKED"), ("BLOCKED", DROP)], {"FORWARD": 0}),  # about certain packets, which stay dropped
+        ([("FORWARD", "?LOGDROP"), ("FORWARD", "LOGDROP"), ("LOGDROP", DROP)], {"FORWARD": 2}),
+        ([("INPUT", "LOGDROP"), ("FORWARD", "LOGDROP"), ("LOGDROP", DROP)], {"FORWARD": 1}),
+    ],
+)
 def test_jump_is_inserted_before_the_default_drop(steps, dropping):
     table = table_of(*steps)
     assert entries(table, Hook.FORWARD) == dropping
     assert plan(table, Hook.FORWARD, PLAIN, None) == [
         Fill("WEAVE-FORWARD", PLAIN),
-        *(AddJump(where, before, "WEAVE-FORWARD") for where, before in sorted(dropping.items()))]
+        *(AddJump(where, before, "WEAVE-FORWARD") for where, before in sorted(dropping.items())),
+    ]
 
 
 @pytest.mark.parametrize("steps", [[], [("FORWARD", "DOCKER-USER"), ("DOCKER-USER", DROP)]])
@@ -139,50 +157,85 @@ def test_rules_are_removed_when_the_default_drop_is_removed():
     other = HostStep("FORWARD", 9, "WEAVE-FORWARD", is_for_all=True)
     table = FilterTable({"FORWARD": (Hook.FORWARD, False)}, (JUMP, other), {"WEAVE-FORWARD": ("1/4",)})
     assert plan(table, Hook.FORWARD, PLAIN, Written(PLAIN, ("1/4",))) == [
-        RemoveJump(other), RemoveJump(JUMP), RemoveChain("WEAVE-FORWARD")]
+        RemoveJump(other),
+        RemoveJump(JUMP),
+        RemoveChain("WEAVE-FORWARD"),
+    ]
 
 
 def test_foreign_bridges_are_not_opened_and_families_are_separate():
     assert of_versions(EXPOSED, [4]) == (
-        HostRule("accept", in_device="weave", out_device="weave"), HostRule("return", out_device="docker0"),
-        HostRule("accept", in_device="weave", source=V4), HostRule("accept", out_device="weave", destination=V4))
+        HostRule("accept", in_device="weave", out_device="weave"),
+        HostRule("return", out_device="docker0"),
+        HostRule("accept", in_device="weave", source=V4),
+        HostRule("accept", out_device="weave", destination=V4),
+    )
 
 
 def test_containers_reach_dns_on_the_host_and_other_hosts_its_ports():
-    assert (HostRule("accept", in_device="weave", protocol="udp", port=53), HostRule("return", in_device="weave"),
-                     HostRule("accept", protocol="tcp", port=6783), HostRule("accept", protocol="esp")) == INPUT
+    assert (
+        HostRule("accept", in_device="weave", protocol="udp", port=53),
+        HostRule("return", in_device="weave"),
+        HostRule("accept", protocol="tcp", port=6783),
+        HostRule("accept", protocol="esp"),
+    ) == INPUT
     assert input_rules("weave", []) == ()
 
 
 def test_tables_of_iptables_and_tables_that_drop_are_found():
-    listing = {"nftables": [
-        {"metainfo": {}}, base("filter", "FORWARD", "accept"), base("filter", "INPUT", "drop", "input", "ip6"),
-        base("mine", "fwd", "drop", family="inet"), base("open", "forward", "accept", family="inet"),
-        base("weave-npc", "guard", "drop", family="inet"), base("filter", "FORWARD", "drop", family="bridge"),
-        base("firewalld", "filter_FORWARD", "drop"), chain("WEAVE-FORWARD", "former")]}
-    assert nftables.dropping_tables(listing) == [TableName("inet", "mine"), TableName("ip", "filter"),
-                                        TableName("ip", "former"), TableName("ip6", "filter")]
+    listing = {
+        "nftables": [
+            {"metainfo": {}},
+            base("filter", "FORWARD", "accept"),
+            base("filter", "INPUT", "drop", "input", "ip6"),
+            base("mine", "fwd", "drop", family="inet"),
+            base("open", "forward", "accept", family="inet"),
+            base("weave-npc", "guard", "drop", family="inet"),
+            base("filter", "FORWARD", "drop", family="bridge"),
+            base("firewalld", "filter_FORWARD", "drop"),
+            chain("WEAVE-FORWARD", "former"),
+        ]
+    }
+    assert nftables.dropping_tables(listing) == [
+        TableName("inet", "mine"),
+        TableName("ip", "filter"),
+        TableName("ip", "former"),
+        TableName("ip6", "filter"),
+    ]
     assert nftables.undecided(listing) == [(TableName("inet", "open"), "forward")]
     assert nftables.is_firewalld(listing)
-    assert [table_name.family for table_name in nftables.dropping_tables(listing)
-            if nftables.is_of_iptables(table_name, listing)] == [
-        "ip", "ip6"]
+    assert [
+        table_name.family
+        for table_name in nftables.dropping_tables(listing)
+        if nftables.is_of_iptables(table_name, listing)
+    ] == ["ip", "ip6"]
 
 
 def test_a_table_of_nftables_is_read():
     comment = {"xt": {"type": "match", "name": "comment"}}
-    listing = {"nftables": [
-        {"table": {"family": "ip", "name": "filter", "handle": 3}},
-        base("filter", "FORWARD", "accept"), base("filter", "in", "drop", "input"), chain("WEAVE-FORWARD"),
-        rule("FORWARD", 8, {"counter": {}}, {"jump": {"target": "WEAVE-FORWARD"}}),
-        rule("FORWARD", 9, {"xt": {}}, {"drop": None}), rule("WEAVE-FORWARD", 4, {"accept": None}),
-        rule("FORWARD", 5, comment, {"counter": {}}, {"drop": None}),
-        rule("DOCKER-USER", 7, {"counter": {}}, {"xt": {"type": "target", "name": "REJECT"}})]}
+    listing = {
+        "nftables": [
+            {"table": {"family": "ip", "name": "filter", "handle": 3}},
+            base("filter", "FORWARD", "accept"),
+            base("filter", "in", "drop", "input"),
+            chain("WEAVE-FORWARD"),
+            rule("FORWARD", 8, {"counter": {}}, {"jump": {"target": "WEAVE-FORWARD"}}),
+            rule("FORWARD", 9, {"xt": {}}, {"drop": None}),
+            rule("WEAVE-FORWARD", 4, {"accept": None}),
+            rule("FORWARD", 5, comment, {"counter": {}}, {"drop": None}),
+            rule("DOCKER-USER", 7, {"counter": {}}, {"xt": {"type": "target", "name": "REJECT"}}),
+        ]
+    }
     assert nftables.read_table(listing) == FilterTable(
         {"FORWARD": (Hook.FORWARD, True), "in": (Hook.INPUT, True)},
-        (HostStep("FORWARD", 8, "WEAVE-FORWARD", is_for_all=True), HostStep("FORWARD", 9, DROP, is_for_all=False),
-         HostStep("FORWARD", 5, DROP, is_for_all=True), HostStep("DOCKER-USER", 7, DROP, is_for_all=True)),
-        {"WEAVE-FORWARD": ("3/4",)})
+        (
+            HostStep("FORWARD", 8, "WEAVE-FORWARD", is_for_all=True),
+            HostStep("FORWARD", 9, DROP, is_for_all=False),
+            HostStep("FORWARD", 5, DROP, is_for_all=True),
+            HostStep("DOCKER-USER", 7, DROP, is_for_all=True),
+        ),
+        {"WEAVE-FORWARD": ("3/4",)},
+    )
     assert nftables.read_table({}) == FilterTable({}, (), {})
 
 
@@ -202,14 +255,24 @@ def test_a_table_of_iptables_is_read():
 
 def test_edits_are_written_for_iptables():
     rules = (HostRule("return", out_device='a"b'), HostRule("accept", in_device="weave", source=V4), *INPUT[2:])
-    edits = [Fill("WEAVE-FORWARD", rules), RemoveJump(JUMP), AddJump("FORWARD", 0, "WEAVE-FORWARD"),
-             AddJump("DOCKER-USER", 3, "WEAVE-FORWARD")]
+    edits = [
+        Fill("WEAVE-FORWARD", rules),
+        RemoveJump(JUMP),
+        AddJump("FORWARD", 0, "WEAVE-FORWARD"),
+        AddJump("DOCKER-USER", 3, "WEAVE-FORWARD"),
+    ]
     assert iptables.script(edits).splitlines() == [
-        "*filter", ":WEAVE-FORWARD - [0:0]", r'-A WEAVE-FORWARD -o "a\"b" -j RETURN',
+        "*filter",
+        ":WEAVE-FORWARD - [0:0]",
+        r'-A WEAVE-FORWARD -o "a\"b" -j RETURN',
         "-A WEAVE-FORWARD -i weave -s 10.32.0.0/12 -j ACCEPT",
         "-A WEAVE-FORWARD -p tcp --dport 6783 -m multiport --dports 6783 -j ACCEPT",
-        "-A WEAVE-FORWARD -p esp -j ACCEPT", "-D FORWARD 7", "-A FORWARD -j WEAVE-FORWARD",
-        "-I DOCKER-USER 3 -j WEAVE-FORWARD", "COMMIT"]
+        "-A WEAVE-FORWARD -p esp -j ACCEPT",
+        "-D FORWARD 7",
+        "-A FORWARD -j WEAVE-FORWARD",
+        "-I DOCKER-USER 3 -j WEAVE-FORWARD",
+        "COMMIT",
+    ]
     assert iptables.script([RemoveChain("WEAVE-INPUT")]).splitlines()[1:3] == ["-F WEAVE-INPUT", "-X WEAVE-INPUT"]
 
 

@@ -27,7 +27,8 @@ def test_it_rises_only_after_the_weak_host_was_away_for_long() -> None:
     mtu.update({H2: 1350}, 0.0)
     assert mtu.update({}, 10.0) == 1350
     assert mtu.explain({}, 10.0) == (
-        "the host that needed it has left; it will be raised in 300 s; this host supports 1450")
+        "the host that needed it has left; it will be raised in 300 s; this host supports 1450"
+    )
     assert mtu.deadline() == 10.0 + MTU_RAISE_S
     assert mtu.update({}, mtu.deadline() - 1) == 1350
     assert mtu.update({}, mtu.deadline()) == 1450
@@ -52,17 +53,27 @@ def test_mtu_stops_at_the_floor_and_explains_why() -> None:
     assert mtu.explain({H2: "h2"}, 0.0) == "h2 supports only 600, which is too low: large packets do not reach it"
 
 
-@pytest.mark.parametrize(("value", "claim"), [
-    (1450, 1450), (576, 576), (None, None), ("1450", None), (True, None), (575, None), (1 << 20, None), (-1, None),
-])
+@pytest.mark.parametrize(
+    ("value", "claim"),
+    [(1450, 1450), (576, 576), (None, None), ("1450", None), (True, None), (575, None), (1 << 20, None), (-1, None)],
+)
 def test_nonsense_is_no_claim(value: object, claim: int | None) -> None:
     assert read_claim(value) == claim
 
 
-@pytest.mark.parametrize(("has", "before", "after", "gets"), [
-    (1450, 1450, 1350, 1350), (1350, 1350, 1450, 1450), (1300, 1450, 1350, None), (1300, 1350, 1450, None),
-    (1400, 1450, 1350, 1350), (1350, 1350, 1350, None), (1450, 1350, 1350, 1350),
-])
+@pytest.mark.parametrize(
+    ("has", "before", "after", "gets"),
+    [
+        (1450, 1450, 1350, 1350),
+        (1350, 1350, 1450, 1450),
+        (1300, 1450, 1350, None),
+        (1300, 1350, 1450, None),
+        (1400, 1450, 1350, 1350),
+        (1350, 1350, 1350, None),
+        (1450, 1350, 1350, 1350),
+    ],
+)
 def test_interfaces_follow_the_overlay_mtu_unless_configured_smaller(
-        has: int, before: int, after: int, gets: int | None) -> None:
+    has: int, before: int, after: int, gets: int | None
+) -> None:
     assert adjusted(has, before, after) == gets

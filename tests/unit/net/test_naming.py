@@ -21,8 +21,12 @@ def test_device_with_a_mismatched_alias_is_foreign(alias: str) -> None:
 
 
 def test_macs_are_local_single_stable_and_differ_by_owner() -> None:
-    macs = [naming.container_mac(container, interface, peer)
-            for container in ("c1", "c2") for interface in ("eth0", "eth1") for peer in (A, B)]
+    macs = [
+        naming.container_mac(container, interface, peer)
+        for container in ("c1", "c2")
+        for interface in ("eth0", "eth1")
+        for peer in (A, B)
+    ]
     assert len(set(macs)) == 8
     assert all(int(mac[:2], 16) & 3 == 2 for mac in macs)
     assert macs[0] == naming.container_mac("c1", "eth0", A)

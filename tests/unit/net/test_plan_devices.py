@@ -14,8 +14,9 @@ from weave.nft.hooks import TUNNELS
 BRIDGE, TUNNEL = DESIRED = desired(DatapathConfig(PeerName("02:00:00:00:00:0a")), 1450, {4}, ipv6=True)
 AS_WANTED = {
     "weave": Device(3, "bridge", BRIDGE.mac, 1450, True, None, False, BRIDGE.options, {}),
-    "vxlan-6784": Device(4, "vxlan", TUNNEL.mac, 1450, True, "weave", True, {**TUNNEL.fixed, 99: b"x"}, TUNNEL.port,
-                         TUNNELS),
+    "vxlan-6784": Device(
+        4, "vxlan", TUNNEL.mac, 1450, True, "weave", True, {**TUNNEL.fixed, 99: b"x"}, TUNNEL.port, TUNNELS
+    ),
 }
 
 
@@ -31,20 +32,27 @@ def test_what_is_missing_is_made_bridge_first() -> None:
     assert plan_devices(DESIRED, {}) == [Create(BRIDGE), Create(TUNNEL)]
 
 
-@pytest.mark.parametrize(("actual", "step"), [
-    (changed("weave", mtu=1500), Alter("weave", 3, "bridge", mtu=1450)),
-    (changed("weave", mac="02:00:00:00:00:ff"), Alter("weave", 3, "bridge", mac=BRIDGE.mac)),
-    (changed("weave", is_up=False), Alter("weave", 3, "bridge", up=True)),
-    (changed("weave", data={**BRIDGE.options, nl.IFLA_BR_MCAST_SNOOPING: b"\0"}),
-     Alter("weave", 3, "bridge", options={nl.IFLA_BR_MCAST_SNOOPING: b"\1"})),
-    (changed("vxlan-6784", master="docker0"), Alter("vxlan-6784", 4, "vxlan", master="weave")),
-    (changed("vxlan-6784", group=0), Alter("vxlan-6784", 4, "vxlan", group=TUNNELS)),
-    (changed("vxlan-6784", has_no_link_local=False), Alter("vxlan-6784", 4, "vxlan", remove_link_local=True)),
-    (changed("vxlan-6784", port={**TUNNEL.port, nl.IFLA_BRPORT_LEARNING: b"\1"}),
-     Alter("vxlan-6784", 4, "vxlan", port={nl.IFLA_BRPORT_LEARNING: b"\0"})),
-    (changed("vxlan-6784", data={**TUNNEL.fixed, nl.IFLA_VXLAN_PORT: b"\x12\xb5"}), Remove("vxlan-6784", 4)),
-    (changed("weave", kind="dummy"), Foreign("weave", "dummy", "bridge")),
-])
+@pytest.mark.parametrize(
+    ("actual", "step"),
+    [
+        (changed("weave", mtu=1500), Alter("weave", 3, "bridge", mtu=1450)),
+        (changed("weave", mac="02:00:00:00:00:ff"), Alter("weave", 3, "bridge", mac=BRIDGE.mac)),
+        (changed("weave", is_up=False), Alter("weave", 3, "bridge", up=True)),
+        (
+            changed("weave", data={**BRIDGE.options, nl.IFLA_BR_MCAST_SNOOPING: b"\0"}),
+            Alter("weave", 3, "bridge", options={nl.IFLA_BR_MCAST_SNOOPING: b"\1"}),
+        ),
+        (changed("vxlan-6784", master="docker0"), Alter("vxlan-6784", 4, "vxlan", master="weave")),
+        (changed("vxlan-6784", group=0), Alter("vxlan-6784", 4, "vxlan", group=TUNNELS)),
+        (changed("vxlan-6784", has_no_link_local=False), Alter("vxlan-6784", 4, "vxlan", remove_link_local=True)),
+        (
+            changed("vxlan-6784", port={**TUNNEL.port, nl.IFLA_BRPORT_LEARNING: b"\1"}),
+            Alter("vxlan-6784", 4, "vxlan", port={nl.IFLA_BRPORT_LEARNING: b"\0"}),
+        ),
+        (changed("vxlan-6784", data={**TUNNEL.fixed, nl.IFLA_VXLAN_PORT: b"\x12\xb5"}), Remove("vxlan-6784", 4)),
+        (changed("weave", kind="dummy"), Foreign("weave", "dummy", "bridge")),
+    ],
+)
 def test_each_difference_has_its_step(actual: dict[str, Device], step: DeviceStep) -> None:
     assert plan_devices(DESIRED, actual) == [step]
 

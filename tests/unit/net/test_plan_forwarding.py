@@ -123,8 +123,10 @@ def test_a_mac_that_moves_within_a_family_is_only_replaced() -> None:
 @pytest.mark.slow
 def test_only_marked_entries_are_compared_in_batches() -> None:
     """No name is answered during a turn: so much of one does not depend on how many endpoints there are."""
-    crowd = [endpoint(Mac(b"\x0a\0\0\0" + number.to_bytes(2)), A, f"10.33.{number >> 8}.{number & 255}/12")
-             for number in range(10 * COMPARE_BATCH)]
+    crowd = [
+        endpoint(Mac(b"\x0a\0\0\0" + number.to_bytes(2)), A, f"10.33.{number >> 8}.{number & 255}/12")
+        for number in range(10 * COMPARE_BATCH)
+    ]
     made = wanted([])
     assert set_endpoints(made, crowd) >= 10
     parts = list(made.differences(NOTHING))
@@ -144,10 +146,20 @@ macs = st.sampled_from([MAC1, MAC2, MAC3])
 overlay = st.sampled_from(["10.32.0.1", "10.32.0.2", "fd00::1"])
 peers = st.sampled_from([A, B, UNKNOWN])
 vtep_maps = st.dictionaries(peers, st.sampled_from(["192.0.2.1", "192.0.2.2", "2001:db8::1"]).map(packed))
-claims = st.lists(st.builds(lambda mac, peer, addresses: endpoint(mac, peer, *addresses), macs, peers,
-                            st.lists(overlay, unique=True)), max_size=5)
-locals_ = st.builds(lambda mac, addresses, own: Local(frozenset({mac}), {packed(ip): mac for ip in addresses},
-                                                      frozenset({packed(own)})), macs, st.sets(overlay), overlay)
+claims = st.lists(
+    st.builds(
+        lambda mac, peer, addresses: endpoint(mac, peer, *addresses), macs, peers, st.lists(overlay, unique=True)
+    ),
+    max_size=5,
+)
+locals_ = st.builds(
+    lambda mac, addresses, own: Local(
+        frozenset({mac}), {packed(ip): mac for ip in addresses}, frozenset({packed(own)})
+    ),
+    macs,
+    st.sets(overlay),
+    overlay,
+)
 
 
 def at_once(places: dict[PeerName, Packed], endpoints: Sequence[Endpoint], local: Local) -> Forwarding:

@@ -27,7 +27,9 @@ def test_an_additional_address_is_all_that_is_added() -> None:
 def test_a_gateway_outside_every_subnet_gets_a_route_of_its_own_first() -> None:
     far = replace(REQUEST, gateway=ip_address("192.0.2.1"), multicast_route=False)
     assert plan_inside(far, (), ()).routes == (
-        Route(ip_network("192.0.2.1/32")), Route(ip_network("0.0.0.0/0"), ip_address("192.0.2.1")))
+        Route(ip_network("192.0.2.1/32")),
+        Route(ip_network("0.0.0.0/0"), ip_address("192.0.2.1")),
+    )
 
 
 def test_a_gateway_on_a_requested_link_route_needs_no_other() -> None:

@@ -29,15 +29,19 @@ def text_of(*ports: GuardedPort, targets: bool = True) -> str:
 def test_a_port_is_admitted_with_its_mac_and_its_addresses() -> None:
     assert [element[2:4] for element in elements(PORT)] == [
         (MACS, NAME + bytes.fromhex("020000000001") + bytes(2)),
-        (SENDERS4, NAME + bytes.fromhex("020000000001") + bytes(2) + V4), (SOURCES4, NAME + V4), (SOURCES6, NAME + V6),
-        (TARGETS6, NAME + V6)]
+        (SENDERS4, NAME + bytes.fromhex("020000000001") + bytes(2) + V4),
+        (SOURCES4, NAME + V4),
+        (SOURCES6, NAME + V6),
+        (TARGETS6, NAME + V6),
+    ]
 
 
 def test_elements_of_one_set_stand_together() -> None:
     many = frozenset(Packed(bytes([number, *rest])) for number in (1, 0xFD) for rest in (bytes(3), bytes(15)))
     names = [element.name for element in elements(GuardedPort("vethwe1", PORT.mac, many))]
     assert names == [MACS, *[SENDERS4] * 2, *[SOURCES4] * 2, *[SOURCES6] * 2, *[TARGETS6] * 2], (
-        "one message to the kernel for each set")
+        "one message to the kernel for each set"
+    )
 
 
 def test_an_attachment_has_the_port_of_its_host_interface() -> None:
@@ -62,10 +66,17 @@ def test_a_tag_hides_nothing() -> None:
     assert by_type[0].startswith("ether type ip "), "which nft reads in the frame, where a tagged one says otherwise"
 
 
-@pytest.mark.parametrize(("version", "does"), [
-    ("nftables v1.0.6 (Lester Gooch #5)", True), ("nftables v1.0.3 (x)", True), ("nftables v1.1.0 (x)", True),
-    ("nftables v1.0.2 (Lester Gooch)", False), ("nftables v0.9.8 (E.D.S.)", False), ("", True),
-])
+@pytest.mark.parametrize(
+    ("version", "does"),
+    [
+        ("nftables v1.0.6 (Lester Gooch #5)", True),
+        ("nftables v1.0.3 (x)", True),
+        ("nftables v1.1.0 (x)", True),
+        ("nftables v1.0.2 (Lester Gooch)", False),
+        ("nftables v0.9.8 (E.D.S.)", False),
+        ("", True),
+    ],
+)
 def test_older_nft_cannot_check_advertised_targets(version: str, does: bool) -> None:
     assert checks_targets(version) is does
     assert ("@th" in text_of(PORT, targets=does)) is does

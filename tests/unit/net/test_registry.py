@@ -16,8 +16,9 @@ ADDRESSES = ("10.32.0.1/12", "10.32.0.2/12", "fd00::1/64")
 
 
 def known(index: int, mac: str, *addresses: str) -> VethRecord:
-    return VethRecord.of(index, Attachment("c", "eth0", mac, tuple(map(ip_interface, addresses)),
-                                           1410, f"vethwe{index}"))
+    return VethRecord.of(
+        index, Attachment("c", "eth0", mac, tuple(map(ip_interface, addresses)), 1410, f"vethwe{index}")
+    )
 
 
 def packed(text: str) -> Packed:
@@ -25,8 +26,12 @@ def packed(text: str) -> Packed:
 
 
 KEYS = st.tuples(st.sampled_from("abc"), st.sampled_from(["eth0", "eth1"]))
-PAIRS = st.builds(lambda index, mac, addresses: known(index, mac, *sorted(addresses)),
-                  st.integers(1, 9), st.sampled_from(MACS), st.sets(st.sampled_from(ADDRESSES)))
+PAIRS = st.builds(
+    lambda index, mac, addresses: known(index, mac, *sorted(addresses)),
+    st.integers(1, 9),
+    st.sampled_from(MACS),
+    st.sets(st.sampled_from(ADDRESSES)),
+)
 
 
 @pytest.mark.slow
@@ -40,13 +45,18 @@ def test_indexes_match_the_records_and_report_every_change(steps: list[tuple[Key
             registry.drop(key)
         else:
             registry.put(key, pair)
-        assert registry.pairs == {(container, interface): item for container in "abc"
-                                for interface, item in registry.of_container(container).items()}
+        assert registry.pairs == {
+            (container, interface): item
+            for container in "abc"
+            for interface, item in registry.of_container(container).items()
+        }
         pairs = registry.pairs.values()
         assert set(registry.macs) == {BRIDGE} | {item.mac for item in pairs}
         assert registry.neighbours.keys() == {address for item in pairs for address in item.packed}
-        assert all(any(address in item.packed and item.mac == mac for item in pairs)
-                   for address, mac in registry.neighbours.items())
+        assert all(
+            any(address in item.packed and item.mac == mac for item in pairs)
+            for address, mac in registry.neighbours.items()
+        )
         changed_macs, changed_addresses = registry.take_changes()
         assert macs ^ set(registry.macs) <= changed_macs
         assert {ip for ip, _ in neighbours.items() ^ registry.neighbours.items()} <= changed_addresses

@@ -19,19 +19,28 @@ def vxlan(name: str, *, peer: PeerName = ME, master: int = 0, kind: str = "vxlan
     return replace(BRIDGE, index=9, name=name, kind=kind, mac=tunnel_mac(name, peer), master=master)
 
 
-@pytest.mark.parametrize(("link", "goes"), [
-    (vxlan("vxlan-6784", master=2), True), (vxlan("vxlan6-6784"), True), (vxlan("vxlan-6784", peer=OTHER), False),
-    (vxlan("vxlan6-6784", peer=OTHER, master=2), True), (vxlan("vxlan-7000", master=2), False),
-    (vxlan("vxlan6-7000"), False), (vxlan("vxlan-6784", master=3, peer=OTHER), False),
-    (vxlan("vxlan-flannel", master=2), False), (vxlan("vxlan-6784", kind="dummy", master=2), False),
-])
+@pytest.mark.parametrize(
+    ("link", "goes"),
+    [
+        (vxlan("vxlan-6784", master=2), True),
+        (vxlan("vxlan6-6784"), True),
+        (vxlan("vxlan-6784", peer=OTHER), False),
+        (vxlan("vxlan6-6784", peer=OTHER, master=2), True),
+        (vxlan("vxlan-7000", master=2), False),
+        (vxlan("vxlan6-7000"), False),
+        (vxlan("vxlan-6784", master=3, peer=OTHER), False),
+        (vxlan("vxlan-flannel", master=2), False),
+        (vxlan("vxlan-6784", kind="dummy", master=2), False),
+    ],
+)
 def test_weave_tunnel_on_another_port_is_stale(link: NetworkDevice, goes: bool) -> None:
     assert stale_tunnels([BRIDGE, link], CONFIG) == [link] * goes
 
 
-@pytest.mark.parametrize(("changes", "goes"), [
-    ({}, True), ({"mac": bridge_mac(OTHER)}, False), ({"name": "weave"}, False), ({"kind": "vlan"}, False),
-])
+@pytest.mark.parametrize(
+    ("changes", "goes"),
+    [({}, True), ({"mac": bridge_mac(OTHER)}, False), ({"name": "weave"}, False), ({"kind": "vlan"}, False)],
+)
 def test_weave_bridge_with_another_name_is_stale(changes: dict[str, str], goes: bool) -> None:
     link = replace(BRIDGE, index=9, **{"name": "former", **changes})  # type: ignore[arg-type]
     assert stale_bridges([BRIDGE, link], CONFIG) == [link] * goes

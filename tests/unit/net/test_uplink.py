@@ -14,9 +14,14 @@ OTHER = replace(ETH, index=3, name="eth1", mtu=9000)
 DOCKER = replace(ETH, index=4, name="docker0", kind="bridge")
 WEAVE = replace(ETH, index=5, name="weave", kind="bridge", mtu=1450)
 LINKS = [LO, ETH, OTHER, DOCKER, WEAVE]
-ADDRESSES = [Address(1, ip_interface("127.0.0.1/8"), 254), Address(2, ip_interface("192.0.2.1/24"), 0),
-             Address(2, ip_interface("fe80::1/64"), 253), Address(3, ip_interface("198.51.100.1/24"), 0),
-             Address(4, ip_interface("172.17.0.1/16"), 0), Address(5, ip_interface("10.32.0.1/12"), 0)]
+ADDRESSES = [
+    Address(1, ip_interface("127.0.0.1/8"), 254),
+    Address(2, ip_interface("192.0.2.1/24"), 0),
+    Address(2, ip_interface("fe80::1/64"), 253),
+    Address(3, ip_interface("198.51.100.1/24"), 0),
+    Address(4, ip_interface("172.17.0.1/16"), 0),
+    Address(5, ip_interface("10.32.0.1/12"), 0),
+]
 OWN = {"weave"}
 
 
@@ -49,11 +54,19 @@ def test_confirmed_local_address_comes_first() -> None:
     assert [str(ip) for ip in found] == ["172.17.0.1", "192.0.2.1", "198.51.100.1"]
 
 
-@pytest.mark.parametrize(("routes", "mtu"), [
-    ([], 1450), ([default(2)], 1450), ([default(3)], 8950), ([default(3, 1400)], 1350),
-    ([default(3, 1400), default(3)], 1350), ([default(3), default(3, 1400)], 1350),
-    ([default(3, 1400), default(3, 1300), default(3, 0, "::/0", "fe80::ff")], 1250), ([default(2, 9000)], 1450),
-])
+@pytest.mark.parametrize(
+    ("routes", "mtu"),
+    [
+        ([], 1450),
+        ([default(2)], 1450),
+        ([default(3)], 8950),
+        ([default(3, 1400)], 1350),
+        ([default(3, 1400), default(3)], 1350),
+        ([default(3), default(3, 1400)], 1350),
+        ([default(3, 1400), default(3, 1300), default(3, 0, "::/0", "fe80::ff")], 1250),
+        ([default(2, 9000)], 1450),
+    ],
+)
 def test_the_segment_is_as_large_as_the_underlay_less_the_headers(routes: list[KernelRoute], mtu: int) -> None:
     assert segment_mtu(LINKS, ADDRESSES, routes, OWN) == mtu
 
@@ -63,9 +76,10 @@ def test_an_underlay_of_ipv6_alone_costs_twenty_octets_more() -> None:
     assert segment_mtu([LO, ETH], only_v6, [default(2, 0, "::/0", "2001:db8::ff")], OWN) == 1430
 
 
-@pytest.mark.parametrize(("given", "sealing", "mtu"), [
-    ([], 0, 1430), (["192.0.2.1"], 0, 1450), (["192.0.2.1", "2001:db8::1"], 0, 1430), ([], 100, 1350), ([], 10, 1430),
-])
+@pytest.mark.parametrize(
+    ("given", "sealing", "mtu"),
+    [([], 0, 1430), (["192.0.2.1"], 0, 1450), (["192.0.2.1", "2001:db8::1"], 0, 1430), ([], 100, 1350), ([], 10, 1430)],
+)
 def test_a_host_that_peers_may_reach_by_ipv6_leaves_room_for_that(given: list[str], sealing: int, mtu: int) -> None:
     both = [*ADDRESSES, Address(2, ip_interface("2001:db8::1/64"), 0)]
     for routes in ([], [default(2)]):

@@ -100,10 +100,15 @@ def test_local_stall_at_startup_extends_the_grace_period() -> None:
     assert not proof.broken
 
 
-@pytest.mark.parametrize(("passes", "says"), [
-    (nothing, "no longer answered"), (small, "large packets vanish"), (large_from_b, "large packets vanish"),
-    (only_from_a, "no longer answered"),
-])
+@pytest.mark.parametrize(
+    ("passes", "says"),
+    [
+        (nothing, "no longer answered"),
+        (small, "large packets vanish"),
+        (large_from_b, "large packets vanish"),
+        (only_from_a, "no longer answered"),
+    ],
+)
 def test_peers_avoid_a_broken_path_until_it_recovers(passes: Passes, says: str) -> None:
     hosts = Hosts()
     hosts.run(SETTLED_S)

@@ -23,10 +23,15 @@ def test_a_mapping_of_attributes_is_read_back(values: dict[int, bytes]) -> None:
     assert codec.read_attributes(codec.read_attributes(packed)[1]) == values
 
 
-@pytest.mark.parametrize(("packed", "payload"), [
-    (codec.u8(9, 200), b"\xc8"), (codec.u16(9, 513), struct.pack("=H", 513)),
-    (codec.u32(9, 1 << 30), struct.pack("=I", 1 << 30)), (codec.text(9, "weave"), b"weave\0"),
-])
+@pytest.mark.parametrize(
+    ("packed", "payload"),
+    [
+        (codec.u8(9, 200), b"\xc8"),
+        (codec.u16(9, 513), struct.pack("=H", 513)),
+        (codec.u32(9, 1 << 30), struct.pack("=I", 1 << 30)),
+        (codec.text(9, "weave"), b"weave\0"),
+    ],
+)
 def test_scalars_are_aligned_and_read_back(packed: bytes, payload: bytes) -> None:
     assert len(packed) % 4 == 0
     assert codec.read_attributes(packed) == {9: payload}

@@ -13,4 +13,5 @@ def test_full_bridge_is_explained() -> None:
 
 def test_unlisted_error_keeps_the_kernels_reason() -> None:
     assert str(NetlinkFailure("add a route", errno.ELOOP, "too deep")) == (
-        "cannot add a route: the kernel rejected the request: Too many levels of symbolic links (too deep)")
+        "cannot add a route: the kernel rejected the request: Too many levels of symbolic links (too deep)"
+    )

@@ -26,13 +26,20 @@ def decoded(name: str, message: codec.Message) -> Any:
 
 @pytest.mark.slow
 def test_a_veth_is_made_with_its_far_end_in_the_container() -> None:
-    found = decoded("ifinfmsg", messages.create_veth("vethwe1", "02:00:00:00:00:07", master=5, mtu=1400, peer="eth0",
-                                                     peer_mac="02:11:22:33:44:55", namespace=9))
+    found = decoded(
+        "ifinfmsg",
+        messages.create_veth(
+            "vethwe1", "02:00:00:00:00:07", master=5, mtu=1400, peer="eth0", peer_mac="02:11:22:33:44:55", namespace=9
+        ),
+    )
     peer = found.get_nested("IFLA_LINKINFO", "IFLA_INFO_DATA", "VETH_INFO_PEER")
     assert [found.get_attr(f"IFLA_{name}") for name in ("IFNAME", "MASTER", "MTU")] == ["vethwe1", 5, 1400]
     assert found.get_nested("IFLA_LINKINFO", "IFLA_INFO_KIND") == "veth"
     assert [peer.get_attr(f"IFLA_{name}") for name in ("IFNAME", "ADDRESS", "NET_NS_FD")] == [
-        "eth0", "02:11:22:33:44:55", 9]
+        "eth0",
+        "02:11:22:33:44:55",
+        9,
+    ]
 
 
 def test_options_of_a_port_and_its_alias_travel_together() -> None:
@@ -42,9 +49,9 @@ def test_options_of_a_port_and_its_alias_travel_together() -> None:
     assert found.get_nested("IFLA_LINKINFO", "IFLA_INFO_SLAVE_DATA", "IFLA_BRPORT_MODE") == 1
 
 
-@pytest.mark.parametrize(("build", "vtep"), [
-    (messages.add_flood, V4), (messages.set_tunnel, V6), (messages.delete_tunnel, V4),
-])
+@pytest.mark.parametrize(
+    ("build", "vtep"), [(messages.add_flood, V4), (messages.set_tunnel, V6), (messages.delete_tunnel, V4)]
+)
 def test_a_tunnel_entry_belongs_to_the_device(build: Callable[..., codec.Message], vtep: bytes) -> None:
     found = decoded("ndmsg", build(3, MAC, vtep))
     assert (found["family"], found["ifindex"], found["flags"]) == (nl.AF_BRIDGE, 3, nl.NTF_SELF)
@@ -72,9 +79,10 @@ def test_an_address_keeps_its_prefix_and_is_not_probed_for() -> None:
     assert found.get_attr("IFA_FLAGS") == nl.IFA_F_NODAD
 
 
-@pytest.mark.parametrize(("destination", "gateway"), [
-    (IPv4Network("0.0.0.0/0"), "10.0.0.1"), (IPv6Network("::/0"), "fd00::1"), (IPv4Network("224.0.0.0/4"), None),
-])
+@pytest.mark.parametrize(
+    ("destination", "gateway"),
+    [(IPv4Network("0.0.0.0/0"), "10.0.0.1"), (IPv6Network("::/0"), "fd00::1"), (IPv4Network("224.0.0.0/4"), None)],
+)
 def test_a_route_names_gateway_and_device(destination: IPv4Network | IPv6Network, gateway: str | None) -> None:
     found = decoded("rtmsg", messages.add_route(6, destination, None if gateway is None else ip_address(gateway)))
     assert found["dst_len"] == destination.prefixlen

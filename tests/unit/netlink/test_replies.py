@@ -14,16 +14,30 @@ from weave.netlink import constants as nl
 from weave.netlink.codec import GarbledNetlink
 
 MAC = "02:11:22:33:44:55"
-LINK = (messages.LINK.pack(0, 0, 12, nl.IFF_UP, 0) + codec.text(nl.IFLA_IFNAME, "vethwe1")
-        + codec.u32(nl.IFLA_MTU, 1450) + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(MAC))
-        + codec.u32(nl.IFLA_MASTER, 3)
-        + codec.u32(nl.IFLA_LINK, 2) + codec.u32(nl.IFLA_LINK_NETNSID, 4) + codec.text(nl.IFLA_IFALIAS, "c1 eth0")
-        + codec.nested(nl.IFLA_AF_SPEC, codec.nested(nl.AF_INET6, codec.u8(nl.IFLA_INET6_ADDR_GEN_MODE, 1)))
-        + codec.nested(nl.IFLA_LINKINFO, codec.attribute(nl.IFLA_INFO_KIND, b"veth"),
-                       codec.mapping(nl.IFLA_INFO_SLAVE_DATA, {nl.IFLA_BRPORT_MODE: b"\1"})))
+LINK = (
+    messages.LINK.pack(0, 0, 12, nl.IFF_UP, 0)
+    + codec.text(nl.IFLA_IFNAME, "vethwe1")
+    + codec.u32(nl.IFLA_MTU, 1450)
+    + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(MAC))
+    + codec.u32(nl.IFLA_MASTER, 3)
+    + codec.u32(nl.IFLA_LINK, 2)
+    + codec.u32(nl.IFLA_LINK_NETNSID, 4)
+    + codec.text(nl.IFLA_IFALIAS, "c1 eth0")
+    + codec.nested(nl.IFLA_AF_SPEC, codec.nested(nl.AF_INET6, codec.u8(nl.IFLA_INET6_ADDR_GEN_MODE, 1)))
+    + codec.nested(
+        nl.IFLA_LINKINFO,
+        codec.attribute(nl.IFLA_INFO_KIND, b"veth"),
+        codec.mapping(nl.IFLA_INFO_SLAVE_DATA, {nl.IFLA_BRPORT_MODE: b"\1"}),
+    )
+)
 READERS: list[Callable[[bytes], object]] = [
-    replies.read_link, replies.read_address, replies.read_forward, replies.read_neighbour, replies.read_route,
-    replies.read_namespace_id, replies.read_groups,
+    replies.read_link,
+    replies.read_address,
+    replies.read_forward,
+    replies.read_neighbour,
+    replies.read_route,
+    replies.read_namespace_id,
+    replies.read_groups,
 ]
 
 
@@ -94,14 +108,18 @@ def listed(kind: int, entry: bytes) -> bytes:
     return messages.BRIDGE_PORT.pack(7, 3) + codec.nested(kind, codec.nested(1, inside) if kind == 1 else inside)
 
 
-@pytest.mark.parametrize(("body", "members", "routers"), [
-    (group_of(5, "239.1.2.3", 0x0800), ((5, ip_address("239.1.2.3")),), ()),
-    (group_of(5, "ff15::8000:1", 0x86DD), ((5, ip_address("ff15::8000:1")),), ()),
-    (group_of(5, "239.1.2.3", 0), (), ()),
-    (listed(2, Struct("=I").pack(6) + codec.u32(1, 100)), (), (6,)),
-])
-def test_groups_are_read_by_port_and_routers_too(body: bytes, members: tuple[object, ...],
-                                                 routers: tuple[int, ...]) -> None:
+@pytest.mark.parametrize(
+    ("body", "members", "routers"),
+    [
+        (group_of(5, "239.1.2.3", 0x0800), ((5, ip_address("239.1.2.3")),), ()),
+        (group_of(5, "ff15::8000:1", 0x86DD), ((5, ip_address("ff15::8000:1")),), ()),
+        (group_of(5, "239.1.2.3", 0), (), ()),
+        (listed(2, Struct("=I").pack(6) + codec.u32(1, 100)), (), (6,)),
+    ],
+)
+def test_groups_are_read_by_port_and_routers_too(
+    body: bytes, members: tuple[object, ...], routers: tuple[int, ...]
+) -> None:
     found = replies.read_groups(body)
     assert (found.bridge, found.members, found.routers) == (3, members, routers)
 

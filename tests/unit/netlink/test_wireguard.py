@@ -26,7 +26,10 @@ def decoded(message: codec.Message) -> Any:
 def test_a_device_gets_its_key_and_its_port() -> None:
     found = decoded(wireguard.set_device(FAMILY, NAME, KEY, 6785))
     assert (found["cmd"], found.get_attr("WGDEVICE_A_IFNAME"), found.get_attr("WGDEVICE_A_LISTEN_PORT")) == (
-        wireguard.WG_CMD_SET_DEVICE, NAME, 6785)
+        wireguard.WG_CMD_SET_DEVICE,
+        NAME,
+        6785,
+    )
     assert dict(found["attrs"])["WGDEVICE_A_PRIVATE_KEY"]
 
 
@@ -65,8 +68,9 @@ def test_what_is_packed_is_read(endpoint: tuple[str, int]) -> None:
 
 
 def test_a_peer_cut_in_two_answers_is_one() -> None:
-    first = WireGuardDevice(NAME, KEY, 6785,
-                            (PEER, WireGuardPeer(OTHER, allowed=frozenset({ip_network("fd77::8/128")}))))
+    first = WireGuardDevice(
+        NAME, KEY, 6785, (PEER, WireGuardPeer(OTHER, allowed=frozenset({ip_network("fd77::8/128")})))
+    )
     second = WireGuardDevice(NAME, b"", 0, (WireGuardPeer(OTHER, allowed=frozenset({ip_network("fd77::9/128")})),))
     whole = merge_devices([first, second])
     assert whole is not None
@@ -79,17 +83,38 @@ def test_a_device_without_a_key_has_none() -> None:
     assert read_device(body).private_key == b""
 
 
-@pytest.mark.parametrize("attributes", [
-    codec.attribute(wireguard.WGDEVICE_A_PRIVATE_KEY, b"short"),
-    codec.nested(wireguard.WGDEVICE_A_PEERS, codec.nested(0, codec.attribute(wireguard.WGPEER_A_PUBLIC_KEY, b"short"))),
-    codec.nested(wireguard.WGDEVICE_A_PEERS, codec.nested(
-        0, codec.attribute(wireguard.WGPEER_A_PUBLIC_KEY, KEY), codec.attribute(wireguard.WGPEER_A_ENDPOINT, b"odd"))),
-    codec.nested(wireguard.WGDEVICE_A_PEERS, codec.nested(
-        0, codec.attribute(wireguard.WGPEER_A_PUBLIC_KEY, KEY),
-        codec.nested(wireguard.WGPEER_A_ALLOWEDIPS, codec.nested(
-            0, codec.attribute(wireguard.WGALLOWEDIP_A_IPADDR, bytes(4)),
-            codec.u8(wireguard.WGALLOWEDIP_A_CIDR_MASK, 33))))),
-])
+@pytest.mark.parametrize(
+    "attributes",
+    [
+        codec.attribute(wireguard.WGDEVICE_A_PRIVATE_KEY, b"short"),
+        codec.nested(
+            wireguard.WGDEVICE_A_PEERS, codec.nested(0, codec.attribute(wireguard.WGPEER_A_PUBLIC_KEY, b"short"))
+        ),
+        codec.nested(
+            wireguard.WGDEVICE_A_PEERS,
+            codec.nested(
+                0,
+                codec.attribute(wireguard.WGPEER_A_PUBLIC_KEY, KEY),
+                codec.attribute(wireguard.WGPEER_A_ENDPOINT, b"odd"),
+            ),
+        ),
+        codec.nested(
+            wireguard.WGDEVICE_A_PEERS,
+            codec.nested(
+                0,
+                codec.attribute(wireguard.WGPEER_A_PUBLIC_KEY, KEY),
+                codec.nested(
+                    wireguard.WGPEER_A_ALLOWEDIPS,
+                    codec.nested(
+                        0,
+                        codec.attribute(wireguard.WGALLOWEDIP_A_IPADDR, bytes(4)),
+                        codec.u8(wireguard.WGALLOWEDIP_A_CIDR_MASK, 33),
+                    ),
+                ),
+            ),
+        ),
+    ],
+)
 def test_nonsense_is_refused(attributes: bytes) -> None:
     with pytest.raises(GarbledNetlink):
         read_device(generic.GENERIC.pack(0, 1) + attributes)

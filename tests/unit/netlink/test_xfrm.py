@@ -75,7 +75,7 @@ def test_foreign_policies_are_skipped() -> None:
     body = bytearray(xfrm.set_policy(PolicyKey(True, ONE, TWO, 6784), 77).body)
     body[44] = socket.IPPROTO_TCP
     assert xfrm.read_policy(bytes(body)) is None
-    assert xfrm.read_policy(bytes(body[:xfrm.POLICY_BYTES])) is None
+    assert xfrm.read_policy(bytes(body[: xfrm.POLICY_BYTES])) is None
 
 
 def test_removal_names_what_was_added() -> None:
@@ -88,7 +88,7 @@ def test_removal_names_what_was_added() -> None:
 
 @pytest.mark.parametrize("hard", [True, False])
 def test_what_expires_is_named(hard: bool) -> None:
-    state = xfrm.add_association(Association(ONE, TWO, 0x1234, KEY)).body[:xfrm.STATE_BYTES]
+    state = xfrm.add_association(Association(ONE, TWO, 0x1234, KEY)).body[: xfrm.STATE_BYTES]
     assert xfrm.read_expire(state + bytes([hard]) + bytes(7)) == xfrm.Expired(ONE, TWO, 0x1234, hard)
 
 

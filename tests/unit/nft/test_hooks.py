@@ -25,12 +25,30 @@ def test_a_chain_declares_its_hook_and_priority() -> None:
         hook_text(PORTS, "unknown")
 
 
-@pytest.mark.parametrize("foreign", [0x2000, 0x4000, 0x8000, 0x40000, 0x80000],
-                         ids=["netavark and portmap", "kube-proxy masquerade", "kube-proxy drop",
-                              "Tailscale masquerade", "Tailscale bypass"])
+@pytest.mark.parametrize(
+    "foreign",
+    [0x2000, 0x4000, 0x8000, 0x40000, 0x80000],
+    ids=[
+        "netavark and portmap",
+        "kube-proxy masquerade",
+        "kube-proxy drop",
+        "Tailscale masquerade",
+        "Tailscale bypass",
+    ],
+)
 def test_packet_marks_avoid_the_bits_of_other_programs(foreign: int) -> None:
-    marks = (hooks.UPLINK_MASK, hooks.FROM_HOST, hooks.FROM_EXTERNAL, hooks.FROM_PROXY, hooks.MASQUERADED,
-             hooks.SYN_PROBE, hooks.VIA_EGRESS_IP, hooks.INBOUND_REPLY, hooks.RESENT, hooks.DIVERTED)
+    marks = (
+        hooks.UPLINK_MASK,
+        hooks.FROM_HOST,
+        hooks.FROM_EXTERNAL,
+        hooks.FROM_PROXY,
+        hooks.MASQUERADED,
+        hooks.SYN_PROBE,
+        hooks.VIA_EGRESS_IP,
+        hooks.INBOUND_REPLY,
+        hooks.RESENT,
+        hooks.DIVERTED,
+    )
     assert [hex(mark) for mark in marks if mark & foreign] == []
 
 
@@ -48,8 +66,7 @@ def test_every_table_is_named_in_places() -> None:
     known = {str(table) for table in tables(*Owner)} | {"inet weave-npc-try"}  # checked by `nft -c`, never created
     written = re.compile(r"""\btable (\w+ weave[\w-]*)|TableName\("(\w+)", "([\w-]+)""")
     sources = [path for path in (ROOT / "weave").rglob("*.py") if path.parent.name not in ("lab", "nft")]
-    found = {text or f"{family} {name}" for path in sources
-             for text, family, name in written.findall(path.read_text())}
+    found = {text or f"{family} {name}" for path in sources for text, family, name in written.findall(path.read_text())}
     assert "inet weave" in found
     assert found - known == set()
 

@@ -34,10 +34,14 @@ UPDATE = transaction([], [Element(NFPROTO_INET, "test", "ports", b"\0P")])
 
 
 def table(*peers: str, rule: str = "accept") -> Table:
-    return Table(NAME, [NftSet("peers", "type ipv4_addr;", frozenset(peers)),
-                        NftSet("seen", "type ipv4_addr; flags dynamic;", updates=Updates.DYNAMIC,
-                               former_names=("met",))],
-                 [Chain("check", [rule])])
+    return Table(
+        NAME,
+        [
+            NftSet("peers", "type ipv4_addr;", frozenset(peers)),
+            NftSet("seen", "type ipv4_addr; flags dynamic;", updates=Updates.DYNAMIC, former_names=("met",)),
+        ],
+        [Chain("check", [rule])],
+    )
 
 
 def outline_of(loaded: Table) -> Outline:
@@ -92,8 +96,9 @@ class Owner:
     def __init__(self) -> None:
         self.kernel = FakeKernel()
         self.desired: list[Table] | None = [table("10.0.0.1")]
-        self.managed = ManagedTable("test", [NAME], lambda: self.desired, impact="rules are not applied",
-                                    kernel=self.kernel)
+        self.managed = ManagedTable(
+            "test", [NAME], lambda: self.desired, impact="rules are not applied", kernel=self.kernel
+        )
 
     async def start(self, nursery: trio.Nursery) -> None:
         await nursery.start(self.managed.run)
@@ -111,9 +116,10 @@ async def test_elements_are_updated_by_difference(owner: Owner, autojump_clock: 
     owner.desired = [table("10.0.0.2")]
     await owner.managed.apply()
     await owner.managed.apply()
-    assert owner.kernel.log == [replacement(table("10.0.0.1")),
-                                "delete element inet test peers { 10.0.0.1 }\n"
-                                "add element inet test peers { 10.0.0.2 }\n"]
+    assert owner.kernel.log == [
+        replacement(table("10.0.0.1")),
+        "delete element inet test peers { 10.0.0.1 }\nadd element inet test peers { 10.0.0.2 }\n",
+    ]
 
 
 async def test_restart_keeps_the_table_and_its_dynamic_elements(owner: Owner, autojump_clock: MockClock) -> None:
@@ -122,8 +128,9 @@ async def test_restart_keeps_the_table_and_its_dynamic_elements(owner: Owner, au
     assert owner.kernel.log == ["flush set inet test peers\nadd element inet test peers { 10.0.0.1 }\n"]
 
 
-async def test_upgrade_copies_renamed_dynamic_sets_in_the_same_transaction(owner: Owner,
-                                                                           autojump_clock: MockClock) -> None:
+async def test_upgrade_copies_renamed_dynamic_sets_in_the_same_transaction(
+    owner: Owner, autojump_clock: MockClock
+) -> None:
     owner.kernel.actual, owner.kernel.stored = Outline(frozenset({"met"}), {"old": 3}), {"met": ["10.9.9.9"]}
     await owner.managed.apply()
     assert owner.kernel.log == [replacement(table("10.0.0.1")) + "add element inet test seen { 10.9.9.9 }\n"]
@@ -145,8 +152,9 @@ async def test_table_stays_while_the_desired_state_is_unknown(owner: Owner, auto
     assert owner.kernel.log == [deletion(NAME)]
 
 
-async def test_a_table_waits_for_the_table_that_must_be_restored_first(owner: Owner, nursery: trio.Nursery,
-                                                                       autojump_clock: MockClock) -> None:
+async def test_a_table_waits_for_the_table_that_must_be_restored_first(
+    owner: Owner, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
     first = ManagedTable("first", [NAME], lambda: [table("10.9.9.9")], impact="packets leak", kernel=owner.kernel)
     owner.managed.restore_after(first)
     await owner.start(nursery)
@@ -156,8 +164,9 @@ async def test_a_table_waits_for_the_table_that_must_be_restored_first(owner: Ow
     assert owner.kernel.log == [replacement(table("10.9.9.9")), replacement(table("10.0.0.1"))]
 
 
-async def test_deleted_table_is_restored_within_a_second_without_polling(owner: Owner, nursery: trio.Nursery,
-                                                                         autojump_clock: MockClock) -> None:
+async def test_deleted_table_is_restored_within_a_second_without_polling(
+    owner: Owner, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
     await owner.start(nursery)
     owner.kernel.actual = None
     await trio.sleep(3600)
@@ -167,10 +176,17 @@ async def test_deleted_table_is_restored_within_a_second_without_polling(owner: 
     assert owner.kernel.log == [replacement(table("10.0.0.1"))]
 
 
-@pytest.mark.parametrize("change", [delete_table(NFPROTO_INET, "other"), delete_table(NFPROTO_BRIDGE, "test"),
-                                    *additions([Element(NFPROTO_INET, "test", "seen", b"1234")])])
-async def test_other_tables_and_dynamic_elements_are_not_damage(owner: Owner, nursery: trio.Nursery, change: Message,
-                                                                autojump_clock: MockClock) -> None:
+@pytest.mark.parametrize(
+    "change",
+    [
+        delete_table(NFPROTO_INET, "other"),
+        delete_table(NFPROTO_BRIDGE, "test"),
+        *additions([Element(NFPROTO_INET, "test", "seen", b"1234")]),
+    ],
+)
+async def test_other_tables_and_dynamic_elements_are_not_damage(
+    owner: Owner, nursery: trio.Nursery, change: Message, autojump_clock: MockClock
+) -> None:
     await owner.start(nursery)
     owner.kernel.notify(change)
     await trio.sleep(60)
@@ -179,7 +195,8 @@ async def test_other_tables_and_dynamic_elements_are_not_damage(owner: Owner, nu
 
 @pytest.mark.parametrize(("peers", "loads"), [(["10.0.0.1"], 0), ([], 1)])
 async def test_lost_notifications_cause_a_load_only_if_the_table_differs(
-        owner: Owner, nursery: trio.Nursery, peers: list[str], loads: int, autojump_clock: MockClock) -> None:
+    owner: Owner, nursery: trio.Nursery, peers: list[str], loads: int, autojump_clock: MockClock
+) -> None:
     await owner.start(nursery)
     owner.kernel.stored["peers"] = peers
     owner.kernel.watcher(None)
@@ -187,8 +204,9 @@ async def test_lost_notifications_cause_a_load_only_if_the_table_differs(
     assert len(owner.kernel.log) == loads
 
 
-async def test_failed_load_is_reported_and_retried(owner: Owner, nursery: trio.Nursery,
-                                                   autojump_clock: MockClock) -> None:
+async def test_failed_load_is_reported_and_retried(
+    owner: Owner, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
     owner.kernel.refuses = "table"
     await nursery.start(owner.managed.run)
     assert "rules are not applied: cannot load the nftables table inet test" in str(owner.managed.reconciler.error)
@@ -198,8 +216,9 @@ async def test_failed_load_is_reported_and_retried(owner: Owner, nursery: trio.N
     assert owner.managed.loaded(NAME) == table("10.0.0.1")
 
 
-async def test_netlink_update_during_a_load_is_repeated_after_it(owner: Owner, nursery: trio.Nursery,
-                                                                 autojump_clock: MockClock) -> None:
+async def test_netlink_update_during_a_load_is_repeated_after_it(
+    owner: Owner, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
     nursery.start_soon(owner.managed.apply)
     await trio.sleep(0.01)
     owner.managed.update_elements(UPDATE)
@@ -207,8 +226,9 @@ async def test_netlink_update_during_a_load_is_repeated_after_it(owner: Owner, n
     assert owner.kernel.log == ["netlink", replacement(table("10.0.0.1")), "netlink"]
 
 
-async def test_netlink_update_of_a_missing_table_loads_the_table(owner: Owner, nursery: trio.Nursery,
-                                                                 autojump_clock: MockClock) -> None:
+async def test_netlink_update_of_a_missing_table_loads_the_table(
+    owner: Owner, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
     await owner.start(nursery)
     owner.kernel.actual, owner.kernel.refuses = None, "netlink"
     owner.managed.update_elements(UPDATE)

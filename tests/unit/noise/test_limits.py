@@ -11,8 +11,11 @@ from weave.noise.protocol import AES_GCM, CHACHA_POLY, IKPSK2, SHA256, XXPSK3, C
 
 def state(initiator: bool, psks: list[str], pattern: Pattern = XXPSK3, prologue: bytes = b"") -> HandshakeState:
     return HandshakeState(
-        NoiseProtocol(pattern, AES_GCM, SHA256), initiator=initiator, prologue=prologue,
-        static=KeyPair.from_private(secret(f"static {initiator}")), ephemeral=secret(f"ephemeral {initiator}"),
+        NoiseProtocol(pattern, AES_GCM, SHA256),
+        initiator=initiator,
+        prologue=prologue,
+        static=KeyPair.from_private(secret(f"static {initiator}")),
+        ephemeral=secret(f"ephemeral {initiator}"),
         psks=[secret(word) for word in psks],
         remote_static=KeyPair.from_private(secret("static False")).public if initiator else None,
     )

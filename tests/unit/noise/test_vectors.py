@@ -25,12 +25,21 @@ def field(key: str) -> bytes:
 def ends(protocol: NoiseProtocol) -> tuple[HandshakeState, HandshakeState]:
     known = field("resp_static_public") if protocol.pattern is IKPSK2 else None
     initiator = HandshakeState(
-        protocol, initiator=True, prologue=field("prologue"), static=KeyPair.from_private(field("init_static")),
-        ephemeral=field("init_ephemeral"), psks=[field("psk")], remote_static=known,
+        protocol,
+        initiator=True,
+        prologue=field("prologue"),
+        static=KeyPair.from_private(field("init_static")),
+        ephemeral=field("init_ephemeral"),
+        psks=[field("psk")],
+        remote_static=known,
     )
     responder = HandshakeState(
-        protocol, initiator=False, prologue=field("prologue"), static=KeyPair.from_private(field("resp_static")),
-        ephemeral=field("resp_ephemeral"), psks=[field("psk")],
+        protocol,
+        initiator=False,
+        prologue=field("prologue"),
+        static=KeyPair.from_private(field("resp_static")),
+        ephemeral=field("resp_ephemeral"),
+        psks=[field("psk")],
     )
     return initiator, responder
 

@@ -30,15 +30,36 @@ def end_at(cluster: Cluster, address: IPAddress) -> FlowEndReport:
     return end(str(address), f"{pod.namespace}/{pod.name}", container_of(pod), pod.node or "")
 
 
-def flow(source: FlowEndReport, destination: FlowEndReport, port: int = 80, *, protocol: str = "tcp",
-         connections: int = 1, seconds_ago: float = 0.0, verdict: str = "allowed") -> FlowReport:
+def flow(
+    source: FlowEndReport,
+    destination: FlowEndReport,
+    port: int = 80,
+    *,
+    protocol: str = "tcp",
+    connections: int = 1,
+    seconds_ago: float = 0.0,
+    verdict: str = "allowed",
+) -> FlowReport:
     """Return the connections of a client to a port of a server."""
-    return {"From": source, "To": destination, "Protocol": protocol, "Port": port, "Connections": connections,
-            "Bytes": 100, "SecondsAgo": seconds_ago, "Verdict": "denied" if verdict == "denied" else "allowed",
-            "Policy": "", "Host": "h1"}
+    return {
+        "From": source,
+        "To": destination,
+        "Protocol": protocol,
+        "Port": port,
+        "Connections": connections,
+        "Bytes": 100,
+        "SecondsAgo": seconds_ago,
+        "Verdict": "denied" if verdict == "denied" else "allowed",
+        "Policy": "",
+        "Host": "h1",
+    }
 
 
 def flows_between(cluster: Cluster, talks: Iterable[tuple[str, str, str, int]]) -> list[FlowReport]:
     """Return a flow for each client, server, protocol and port."""
-    return [flow(end_at(cluster, parse_address(source)), end_at(cluster, parse_address(destination)), port,
-                 protocol=protocol) for source, destination, protocol, port in talks]
+    return [
+        flow(
+            end_at(cluster, parse_address(source)), end_at(cluster, parse_address(destination)), port, protocol=protocol
+        )
+        for source, destination, protocol, port in talks
+    ]

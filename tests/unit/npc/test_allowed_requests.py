@@ -17,8 +17,9 @@ from weave.npc.policy.model import Cluster, Protocol
 def cluster(*patterns: dict[str, str], **more: Any) -> Cluster:
     """Return a cluster in which the client may send some requests to the server, or anything if there are none."""
     content = {"rules": {"http": list(patterns)}} if patterns else {}
-    return gather([*PODS.values(), *SPACES, parse(manifest(
-        ingress=[{**CLIENT, "toPorts": ports("80", **content)}], **more))])
+    return gather(
+        [*PODS.values(), *SPACES, parse(manifest(ingress=[{**CLIENT, "toPorts": ports("80", **content)}], **more))]
+    )
 
 
 def test_the_table_names_requests() -> None:
@@ -27,16 +28,19 @@ def test_the_table_names_requests() -> None:
     assert requests_text(found, (Protocol.TCP, 80)) == requests_text(found)
     assert not requests_text(found, (Protocol.TCP, 81))
     assert requests_json(found) == [
-        {"from": "x/client", "to": "x/server", "port": 80, "requests": ["GET any path", "any method /a"]}]
+        {"from": "x/client", "to": "x/server", "port": 80, "requests": ["GET any path", "any method /a"]}
+    ]
     assert not allowed_requests(cluster(), 4)
 
 
 def test_the_difference_names_requests() -> None:
     read, write = {"method": "GET"}, {"method": "PUT"}
     for before, after, words in (
-        ((read,), (read,), ""), ((read,), (read, write), "opens   {}PUT any path"),
+        ((read,), (read,), ""),
+        ((read,), (read, write), "opens   {}PUT any path"),
         ((read,), (), "opens   {}any request"),
-        ((read,), (write,), "opens   {}PUT any path\ncloses  {}GET any path"), ((), (read,), "limits  {}GET any path"),
+        ((read,), (write,), "opens   {}PUT any path\ncloses  {}GET any path"),
+        ((), (read,), "limits  {}GET any path"),
     ):
         changes = request_changes(cluster(*before), cluster(*after), 4)
         assert request_changes_text(changes) == words.replace("{}", "x/client → x/server  tcp/80 "), (before, after)
@@ -46,4 +50,7 @@ def test_requests_outside_are_those_to_names() -> None:
     rule = {"toFQDNs": [{"matchName": "api.example"}], "toPorts": ports("443", serverNames=["api.example"])}
     [found] = allowed_requests(cluster(egress=[rule]), 4)
     assert (str(found.source), str(found.destination), found.requests) == (
-        "x/server", "api.example", ("TLS to api.example",))
+        "x/server",
+        "api.example",
+        ("TLS to api.example",),
+    )

@@ -18,16 +18,30 @@ from weave.npc.policy.manifests import gather, parse, with_implied_namespaces
 from weave.npc.policy.matching import PodConnection, Policies, end_of
 from weave.npc.policy.model import Cluster, Pod, Protocol
 
-PODS = {name: Pod("default", name, {"app": name}, (ip_address(f"10.32.0.{number}"),))
-        for number, name in enumerate(("web", "client", "job"), 1)}
+PODS = {
+    name: Pod("default", name, {"app": name}, (ip_address(f"10.32.0.{number}"),))
+    for number, name in enumerate(("web", "client", "job"), 1)
+}
 GET_ONLY = {"http": [{"method": "GET"}]}
 
 
 def policy(name: str, client: str, port: str = "80", rules: Any = None) -> Any:
-    return parse({"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": name}, "spec": {
-        "endpointSelector": {"matchLabels": {"app": "web"}}, "ingress": [{
-            "fromEndpoints": [{"matchLabels": {"app": client}}],
-            "toPorts": [{"ports": [{"port": port, "protocol": "TCP"}], "rules": rules}]}]}})
+    return parse(
+        {
+            "apiVersion": "cilium.io/v2",
+            "kind": "CiliumNetworkPolicy",
+            "metadata": {"name": name},
+            "spec": {
+                "endpointSelector": {"matchLabels": {"app": "web"}},
+                "ingress": [
+                    {
+                        "fromEndpoints": [{"matchLabels": {"app": client}}],
+                        "toPorts": [{"ports": [{"port": port, "protocol": "TCP"}], "rules": rules}],
+                    }
+                ],
+            },
+        }
+    )
 
 
 def cluster(*policies: Any) -> Cluster:
@@ -42,7 +56,8 @@ def test_new_ports_and_lifted_http_rules_are_listed() -> None:
     old = policy("old", "client", rules=GET_ONLY)
     assert openings(cluster(old), cluster(old, policy("a", "client"), policy("b", "job"))) == [
         {"from": "default/job", "to": "default/web", "opens": "tcp/80"},
-        {"from": "default/client", "to": "default/web", "opens": "tcp/80 HTTP: any request"}]
+        {"from": "default/client", "to": "default/web", "opens": "tcp/80 HTTP: any request"},
+    ]
 
 
 def test_allowing_one_client_keeps_the_http_rule_of_another() -> None:
@@ -51,10 +66,17 @@ def test_allowing_one_client_keeps_the_http_rule_of_another() -> None:
     assert ([rule.names for rule in found.policies[0].ingress], found.restricted) == ([("default/job",)], flows[:1])
 
 
-@pytest.mark.parametrize(("word", "others", "reason"), [
-    ("job", [policy("old", "job")], "default/job .* tcp/80 .allowed by default/cilium:old"),
-    ("default/job", [policy("old", "job", "81")], "tcp/81"), ("10.32.0.3", [policy("old", "job")], "tcp/80"),
-    ("jbo", [], "matches no pod"), ("job", [], ""), ("10.32.0.3", [], "")])
+@pytest.mark.parametrize(
+    ("word", "others", "reason"),
+    [
+        ("job", [policy("old", "job")], "default/job .* tcp/80 .allowed by default/cilium:old"),
+        ("default/job", [policy("old", "job", "81")], "tcp/81"),
+        ("10.32.0.3", [policy("old", "job")], "tcp/80"),
+        ("jbo", [], "matches no pod"),
+        ("job", [], ""),
+        ("10.32.0.3", [], ""),
+    ],
+)
 def test_deny_must_take_effect(word: str, others: Any, reason: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def unknown(*_: str) -> tuple[str, str]:
         raise LocalError("unknown name")
@@ -70,9 +92,14 @@ def test_deny_must_take_effect(word: str, others: Any, reason: str, monkeypatch:
         require_denied(*arguments)
 
 
-@pytest.mark.parametrize(("client", "words"), [
-    ("job", "; no rule allows the connection"), ("client", "cilium:old allows the connection in rule spec.ingress[0]"),
-    ("web", "from a pod to itself is always allowed")])
+@pytest.mark.parametrize(
+    ("client", "words"),
+    [
+        ("job", "; no rule allows the connection"),
+        ("client", "cilium:old allows the connection in rule spec.ingress[0]"),
+        ("web", "from a pod to itself is always allowed"),
+    ],
+)
 def test_a_trace_on_a_terminal_names_the_connection(client: str, words: str) -> None:
     connection = PodConnection(end_of(PODS[client], 4), end_of(PODS["web"], 4), Protocol.TCP, 80)
     assert words in for_terminal(trace_text(Policies(cluster(policy("old", "client"))), connection))

@@ -17,8 +17,10 @@ from weave.npc.policy.requests import HttpRequest, TlsConnection
 from weave.npc.source.store import ObjectKey, ObjectRemoved, PolicyStore, changed
 
 NAMES = {"server": "x", "client": "x", "other": "x", "far": "y"}
-PODS = {name: Pod(place, name, {"app": name}, (ip_address(f"10.0.0.{index}"), ip_address(f"fd00::{index}")))
-        for index, (name, place) in enumerate(NAMES.items(), 1)}
+PODS = {
+    name: Pod(place, name, {"app": name}, (ip_address(f"10.0.0.{index}"), ip_address(f"fd00::{index}")))
+    for index, (name, place) in enumerate(NAMES.items(), 1)
+}
 SPACES = [Namespace(name, {"kubernetes.io/metadata.name": name, "team": name}) for name in "xy"]
 OUTSIDE = ConnectionEnd(ip_address("198.51.100.1"))
 SERVER = {"matchLabels": {"app": "server"}}
@@ -26,62 +28,86 @@ CLIENT = {"fromEndpoints": [{"matchLabels": {"app": "client"}}]}
 
 
 def manifest(**spec: Any) -> Mapping[str, Any]:
-    return {"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "metadata": {"name": "p", "namespace": "x"},
-            "spec": {"endpointSelector": SERVER, **spec}}
+    return {
+        "apiVersion": "cilium.io/v2",
+        "kind": "CiliumNetworkPolicy",
+        "metadata": {"name": "p", "namespace": "x"},
+        "spec": {"endpointSelector": SERVER, **spec},
+    }
 
 
 def ports(*numbers: str, **more: Any) -> list[Any]:
     return [{"ports": [{"port": number, "protocol": "TCP"} for number in numbers], **more}]
 
 
-def allowed(policy: Mapping[str, Any], source: str, port: int = 80, request: HttpRequest | None = None,
-            family: int = 4) -> bool:
+def allowed(
+    policy: Mapping[str, Any], source: str, port: int = 80, request: HttpRequest | None = None, family: int = 4
+) -> bool:
     value = parse(policy)
     known = Policies(gather([*PODS.values(), *SPACES, value]))
     end = OUTSIDE if source == "outside" else end_of(PODS[source], family)
     return evaluate(known, PodConnection(end, end_of(PODS["server"], family), Protocol.TCP, port, request)).allowed
 
 
-@pytest.mark.parametrize(("ingress", "open_to"), [
-    ([{}], set()),  # the common default-deny idiom
-    ([], {"client", "other", "far", "outside"}),  # governs nothing
-    ([CLIENT], {"client"}),
-    ([{"fromEndpoints": [{}]}], {"client", "other"}),  # its own namespace
-    ([{"fromEndpoints": []}], set()),
-    ([{"fromEndpoints": [{"matchLabels": {"k8s:io.kubernetes.pod.namespace": "y"}}]}], {"far"}),
-    ([{"fromEndpoints": [{"matchLabels": {"k8s:io.cilium.k8s.namespace.labels.team": "y", "any:app": "far"}}]}],
-     {"far"}),
-    ([{"fromEndpoints": [{"matchExpressions": [{"key": "app", "operator": "NotIn", "values": ["other"]}]}]}],
-     {"client"}),
-    ([{"fromEndpoints": [{"matchLabels": {"app": "client"}, "matchExpressions": [
-        {"key": "io.cilium.k8s.policy.cluster", "operator": "Exists"}]}]}], {"client"}),
-    ([{"fromEntities": ["all"]}], {"client", "other", "far", "outside"}),
-    ([{"fromEntities": ["cluster"]}], {"client", "other", "far"}),
-    ([{"fromEntities": ["world"]}], {"outside"}),
-    ([{"fromEntities": ["world-ipv6"]}], set()),
-    ([{"fromCIDR": ["0.0.0.0/0"]}], {"outside"}),
-    ([{"fromCIDRSet": [{"cidr": "198.51.100.0/24", "except": ["198.51.100.0/30"]}]}], set()),
-    ([{"toPorts": ports("80")}], {"client", "other", "far", "outside"}),
-    ([{**CLIENT, "toPorts": ports("81")}], set()),
-    ([{**CLIENT, "toPorts": ports("0")}], {"client"}),
-    ([{**CLIENT, "toPorts": [{"ports": [{"port": 80}]}]}], {"client"}),
-    # not understood
-    ([{"fromCIDR": ["10.0.0.0/8x"]}], set()),
-    ([{"fromEntities": ["host"]}], set()),
-    ([{"fromFQDNs": [{"matchName": "a.example"}]}], set()),
-    ([{"fromRequires": [{}]}], set()),
-    ([{**CLIENT, "toPorts": ports("80", serverNames=["a*.example"])}], set()),
-    ([{**CLIENT, "toPorts": ports("80", serverNames=["a.example"], rules={"http": [{}]})}], set()),
-    ([{**CLIENT, "toPorts": ports("80", rules={"kafka": [{}]})}], set()),
-    ([{**CLIENT, "toPorts": ports("80", rules={"http": [{"path": "(?i)/a"}]})}], set()),
-    ([{**CLIENT, "toPorts": ports("80", rules={"http": [{"headerMatches": [{"mismatch": "LOG"}]}]})}], set()),
-    ([{**CLIENT, "toPorts": ports("0000000080")}], set()),
-    ([{**CLIENT, "toPorts": [{"ports": [{"port": 10 ** 5000}]}]}], set()),
-    ([{**CLIENT, "toPorts": [{"ports": [{"port": "0", "endPort": 79, "protocol": "TCP"}]}]}], set()),
-    ([{**CLIENT, "toPorts": ports("80", rules={"http": [{"headers": ["X-A: 1", "X-A"]}]})}], set()),
-    ([{"fromRequires": [{}], "toPorts": ports("80")}], set()),
-    ([None], set()), ("all", set()),
-])
+@pytest.mark.parametrize(
+    ("ingress", "open_to"),
+    [
+        ([{}], set()),  # the common default-deny idiom
+        ([], {"client", "other", "far", "outside"}),  # governs nothing
+        ([CLIENT], {"client"}),
+        ([{"fromEndpoints": [{}]}], {"client", "other"}),  # its own namespace
+        ([{"fromEndpoints": []}], set()),
+        ([{"fromEndpoints": [{"matchLabels": {"k8s:io.kubernetes.pod.namespace": "y"}}]}], {"far"}),
+        (
+            [{"fromEndpoints": [{"matchLabels": {"k8s:io.cilium.k8s.namespace.labels.team": "y", "any:app": "far"}}]}],
+            {"far"},
+        ),
+        (
+            [{"fromEndpoints": [{"matchExpressions": [{"key": "app", "operator": "NotIn", "values": ["other"]}]}]}],
+            {"client"},
+        ),
+        (
+            [
+                {
+                    "fromEndpoints": [
+                        {
+                            "matchLabels": {"app": "client"},
+                            "matchExpressions": [{"key": "io.cilium.k8s.policy.cluster", "operator": "Exists"}],
+                        }
+                    ]
+                }
+            ],
+            {"client"},
+        ),
+        ([{"fromEntities": ["all"]}], {"client", "other", "far", "outside"}),
+        ([{"fromEntities": ["cluster"]}], {"client", "other", "far"}),
+        ([{"fromEntities": ["world"]}], {"outside"}),
+        ([{"fromEntities": ["world-ipv6"]}], set()),
+        ([{"fromCIDR": ["0.0.0.0/0"]}], {"outside"}),
+        ([{"fromCIDRSet": [{"cidr": "198.51.100.0/24", "except": ["198.51.100.0/30"]}]}], set()),
+        ([{"toPorts": ports("80")}], {"client", "other", "far", "outside"}),
+        ([{**CLIENT, "toPorts": ports("81")}], set()),
+        ([{**CLIENT, "toPorts": ports("0")}], {"client"}),
+        ([{**CLIENT, "toPorts": [{"ports": [{"port": 80}]}]}], {"client"}),
+        # not understood
+        ([{"fromCIDR": ["10.0.0.0/8x"]}], set()),
+        ([{"fromEntities": ["host"]}], set()),
+        ([{"fromFQDNs": [{"matchName": "a.example"}]}], set()),
+        ([{"fromRequires": [{}]}], set()),
+        ([{**CLIENT, "toPorts": ports("80", serverNames=["a*.example"])}], set()),
+        ([{**CLIENT, "toPorts": ports("80", serverNames=["a.example"], rules={"http": [{}]})}], set()),
+        ([{**CLIENT, "toPorts": ports("80", rules={"kafka": [{}]})}], set()),
+        ([{**CLIENT, "toPorts": ports("80", rules={"http": [{"path": "(?i)/a"}]})}], set()),
+        ([{**CLIENT, "toPorts": ports("80", rules={"http": [{"headerMatches": [{"mismatch": "LOG"}]}]})}], set()),
+        ([{**CLIENT, "toPorts": ports("0000000080")}], set()),
+        ([{**CLIENT, "toPorts": [{"ports": [{"port": 10**5000}]}]}], set()),
+        ([{**CLIENT, "toPorts": [{"ports": [{"port": "0", "endPort": 79, "protocol": "TCP"}]}]}], set()),
+        ([{**CLIENT, "toPorts": ports("80", rules={"http": [{"headers": ["X-A: 1", "X-A"]}]})}], set()),
+        ([{"fromRequires": [{}], "toPorts": ports("80")}], set()),
+        ([None], set()),
+        ("all", set()),
+    ],
+)
 def test_ingress_peers(ingress: Any, open_to: set[str]) -> None:
     policy = manifest(ingress=ingress)
     assert {name for name in ("client", "other", "far", "outside") if allowed(policy, name)} == open_to
@@ -91,31 +117,50 @@ OTHER = {"fromEndpoints": [{"matchLabels": {"app": "other"}}]}
 ALL = {"fromEntities": ["all"]}
 
 
-@pytest.mark.parametrize(("spec", "open_to"), [
-    # a deny overrides every allow, and the policy isolates
-    ({"ingressDeny": [OTHER], "ingress": [ALL]}, {"client", "far", "outside", "node"}),
-    ({"ingressDeny": [OTHER]}, set()),
-    ({"ingressDeny": [OTHER], "enableDefaultDeny": {"ingress": False}}, {"client", "far", "outside", "node"}),
-    ({"ingressDeny": [{**OTHER, "toPorts": ports("81")}], "ingress": [ALL]},
-     {"client", "other", "far", "outside", "node"}),
-    ({"ingressDeny": [{"toPorts": ports("80")}], "ingress": [ALL]}, set()),
-    ({"ingressDeny": [{"fromEntities": ["world"]}], "ingress": [ALL]}, {"client", "other", "far", "node"}),
-    ({"ingressDeny": [{"fromEndpoints": [{}]}], "ingress": [ALL]}, {"far", "outside", "node"}),
-    # isolation may be chosen
-    ({"enableDefaultDeny": {"ingress": True}}, set()),
-    ({"enableDefaultDeny": {"ingress": False}, "ingress": [CLIENT]}, {"client", "other", "far", "outside", "node"}),
-    ({"ingress": [{"fromEntities": ["cluster", "health"]}]}, {"client", "other", "far", "node"}),
-    ({"ingress": [{"fromEntities": ["remote-node"]}]}, {"node"}),
-    ({"ingress": [{"fromEntities": ["kube-apiserver"]}]}, {"node"}),
-    ({"ingress": [{"fromEntities": ["host"]}]}, set()),
-    ({"ingress": [CLIENT], "log": {"value": "words for Cilium's log"}}, {"client"}),
-    ({"ingres": [CLIENT]}, set()),
-    ({"ingress": [CLIENT], "endpointSelector": {"matchExpressions": [
-        {"key": "k8s:io.kubernetes.pod.namespace", "operator": "NotIn", "values": ["kube-system"]}]}}, {"client"}),
-    ({"ingress": [CLIENT], "endpointSelector": {"matchLabels": {"k8s:io.kubernetes.pod.namespace": "y"}}}, set()),
-    ({"ingress": [CLIENT], "endpointSelector": {"matchExpressions": [
-        {"key": "reserved:health", "operator": "DoesNotExist"}]}}, {"client"}),
-])
+@pytest.mark.parametrize(
+    ("spec", "open_to"),
+    [
+        # a deny overrides every allow, and the policy isolates
+        ({"ingressDeny": [OTHER], "ingress": [ALL]}, {"client", "far", "outside", "node"}),
+        ({"ingressDeny": [OTHER]}, set()),
+        ({"ingressDeny": [OTHER], "enableDefaultDeny": {"ingress": False}}, {"client", "far", "outside", "node"}),
+        (
+            {"ingressDeny": [{**OTHER, "toPorts": ports("81")}], "ingress": [ALL]},
+            {"client", "other", "far", "outside", "node"},
+        ),
+        ({"ingressDeny": [{"toPorts": ports("80")}], "ingress": [ALL]}, set()),
+        ({"ingressDeny": [{"fromEntities": ["world"]}], "ingress": [ALL]}, {"client", "other", "far", "node"}),
+        ({"ingressDeny": [{"fromEndpoints": [{}]}], "ingress": [ALL]}, {"far", "outside", "node"}),
+        # isolation may be chosen
+        ({"enableDefaultDeny": {"ingress": True}}, set()),
+        ({"enableDefaultDeny": {"ingress": False}, "ingress": [CLIENT]}, {"client", "other", "far", "outside", "node"}),
+        ({"ingress": [{"fromEntities": ["cluster", "health"]}]}, {"client", "other", "far", "node"}),
+        ({"ingress": [{"fromEntities": ["remote-node"]}]}, {"node"}),
+        ({"ingress": [{"fromEntities": ["kube-apiserver"]}]}, {"node"}),
+        ({"ingress": [{"fromEntities": ["host"]}]}, set()),
+        ({"ingress": [CLIENT], "log": {"value": "words for Cilium's log"}}, {"client"}),
+        ({"ingres": [CLIENT]}, set()),
+        (
+            {
+                "ingress": [CLIENT],
+                "endpointSelector": {
+                    "matchExpressions": [
+                        {"key": "k8s:io.kubernetes.pod.namespace", "operator": "NotIn", "values": ["kube-system"]}
+                    ]
+                },
+            },
+            {"client"},
+        ),
+        ({"ingress": [CLIENT], "endpointSelector": {"matchLabels": {"k8s:io.kubernetes.pod.namespace": "y"}}}, set()),
+        (
+            {
+                "ingress": [CLIENT],
+                "endpointSelector": {"matchExpressions": [{"key": "reserved:health", "operator": "DoesNotExist"}]},
+            },
+            {"client"},
+        ),
+    ],
+)
 def test_denials_and_isolation(spec: Mapping[str, Any], open_to: set[str]) -> None:
     assert open_ends(manifest(**spec)) == open_to
 
@@ -124,10 +169,16 @@ def open_ends(*policies: Mapping[str, Any]) -> set[str]:
     """Return who may enter the server while these policies hold."""
     node = Node("n1", {"node-role.kubernetes.io/control-plane": ""}, (ip_address("198.51.100.9"),))
     known = Policies(gather([*PODS.values(), *SPACES, node, *map(parse, policies)]))
-    ends = {**{name: end_of(PODS[name], 4) for name in ("client", "other", "far")}, "outside": OUTSIDE,
-            "node": ConnectionEnd(node.addresses[0])}
-    return {name for name, end in ends.items()
-            if evaluate(known, PodConnection(end, end_of(PODS["server"], 4), Protocol.TCP, 80)).allowed}
+    ends = {
+        **{name: end_of(PODS[name], 4) for name in ("client", "other", "far")},
+        "outside": OUTSIDE,
+        "node": ConnectionEnd(node.addresses[0]),
+    }
+    return {
+        name
+        for name, end in ends.items()
+        if evaluate(known, PodConnection(end, end_of(PODS["server"], 4), Protocol.TCP, 80)).allowed
+    }
 
 
 def test_a_policy_that_does_not_isolate_opens_what_others_close() -> None:
@@ -137,12 +188,16 @@ def test_a_policy_that_does_not_isolate_opens_what_others_close() -> None:
 
 
 def test_what_a_policy_requires_limits_what_others_open() -> None:
-    opening = {**manifest(ingress=[CLIENT, OTHER, {"fromEntities": ["cluster"]}]),
-               "metadata": {"name": "opening", "namespace": "x"}}
-    for requirement, open_to in (({"matchLabels": {"app": "client"}}, {"client", "node"}),
-                                 ({}, {"client", "other", "node"}),  # pods of its namespace
-                                 ({"matchLabels": {"k8s:io.kubernetes.pod.namespace": "y"}}, {"far", "node"}),
-                                 ({"matchLabels": {"io.cilium.a": ""}}, set())):
+    opening = {
+        **manifest(ingress=[CLIENT, OTHER, {"fromEntities": ["cluster"]}]),
+        "metadata": {"name": "opening", "namespace": "x"},
+    }
+    for requirement, open_to in (
+        ({"matchLabels": {"app": "client"}}, {"client", "node"}),
+        ({}, {"client", "other", "node"}),  # pods of its namespace
+        ({"matchLabels": {"k8s:io.kubernetes.pod.namespace": "y"}}, {"far", "node"}),
+        ({"matchLabels": {"io.cilium.a": ""}}, set()),
+    ):
         assert open_ends(opening, manifest(ingress=[{"fromRequires": [requirement]}])) == open_to, requirement
 
 
@@ -155,8 +210,15 @@ def test_policy_with_an_invalid_selector_still_denies() -> None:
 
 
 def test_a_trace_names_the_entry_of_the_manifest() -> None:
-    known = Policies(gather([*PODS.values(), *SPACES, parse(manifest(
-        ingress=[{}, CLIENT], ingressDeny=[{"fromEntities": ["none"]}, OTHER]))]))
+    known = Policies(
+        gather(
+            [
+                *PODS.values(),
+                *SPACES,
+                parse(manifest(ingress=[{}, CLIENT], ingressDeny=[{"fromEntities": ["none"]}, OTHER])),
+            ]
+        )
+    )
     for source, place in (("client", "spec.ingress[1]"), ("other", "spec.ingressDeny[1]")):
         assert f"it, {place}\n" in trace_text(known, connect(PODS[source], PODS["server"], Protocol.TCP, 80))
 
@@ -168,8 +230,12 @@ def test_pods_in_files_need_no_address_to_be_isolated() -> None:
 
 
 def clusterwide(**spec: Any) -> Mapping[str, Any]:
-    return {"apiVersion": "cilium.io/v2", "kind": "CiliumClusterwideNetworkPolicy", "metadata": {"name": "w"},
-            "spec": {"endpointSelector": {}, **spec}}
+    return {
+        "apiVersion": "cilium.io/v2",
+        "kind": "CiliumClusterwideNetworkPolicy",
+        "metadata": {"name": "w"},
+        "spec": {"endpointSelector": {}, **spec},
+    }
 
 
 def test_a_policy_of_all_namespaces_isolates_and_opens_together_with_others() -> None:
@@ -185,9 +251,13 @@ def test_a_policy_of_all_namespaces_isolates_and_opens_together_with_others() ->
     assert "rules.http" in limited.problems[0]
 
 
-@pytest.mark.parametrize("spec", [
-    {"endpointSelector": {"matchLabels": {"reserved:health": ""}}, "ingress": [{"fromEntities": ["remote-node"]}]},
-    {"endpointSelector": {}, "ingress": None}])
+@pytest.mark.parametrize(
+    "spec",
+    [
+        {"endpointSelector": {"matchLabels": {"reserved:health": ""}}, "ingress": [{"fromEntities": ["remote-node"]}]},
+        {"endpointSelector": {}, "ingress": None},
+    ],
+)
 def test_a_policy_that_isolates_nothing_is_reported(spec: Mapping[str, Any]) -> None:
     for policy in (clusterwide(**spec), manifest(**spec)):
         value = parse(policy)
@@ -212,9 +282,12 @@ def test_l7_rule_without_peers_applies_to_all_servers() -> None:
     assert not value.problems
     known = Policies(gather([*PODS.values(), *SPACES, value]))
     client = end_of(PODS["client"], 4)
-    for server, host, is_allowed in ((OUTSIDE, "a.example", True), (OUTSIDE, "b.example", False),
-                                     (end_of(PODS["server"], 4), "a.example", True),
-                                     (end_of(PODS["server"], 4), "b.example", False)):
+    for server, host, is_allowed in (
+        (OUTSIDE, "a.example", True),
+        (OUTSIDE, "b.example", False),
+        (end_of(PODS["server"], 4), "a.example", True),
+        (end_of(PODS["server"], 4), "b.example", False),
+    ):
         request = HttpRequest("GET", "/", host)
         assert evaluate(known, PodConnection(client, server, Protocol.TCP, 80, request)).allowed is is_allowed
 
@@ -227,9 +300,16 @@ def test_a_policy_for_nodes_leaves_pods_alone() -> None:
     assert "spec.nodeSelector" in value.problems[0]
 
 
-@pytest.mark.parametrize(("pattern", "words"), [
-    ({"path": "/api/*"}, "'/api/.*'"), ({"path": "api/.*"}, "slash"), ({"method": "get"}, "'GET'"),
-    ({"path": "/a%20b"}, "percent-decoded"), ({"host": "api.example:80"}, "port")])
+@pytest.mark.parametrize(
+    ("pattern", "words"),
+    [
+        ({"path": "/api/*"}, "'/api/.*'"),
+        ({"path": "api/.*"}, "slash"),
+        ({"method": "get"}, "'GET'"),
+        ({"path": "/a%20b"}, "percent-decoded"),
+        ({"host": "api.example:80"}, "port"),
+    ],
+)
 def test_likely_mistakes_in_patterns_are_reported(pattern: Mapping[str, str], words: str) -> None:
     value = parse(manifest(ingress=[{**CLIENT, "toPorts": ports("80", rules={"http": [pattern]})}]))
     assert isinstance(value, NetworkPolicy)
@@ -244,8 +324,13 @@ def test_patterns_may_allow_for_a_query_and_a_port() -> None:
 
 
 def test_several_specs_are_several_policies() -> None:
-    several = {**manifest(), "specs": [{"endpointSelector": SERVER, "ingress": [CLIENT]},
-                                       {"endpointSelector": SERVER, "ingress": [OTHER, {"fromGroups": [{}]}]}]}
+    several = {
+        **manifest(),
+        "specs": [
+            {"endpointSelector": SERVER, "ingress": [CLIENT]},
+            {"endpointSelector": SERVER, "ingress": [OTHER, {"fromGroups": [{}]}]},
+        ],
+    }
     del several["spec"]
     assert open_ends(several) == {"client", "other"}
     value = parse(several)
@@ -255,32 +340,60 @@ def test_several_specs_are_several_policies() -> None:
 
 def test_domain_names_open_their_addresses_but_never_pods() -> None:
     names = [{"matchName": "api.example"}, {"matchPattern": "*.one.example"}, {"matchPattern": "**.any.example"}]
-    known = gather([*PODS.values(), *SPACES, parse(manifest(egress=[
-        {"toPorts": [{"ports": [{"port": "53"}], "rules": {"dns": [{"matchPattern": "*"}]}}]}, {"toFQDNs": names}]))])
+    known = gather(
+        [
+            *PODS.values(),
+            *SPACES,
+            parse(
+                manifest(
+                    egress=[
+                        {"toPorts": [{"ports": [{"port": "53"}], "rules": {"dns": [{"matchPattern": "*"}]}}]},
+                        {"toFQDNs": names},
+                    ]
+                )
+            ),
+        ]
+    )
     pod = PODS["client"].addresses[0]
     assert OUTSIDE.address is not None
     policies = Policies(replace(known, domains={"api.example": frozenset([OUTSIDE.address, pod])}))
     server = end_of(PODS["server"], 4)
     for end, port, is_allowed in (
-        (OUTSIDE, 80, True), (policies.end(pod), 80, False), (policies.end(pod), 53, True),
-        *((ConnectionEnd(None, domain=name), 80, is_open) for name, is_open in {
-            "api.example": True, "x.one.example": True, "y.x.one.example": False, "y.x.any.example": True}.items()),
+        (OUTSIDE, 80, True),
+        (policies.end(pod), 80, False),
+        (policies.end(pod), 53, True),
+        *(
+            (ConnectionEnd(None, domain=name), 80, is_open)
+            for name, is_open in {
+                "api.example": True,
+                "x.one.example": True,
+                "y.x.one.example": False,
+                "y.x.any.example": True,
+            }.items()
+        ),
     ):
         assert evaluate(policies, PodConnection(server, end, Protocol.TCP, port)).allowed is is_allowed, (end, port)
 
 
 def test_http_rules_open_their_requests() -> None:
     """The rules are those of the examples in Cilium's documentation, in other words."""
-    rules = {"http": [{"method": "GET", "path": "/path1$"},
-                      {"method": "PUT", "path": "/path2$", "headers": ["X-My-Header: true"]},
-                      {"method": "PATCH", "headerMatches": [{"name": "X-My-Header", "value": "true"}]}]}
+    rules = {
+        "http": [
+            {"method": "GET", "path": "/path1$"},
+            {"method": "PUT", "path": "/path2$", "headers": ["X-My-Header: true"]},
+            {"method": "PATCH", "headerMatches": [{"name": "X-My-Header", "value": "true"}]},
+        ]
+    }
     policy = manifest(ingress=[{**CLIENT, "toPorts": ports("80", rules=rules)}])
     for request, is_allowed in (
-        (HttpRequest("GET", "/path1"), True), (HttpRequest("GET", "/path1/more"), False),
-        (HttpRequest("PUT", "/path1"), False), (HttpRequest("PUT", "/path2"), False),
+        (HttpRequest("GET", "/path1"), True),
+        (HttpRequest("GET", "/path1/more"), False),
+        (HttpRequest("PUT", "/path1"), False),
+        (HttpRequest("PUT", "/path2"), False),
         (HttpRequest("PUT", "/path2", headers={"x-my-header": "true"}), True),
         (HttpRequest("PUT", "/path2", headers={"x-my-header": "false"}), False),
-        (HttpRequest("PATCH", "/", headers={"x-my-header": "true"}), True), (HttpRequest("PATCH", "/"), False),
+        (HttpRequest("PATCH", "/", headers={"x-my-header": "true"}), True),
+        (HttpRequest("PATCH", "/"), False),
     ):
         assert allowed(policy, "client", request=request) is is_allowed, request
         assert not allowed(policy, "other", request=request)
@@ -291,20 +404,32 @@ def test_http_rules_open_their_requests() -> None:
 def test_server_names_open_tls_connections_to_them() -> None:
     names = ["Api.example", "*.one.example", "**.any.example"]
     policy = manifest(ingress=[{**CLIENT, "toPorts": ports("443", serverNames=names)}])
-    for name, is_allowed in {"api.example": True, "one.example": False, "a.one.example": True, "": False,
-                             "b.a.one.example": False, "b.a.any.example": True, "any.example": False}.items():
+    for name, is_allowed in {
+        "api.example": True,
+        "one.example": False,
+        "a.one.example": True,
+        "": False,
+        "b.a.one.example": False,
+        "b.a.any.example": True,
+        "any.example": False,
+    }.items():
         assert allowed(policy, "client", 443, TlsConnection(name)) is is_allowed, name
     assert not allowed(policy, "client", 443, HttpRequest("GET", "/", "api.example"))
     requests = manifest(ingress=[{**CLIENT, "toPorts": ports("443", rules={"http": [{}]})}])
     assert not allowed(requests, "client", 443, TlsConnection("api.example"))
 
 
-@pytest.mark.parametrize("spec", [
-    {"ingressDeny": [{"fromGroups": [{}]}], "ingress": [{"fromEntities": ["all"]}]},
-    {"ingressDeny": [{}], "ingress": [{"fromEntities": ["all"]}]}, {"enableDefaultDeny": {"ingress": "no"}},
-    {"endpointSelector": None}, {"endpointSelector": {"matchLabels": {"io.cilium.a": ""}}},
-    {"ingress": [{"fromEntities": ["all"]}], "nodeSelector": {}, "unknown": 1},
-])
+@pytest.mark.parametrize(
+    "spec",
+    [
+        {"ingressDeny": [{"fromGroups": [{}]}], "ingress": [{"fromEntities": ["all"]}]},
+        {"ingressDeny": [{}], "ingress": [{"fromEntities": ["all"]}]},
+        {"enableDefaultDeny": {"ingress": "no"}},
+        {"endpointSelector": None},
+        {"endpointSelector": {"matchLabels": {"io.cilium.a": ""}}},
+        {"ingress": [{"fromEntities": ["all"]}], "nodeSelector": {}, "unknown": 1},
+    ],
+)
 def test_a_policy_that_is_not_understood_closes(spec: Mapping[str, Any]) -> None:
     value = parse(manifest(**{"ingress": [{}], **spec}))
     assert isinstance(value, NetworkPolicy | ClusterPolicy | CombinedPolicy)
@@ -314,9 +439,12 @@ def test_a_policy_that_is_not_understood_closes(spec: Mapping[str, Any]) -> None
 
 def test_a_policy_may_change_its_kind_and_leaves_nothing_behind() -> None:
     store, key = PolicyStore(), ObjectKey("CiliumNetworkPolicy", "x", "p")
-    for spec, counts in (({"ingress": [CLIENT]}, (1, 0)), ({"ingressDeny": [CLIENT]}, (1, 1)),
-                         ({"ingress": [CLIENT], "enableDefaultDeny": {"ingress": False}}, (1, 1)),
-                         ({"ingress": [{}]}, (1, 0))):
+    for spec, counts in (
+        ({"ingress": [CLIENT]}, (1, 0)),
+        ({"ingressDeny": [CLIENT]}, (1, 1)),
+        ({"ingress": [CLIENT], "enableDefaultDeny": {"ingress": False}}, (1, 1)),
+        ({"ingress": [{}]}, (1, 0)),
+    ):
         store.apply([changed(key, manifest(**spec))])
         assert (len(store.cluster.policies), len(store.cluster.cluster_policies)) == counts
         assert store.cluster == gather([parse(manifest(**spec))])

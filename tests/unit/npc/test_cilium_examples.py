@@ -15,8 +15,10 @@ from weave.npc.policy.requests import HttpRequest, TlsConnection
 
 READ = HttpRequest("GET", "/public")
 ADDRESSES = {"api.hub.example": "198.51.100.1", "help.hub.example": "198.51.100.2", "other.example": "198.51.100.3"}
-DNS = {"toEndpoints": [{"matchLabels": {"app": "other"}}],
-       "toPorts": [{"ports": [{"port": "53", "protocol": "ANY"}], "rules": {"dns": [{"matchPattern": "*"}]}}]}
+DNS = {
+    "toEndpoints": [{"matchLabels": {"app": "other"}}],
+    "toPorts": [{"ports": [{"port": "53", "protocol": "ANY"}], "rules": {"dns": [{"matchPattern": "*"}]}}],
+}
 Case = tuple[str, str, int, HttpRequest | TlsConnection | None, bool]
 
 
@@ -31,25 +33,47 @@ def names(*listed: dict[str, str], **more: Any) -> dict[str, Any]:
 
 
 EXAMPLES: dict[str, tuple[dict[str, Any], list[Case]]] = {
-    "one page may be read": (http({"method": "GET", "path": "/public"}), [
-        ("client", "server", 80, READ, True), ("client", "server", 80, HttpRequest("GET", "/private"), False),
-        ("client", "server", 80, HttpRequest("POST", "/public"), False), ("other", "server", 80, READ, False)]),
-    "one call of an API, and not the one that does harm": (http({"method": "POST", "path": "/v1/ask-to-land"}), [
-        ("client", "server", 80, HttpRequest("POST", "/v1/ask-to-land"), True),
-        ("client", "server", 80, HttpRequest("PUT", "/v1/vent"), False),
-        ("other", "server", 80, HttpRequest("POST", "/v1/ask-to-land"), False)]),
-    "one name": (names({"matchName": "api.hub.example"}), [
-        ("server", "api.hub.example", 443, None, True), ("server", "help.hub.example", 443, None, False)]),
-    "all names of a site": (names({"matchPattern": "*.hub.example"}), [
-        ("server", "api.hub.example", 443, None, True), ("server", "help.hub.example", 443, None, True),
-        ("server", "other.example", 443, None, False)]),
-    "all names of a site, by TLS alone": (names({"matchPattern": "*.hub.example"}, toPorts=ports("443")), [
-        ("server", "help.hub.example", 443, None, True), ("server", "help.hub.example", 80, None, False)]),
-    "one name, as TLS tells it": (names({"matchName": "api.hub.example"}, toPorts=ports(
-        "443", serverNames=["api.hub.example"])), [
-        ("server", "api.hub.example", 443, TlsConnection("api.hub.example"), True),
-        ("server", "api.hub.example", 443, TlsConnection("other.example"), False),
-        ("server", "other.example", 443, TlsConnection("api.hub.example"), False)]),
+    "one page may be read": (
+        http({"method": "GET", "path": "/public"}),
+        [
+            ("client", "server", 80, READ, True),
+            ("client", "server", 80, HttpRequest("GET", "/private"), False),
+            ("client", "server", 80, HttpRequest("POST", "/public"), False),
+            ("other", "server", 80, READ, False),
+        ],
+    ),
+    "one call of an API, and not the one that does harm": (
+        http({"method": "POST", "path": "/v1/ask-to-land"}),
+        [
+            ("client", "server", 80, HttpRequest("POST", "/v1/ask-to-land"), True),
+            ("client", "server", 80, HttpRequest("PUT", "/v1/vent"), False),
+            ("other", "server", 80, HttpRequest("POST", "/v1/ask-to-land"), False),
+        ],
+    ),
+    "one name": (
+        names({"matchName": "api.hub.example"}),
+        [("server", "api.hub.example", 443, None, True), ("server", "help.hub.example", 443, None, False)],
+    ),
+    "all names of a site": (
+        names({"matchPattern": "*.hub.example"}),
+        [
+            ("server", "api.hub.example", 443, None, True),
+            ("server", "help.hub.example", 443, None, True),
+            ("server", "other.example", 443, None, False),
+        ],
+    ),
+    "all names of a site, by TLS alone": (
+        names({"matchPattern": "*.hub.example"}, toPorts=ports("443")),
+        [("server", "help.hub.example", 443, None, True), ("server", "help.hub.example", 80, None, False)],
+    ),
+    "one name, as TLS tells it": (
+        names({"matchName": "api.hub.example"}, toPorts=ports("443", serverNames=["api.hub.example"])),
+        [
+            ("server", "api.hub.example", 443, TlsConnection("api.hub.example"), True),
+            ("server", "api.hub.example", 443, TlsConnection("other.example"), False),
+            ("server", "other.example", 443, TlsConnection("api.hub.example"), False),
+        ],
+    ),
 }
 
 
@@ -57,9 +81,17 @@ EXAMPLES: dict[str, tuple[dict[str, Any], list[Case]]] = {
 def test_example_matches_its_documentation(example: str) -> None:
     spec, cases = EXAMPLES[example]
     value = parse(manifest(**{"endpointSelector": SERVER, **spec}))
-    policies = Policies(replace(gather([*PODS.values(), *SPACES, value]), domains={
-        "api.hub.example": frozenset([ip_address(ADDRESSES["api.hub.example"])]),
-        "?.hub.example": frozenset(ip_address(ADDRESSES[name]) for name in ("api.hub.example", "help.hub.example"))}))
+    policies = Policies(
+        replace(
+            gather([*PODS.values(), *SPACES, value]),
+            domains={
+                "api.hub.example": frozenset([ip_address(ADDRESSES["api.hub.example"])]),
+                "?.hub.example": frozenset(
+                    ip_address(ADDRESSES[name]) for name in ("api.hub.example", "help.hub.example")
+                ),
+            },
+        )
+    )
     for source, destination, port, asked, is_allowed in cases:
         address = ADDRESSES.get(destination)
         end = end_of(PODS[destination], 4) if address is None else ConnectionEnd(ip_address(address))

@@ -61,8 +61,9 @@ def kernel(monkeypatch):
 
 
 def start(nursery, kernel, path):
-    made = Controller(OnePolicy(), path / "router", Mode.KUBERNETES, cast(Kernel, kernel), EnforcerOptions(),
-                      http_directory=path)
+    made = Controller(
+        OnePolicy(), path / "router", Mode.KUBERNETES, cast(Kernel, kernel), EnforcerOptions(), http_directory=path
+    )
     made.endpoint_store.apply([])
     nursery.start_soon(made.run)
     return made

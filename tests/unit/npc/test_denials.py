@@ -16,9 +16,18 @@ def test_a_repeated_packet_is_no_further_connection() -> None:
     denials = Denials()
     for source_port, now in ((4000, 1), (4000, 2), (4001, 3)):
         denials.add(attempt(), source_port, now)
-    assert denials.reports(5, 60) == [{
-        "source": "10.32.0.1", "destination": "10.32.0.2", "protocol": "tcp", "port": 5432,
-        "policy": "shop/db-only-web", "direction": "ingress", "connections": 2, "seconds_ago": 2}]
+    assert denials.reports(5, 60) == [
+        {
+            "source": "10.32.0.1",
+            "destination": "10.32.0.2",
+            "protocol": "tcp",
+            "port": 5432,
+            "policy": "shop/db-only-web",
+            "direction": "ingress",
+            "connections": 2,
+            "seconds_ago": 2,
+        }
+    ]
     assert denials.reports(500, 60) == []
     assert len(denials.reports(500, 600)) == 1
 

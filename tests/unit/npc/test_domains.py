@@ -28,10 +28,17 @@ def reply(name, *records):
 
 # Messages
 
+
 def test_addresses_of_a_name_and_of_its_aliases():
-    output = read_resolution(reply(
-        "API.example.org", ("api.example.org", CNAME("x.cdn.example"), 300), ("x.cdn.example", A("192.0.2.1"), 20),
-        ("x.cdn.example", AAAA("2001:db8::1"), 60), ("evil.example", A("192.0.2.9"), 60)))
+    output = read_resolution(
+        reply(
+            "API.example.org",
+            ("api.example.org", CNAME("x.cdn.example"), 300),
+            ("x.cdn.example", A("192.0.2.1"), 20),
+            ("x.cdn.example", AAAA("2001:db8::1"), 60),
+            ("evil.example", A("192.0.2.9"), 60),
+        )
+    )
     assert output == Resolution("api.example.org", (ONE, TWO), 20)
 
 
@@ -59,6 +66,7 @@ def test_names_that_a_policy_may_write():
 
 # How long addresses count
 
+
 def learned(ttl_s=10):
     known = ResolvedAddresses()
     known.set_names(["api.example.org", "*.example.org"])
@@ -70,7 +78,9 @@ def test_an_address_is_new_once_for_each_name_that_means_it():
     known = learned()
     assert known.known == {"api.example.org": {ONE}, "*.example.org": {ONE}}
     assert known.learn(Resolution("api.example.org", (ONE, TWO), 10), 1.0) == [
-        ("api.example.org", TWO), ("*.example.org", TWO)]
+        ("api.example.org", TWO),
+        ("*.example.org", TWO),
+    ]
     assert known.learn(Resolution("example.org", (ONE,), 10), 1.0) == []
 
 
@@ -113,10 +123,14 @@ def test_a_restart_keeps_addresses_for_open_connections():
 
 # Packets
 
+
 def packet(protocol, payload, version=4, sequence=7, flags=0x18):
     """Return an IP packet without checksums, from port 53."""
-    transport = (pack(">HHHH", 53, 4000, 8 + len(payload), 0) if protocol == UDP
-                 else pack(">HHIIBBHHH", 53, 4000, sequence, 0, 5 << 4, flags, 100, 0, 0)) + payload
+    transport = (
+        pack(">HHHH", 53, 4000, 8 + len(payload), 0)
+        if protocol == UDP
+        else pack(">HHIIBBHHH", 53, 4000, sequence, 0, 5 << 4, flags, 100, 0, 0)
+    ) + payload
     if version == 4:
         head = pack(">BBHHHBBH4s4s", 0x45, 0, 20 + len(transport), 1, 0, 64, protocol, 0, ONE.packed, ONE.packed)
     else:
@@ -127,7 +141,7 @@ def packet(protocol, payload, version=4, sequence=7, flags=0x18):
 def checksum_is_right(data):
     """Sum up as a receiver does."""
     found = read_packet(data)
-    body = data[found.transport_at:]
+    body = data[found.transport_at :]
     covered = found.addresses + pack(">II", found.protocol, len(body)) + body + bytes(len(body) % 2)
     total = sum(unpack(f">{len(covered) // 2}H", covered))
     while total >> 16:

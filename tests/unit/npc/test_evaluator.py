@@ -66,9 +66,10 @@ def test_nothing_is_closed_without_a_policy():
     assert [finding.stage for finding in found.ingress.findings][-1] is Stage.DEFAULT
 
 
-@pytest.mark.parametrize(("source", "destination", "reason"), [
-    (A, A, "itself"), (ConnectionEnd(ip_address("192.0.2.2")), B, "node"), (OUTSIDE, HOST, "host's network"),
-])
+@pytest.mark.parametrize(
+    ("source", "destination", "reason"),
+    [(A, A, "itself"), (ConnectionEnd(ip_address("192.0.2.2")), B, "node"), (OUTSIDE, HOST, "host's network")],
+)
 def test_what_policy_never_concerns(source, destination, reason):
     found = verdict(CLOSED, source=source, destination=destination)
     assert found.allowed

@@ -41,8 +41,10 @@ def test_example_has_the_verdicts_it_describes(path: Path) -> None:
             assert evaluate(policies, replace(connection, request=request)).allowed == (verdict == "allowed"), reported
             continue
         assert evaluate(policies, connection).allowed == (verdict == "allowed"), reported
-        ends = [end.address or (end.pod.addresses[0] if end.pod else None)
-                for end in (connection.source, connection.destination)]
+        ends = [
+            end.address or (end.pod.addresses[0] if end.pod else None)
+            for end in (connection.source, connection.destination)
+        ]
         if ends[0] and ends[1]:
             assert passes(rules, FirstPacket(ends[0], ends[1], *parse_port(port))) == (verdict == "allowed"), reported
 

@@ -19,14 +19,25 @@ SPACES = (Namespace("x", {"team": "red"}), Namespace("default", {}))
 
 
 def policy(name, namespace="default", **spec):
-    return parse({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-                  "metadata": {"name": name, "namespace": namespace}, "spec": spec})
+    return parse(
+        {
+            "apiVersion": "networking.k8s.io/v1",
+            "kind": "NetworkPolicy",
+            "metadata": {"name": name, "namespace": namespace},
+            "spec": spec,
+        }
+    )
 
 
 def tier(name, tier="Admin", **rules):
-    return parse({"apiVersion": "policy.networking.k8s.io/v1alpha2", "kind": "ClusterNetworkPolicy",
-                  "metadata": {"name": name},
-                  "spec": {"tier": tier, "priority": 1, "subject": {"namespaces": {}}, **rules}})
+    return parse(
+        {
+            "apiVersion": "policy.networking.k8s.io/v1alpha2",
+            "kind": "ClusterNetworkPolicy",
+            "metadata": {"name": name},
+            "spec": {"tier": tier, "priority": 1, "subject": {"namespaces": {}}, **rules},
+        }
+    )
 
 
 def ask(*policies, source="x/a", destination="b", port="tcp/80"):
@@ -50,17 +61,29 @@ def test_nothing_decides():
         "  tier Admin: no rule matches\n"
         "  NetworkPolicy: none selects this pod\n"
         "  tier Baseline: no rule matches\n"
-        "  no policy decides: everything is allowed")
+        "  no policy decides: everything is allowed"
+    )
 
 
 def test_trace_describes_the_allowing_rule():
-    opens = policy("web", ingress=[{"ports": [{"port": 9}]}, {
-        "from": [{"namespaceSelector": {"matchLabels": {"team": "red"}}, "podSelector": {}},
-                 {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}}],
-        "ports": [{"port": 80, "endPort": 90}, {"port": "dns", "protocol": "UDP"}]}])
-    assert ("  NetworkPolicy default/web opens it, ingress[1]\n"
-            "    from all pods of namespaces team=red, or 10.0.0.0/8 except 10.1.0.0/16; tcp/80-90, "
-            "the port named dns (UDP)") in text(opens)
+    opens = policy(
+        "web",
+        ingress=[
+            {"ports": [{"port": 9}]},
+            {
+                "from": [
+                    {"namespaceSelector": {"matchLabels": {"team": "red"}}, "podSelector": {}},
+                    {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}},
+                ],
+                "ports": [{"port": 80, "endPort": 90}, {"port": "dns", "protocol": "UDP"}],
+            },
+        ],
+    )
+    assert (
+        "  NetworkPolicy default/web opens it, ingress[1]\n"
+        "    from all pods of namespaces team=red, or 10.0.0.0/8 except 10.1.0.0/16; tcp/80-90, "
+        "the port named dns (UDP)"
+    ) in text(opens)
 
 
 def test_policies_that_isolate_are_named():
@@ -72,10 +95,12 @@ def test_policies_that_isolate_are_named():
 def test_trace_lists_tiers_in_order():
     passes = tier("first", ingress=[{"name": "leave it", "action": "Pass", "from": [{"namespaces": {}}]}])
     denies = tier("last", "Baseline", ingress=[{"action": "Deny", "from": [{"pods": {"podSelector": {}}}]}])
-    assert ("  tier Admin: ClusterNetworkPolicy first passes it, ingress[0] 'leave it'\n"
-            "    from all pods of all namespaces; every port\n"
-            "  NetworkPolicy: none selects this pod\n"
-            "  tier Baseline: ClusterNetworkPolicy last denies it, ingress[0]\n") in text(passes, denies)
+    assert (
+        "  tier Admin: ClusterNetworkPolicy first passes it, ingress[0] 'leave it'\n"
+        "    from all pods of all namespaces; every port\n"
+        "  NetworkPolicy: none selects this pod\n"
+        "  tier Baseline: ClusterNetworkPolicy last denies it, ingress[0]\n"
+    ) in text(passes, denies)
 
 
 def test_trace_shows_errors_of_the_relevant_policies():
@@ -93,13 +118,25 @@ def test_json_trace_matches_the_text():
     assert found["source"] == {"pod": "x/a", "address": "10.0.0.1"}
     assert (found["protocol"], found["allowed"], found["egress"]["allowed"]) == (None, False, True)
     assert found["ingress"]["findings"][-1] == {
-        "stage": "NetworkPolicy", "verdict": "deny", "policies": ["default/shut"], "rule": None, "rule_name": "",
-        "reason": ""}
+        "stage": "NetworkPolicy",
+        "verdict": "deny",
+        "policies": ["default/shut"],
+        "rule": None,
+        "rule_name": "",
+        "reason": "",
+    }
 
 
-@pytest.mark.parametrize(("words", "meant"), [
-    ("tcp/80", (Protocol.TCP, 80)), ("53/udp", (Protocol.UDP, 53)), ("80", (Protocol.TCP, 80)), ("ICMP", (None, 0)),
-    ("SCTP/9", (Protocol.SCTP, 9))])
+@pytest.mark.parametrize(
+    ("words", "meant"),
+    [
+        ("tcp/80", (Protocol.TCP, 80)),
+        ("53/udp", (Protocol.UDP, 53)),
+        ("80", (Protocol.TCP, 80)),
+        ("ICMP", (None, 0)),
+        ("SCTP/9", (Protocol.SCTP, 9)),
+    ],
+)
 def test_port_syntax(words, meant):
     assert parse_port(words) == meant
 
@@ -126,8 +163,10 @@ def test_ambiguous_name_lists_the_candidates():
     assert find_connections(known, "blue@h2", "10.0.0.9")[0].source.pod is other
 
 
-@pytest.mark.parametrize(("source", "destination", "why"), [
-    ("x/nobody", "b", "no pod x/nobody"), ("nobody", "b", "NAMESPACE/POD"), ("x/six", "b", "family in common")])
+@pytest.mark.parametrize(
+    ("source", "destination", "why"),
+    [("x/nobody", "b", "no pod x/nobody"), ("nobody", "b", "NAMESPACE/POD"), ("x/six", "b", "family in common")],
+)
 def test_ends_that_cannot_be(source, destination, why):
     with pytest.raises(LocalError, match=why):
         ask(source=source, destination=destination)
@@ -135,8 +174,14 @@ def test_ends_that_cannot_be(source, destination, why):
 
 # What one question means
 
-SERVICE = parse({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "db", "namespace": "x"}, "spec": {
-    "clusterIP": "10.96.0.5", "selector": {"app": "a"}, "ports": [{"port": 80, "targetPort": 8080}]}})
+SERVICE = parse(
+    {
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": "db", "namespace": "x"},
+        "spec": {"clusterIP": "10.96.0.5", "selector": {"app": "a"}, "ports": [{"port": 80, "targetPort": 8080}]},
+    }
+)
 
 
 @pytest.mark.parametrize("word", ["x/db", "db.x.svc.cluster.local", "db.x.svc", "10.96.0.5"])
@@ -168,9 +213,17 @@ def test_dual_stack_pods_are_evaluated_for_both_families():
 
 
 def test_a_domain_name_is_a_destination():
-    known, found = ask(tier("names", egress=[
-        {"action": "Accept", "to": [{"domainNames": ["*.example.org"]}]},
-        {"action": "Deny", "to": [{"networks": ["0.0.0.0/0"]}]}]), destination="api.example.org", port="tcp/443")
+    known, found = ask(
+        tier(
+            "names",
+            egress=[
+                {"action": "Accept", "to": [{"domainNames": ["*.example.org"]}]},
+                {"action": "Deny", "to": [{"networks": ["0.0.0.0/0"]}]},
+            ],
+        ),
+        destination="api.example.org",
+        port="tcp/443",
+    )
     words = trace_text(known, found)
     assert "→ api.example.org, tcp/443: allowed" in words
     assert "ClusterNetworkPolicy names accepts it, egress[0]\n    to *.example.org; every port" in words

@@ -20,15 +20,33 @@ from weave.npc.ruleset.compiler import LocalPods
 from weave.npc.ruleset.requests import plan_requests, without_requests
 
 ANYBODY = {"fromEntities": ["all"]}
-PATTERNS = [{}, {"method": "GET"}, {"path": "/a/.*"}, {"path": "/a/[^/]*z"}, {"method": "GET|PUT", "path": "/a"},
-            {"host": r"api\..*"}, {"headers": ["X-Team: blue"]}, {"headers": ["X-Team"], "path": "/[a-c]+"}]
-REQUESTS: list[HttpRequest | TlsConnection] = [HttpRequest(*parts) for parts in product(
-    ("GET", "POST"), ("/a", "/a/xz", "/a/x/z", "/%61/../b", "/a%20/a", "/a/b%20/a/z", "/a?z", "/a/x%2Fz"),
-    ("api.example", "b"), ({}, {"x-team": "blue"}, {"x-team": "a: z"}))]
+PATTERNS = [
+    {},
+    {"method": "GET"},
+    {"path": "/a/.*"},
+    {"path": "/a/[^/]*z"},
+    {"method": "GET|PUT", "path": "/a"},
+    {"host": r"api\..*"},
+    {"headers": ["X-Team: blue"]},
+    {"headers": ["X-Team"], "path": "/[a-c]+"},
+]
+REQUESTS: list[HttpRequest | TlsConnection] = [
+    HttpRequest(*parts)
+    for parts in product(
+        ("GET", "POST"),
+        ("/a", "/a/xz", "/a/x/z", "/%61/../b", "/a%20/a", "/a/b%20/a/z", "/a?z", "/a/x%2Fz"),
+        ("api.example", "b"),
+        ({}, {"x-team": "blue"}, {"x-team": "a: z"}),
+    )
+]
 NAMES = [["a.example"], ["*.example", "b.c.example"], ["**.example"]]
 REQUESTS += [TlsConnection(name) for name in ("a.example", "b.c.example", "example", "", "a.example\n", "a .example")]
-SOURCES = [*(address for name, pod in PODS.items() if name != "server" for address in pod.addresses),
-           ip_address("198.51.100.1"), ip_address("2001:db8::1"), ip_address("198.51.100.9")]
+SOURCES = [
+    *(address for name, pod in PODS.items() if name != "server" for address in pod.addresses),
+    ip_address("198.51.100.1"),
+    ip_address("2001:db8::1"),
+    ip_address("198.51.100.9"),
+]
 NODE = Node("n1", {}, (SOURCES[-1],))
 SERVER = PODS["server"].addresses[0]
 SERVERS = dict(zip((4, 6), PODS["server"].addresses, strict=True))
@@ -37,8 +55,14 @@ LOCAL = LocalPods({Key("x", "server"): PODS["server"].addresses})
 
 def content(rng: random.Random) -> dict[str, Any]:
     """Return what a rule opens a port for."""
-    return rng.choice([{"rules": {"http": rng.sample(PATTERNS, rng.randint(1, 2))}},
-                       {"rules": {"http": rng.sample(PATTERNS, 1)}}, {"serverNames": rng.choice(NAMES)}, {}])
+    return rng.choice(
+        [
+            {"rules": {"http": rng.sample(PATTERNS, rng.randint(1, 2))}},
+            {"rules": {"http": rng.sample(PATTERNS, 1)}},
+            {"serverNames": rng.choice(NAMES)},
+            {},
+        ]
+    )
 
 
 def cluster(rng: random.Random) -> Cluster:
@@ -90,8 +114,11 @@ def test_maps_match_the_policy_before_during_and_after_a_change(seed: int) -> No
         return
     before, after = (maps_of(plan, generation) for generation, plan in enumerate(plans))
     loaded = loaded_by(before)
-    cases = [(source, request, wanted(Policies(old), source, request), wanted(Policies(new), source, request))
-             for source in SOURCES for request in rng.sample(REQUESTS, 20)]
+    cases = [
+        (source, request, wanted(Policies(old), source, request), wanted(Policies(new), source, request))
+        for source in SOURCES
+        for request in rng.sample(REQUESTS, 20)
+    ]
     for source, request, was, _ in cases:
         assert is_allowed(loaded, source, request) == was or not reaches(old, source), (source, request)
     has_changed = False
@@ -107,13 +134,18 @@ def test_maps_match_the_policy_before_during_and_after_a_change(seed: int) -> No
 def reaches(known: Cluster, source: Any) -> bool:
     """Say whether the kernel lets this client connect at all; the proxy never sees the others."""
     connection = PodConnection(
-        Policies(known).end(source), ConnectionEnd(SERVERS[source.version], PODS["server"]), Protocol.TCP, 80)
+        Policies(known).end(source), ConnectionEnd(SERVERS[source.version], PODS["server"]), Protocol.TCP, 80
+    )
     return decide(Policies(known), connection, Direction.INGRESS).allowed
 
 
 OUTSIDE = {"api.example": "198.51.100.1", "*.example": "198.51.100.2", "b": "203.0.113.1"}
-RECEIVERS = [{"toFQDNs": [{"matchName": "api.example"}]}, {"toCIDR": ["198.51.100.0/30"]}, {"toEntities": ["world"]},
-             {"toFQDNs": [{"matchPattern": "**.example"}, {"matchName": "api.example"}]}]
+RECEIVERS = [
+    {"toFQDNs": [{"matchName": "api.example"}]},
+    {"toCIDR": ["198.51.100.0/30"]},
+    {"toEntities": ["world"]},
+    {"toFQDNs": [{"matchPattern": "**.example"}, {"matchName": "api.example"}]},
+]
 
 
 @pytest.mark.slow
@@ -122,8 +154,10 @@ def test_egress_requests_are_filtered_by_server_address(seed: int) -> None:
     """Whatever name the client claims."""
     rng = random.Random(seed)
     rules = [{**rng.choice(RECEIVERS), "toPorts": ports("80", **content(rng))} for _ in range(3)]
-    known = replace(gather([*PODS.values(), *SPACES, parse(manifest(egress=rules))]), domains={
-        name: frozenset([ip_address(address)]) for name, address in OUTSIDE.items()})
+    known = replace(
+        gather([*PODS.values(), *SPACES, parse(manifest(egress=rules))]),
+        domains={name: frozenset([ip_address(address)]) for name, address in OUTSIDE.items()},
+    )
     plan, policies = plan_requests(known, LOCAL), Policies(known)
     loaded = dict(as_mapping(maps_of(plan, 1)))
     assert not plan.servers
@@ -145,8 +179,12 @@ def test_egress_requests_are_filtered_by_server_address(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(12))
 def test_egress_requests_to_pods_are_steered_and_filtered_like_the_policy(seed: int) -> None:
     rng = random.Random(seed)
-    receivers = [{"toEndpoints": CLIENT["fromEndpoints"]}, {"toEndpoints": [{}]}, {"toEntities": ["all"]},
-                 *RECEIVERS[1:3]]
+    receivers = [
+        {"toEndpoints": CLIENT["fromEndpoints"]},
+        {"toEndpoints": [{}]},
+        {"toEntities": ["all"]},
+        *RECEIVERS[1:3],
+    ]
     rules = [{**rng.choice(receivers), "toPorts": ports("80", **content(rng))} for _ in range(3)]
     known = gather([*PODS.values(), *SPACES, parse(manifest(egress=rules))])
     plan, policies = plan_requests(known, LOCAL), Policies(known)
@@ -169,13 +207,16 @@ def ends(words: str) -> tuple[Any, Any]:
 def test_many_rules_share_few_expressions_without_mixing_their_fields() -> None:
     everything = list(product(("GET", "PUT"), (f"/{n}" for n in range(15)), (f"h{n}" for n in range(15)), "ab"))
     chosen = random.Random(1).sample(everything, 400)
-    patterns = [{"method": method, "path": path, "host": host, "headers": [f"x-team: {team}"]}
-                for method, path, host, team in chosen]
+    patterns = [
+        {"method": method, "path": path, "host": host, "headers": [f"x-team: {team}"]}
+        for method, path, host, team in chosen
+    ]
     policy = parse(manifest(ingress=[{**ANYBODY, "toPorts": ports("80", rules={"http": patterns})}]))
     loaded = loaded_by(maps_of(plan_requests(gather([*PODS.values(), *SPACES, policy]), LOCAL), 1))
     assert 2 < len(loaded["rules"]) < len(chosen) / 10
-    assert {one for one in everything
-            if is_allowed(loaded, SOURCES[0], HttpRequest(*one[:3], {"x-team": one[3]}))} == set(chosen)
+    assert {
+        one for one in everything if is_allowed(loaded, SOURCES[0], HttpRequest(*one[:3], {"x-team": one[3]}))
+    } == set(chosen)
 
 
 @pytest.mark.slow
@@ -193,8 +234,20 @@ def test_patterns_with_a_common_prefix_keep_their_meaning(seed: int) -> None:
 
 def test_clients_with_the_whole_port_need_no_proxy() -> None:
     rules = {"rules": {"http": [{"method": "GET"}]}}
-    known = gather([*PODS.values(), *SPACES, parse(manifest(ingress=[
-        {**CLIENT, "toPorts": ports("80", **rules)}, {"fromEndpoints": [{"matchLabels": {"app": "other"}}]}]))])
+    known = gather(
+        [
+            *PODS.values(),
+            *SPACES,
+            parse(
+                manifest(
+                    ingress=[
+                        {**CLIENT, "toPorts": ports("80", **rules)},
+                        {"fromEndpoints": [{"matchLabels": {"app": "other"}}]},
+                    ]
+                )
+            ),
+        ]
+    )
     servers = plan_requests(known, LOCAL).servers
     for family, address in enumerate(PODS["server"].addresses):
         server = servers[address, 80]
@@ -203,8 +256,20 @@ def test_clients_with_the_whole_port_need_no_proxy() -> None:
 
 
 def test_without_a_proxy_http_rules_open_nothing() -> None:
-    known = gather([*PODS.values(), *SPACES, parse(manifest(ingress=[
-        {**ANYBODY, "toPorts": ports("80", rules={"http": [{}]})}, {**CLIENT, "toPorts": ports("80")}]))])
+    known = gather(
+        [
+            *PODS.values(),
+            *SPACES,
+            parse(
+                manifest(
+                    ingress=[
+                        {**ANYBODY, "toPorts": ports("80", rules={"http": [{}]})},
+                        {**CLIENT, "toPorts": ports("80")},
+                    ]
+                )
+            ),
+        ]
+    )
     closed = without_requests(known)
     assert reaches(closed, PODS["client"].addresses[0])
     assert not reaches(closed, PODS["other"].addresses[0])
@@ -214,10 +279,20 @@ def test_without_a_proxy_http_rules_open_nothing() -> None:
 def test_the_address_of_the_host_may_send_no_more_than_others_outside() -> None:
     """Clients outside may appear with it."""
     host = ip_address("10.0.0.99")
-    block = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "b", "namespace": "x"},
-             "spec": {"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": "10.0.0.0/24"}}]}]}}
-    known = gather([*PODS.values(), *SPACES, parse(block), parse(manifest(ingress=[
-        {**ANYBODY, "toPorts": ports("80", rules={"http": [{"method": "GET"}]})}]))])
+    block = {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {"name": "b", "namespace": "x"},
+        "spec": {"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": "10.0.0.0/24"}}]}]},
+    }
+    known = gather(
+        [
+            *PODS.values(),
+            *SPACES,
+            parse(block),
+            parse(manifest(ingress=[{**ANYBODY, "toPorts": ports("80", rules={"http": [{"method": "GET"}]})}])),
+        ]
+    )
     plan = plan_requests(known, LocalPods(LOCAL.pods, frozenset([host])))
     free = plan.servers[SERVER, 80].free
     assert free == ("10.0.0.0-10.0.0.98", "10.0.0.100-10.0.0.255")

@@ -21,7 +21,8 @@ PLAN = RequestPlan({(ip_address("10.32.0.1"), 80): PortRequests("x/a", {}, ())},
 
 
 async def test_missing_haproxy_is_reported_and_nothing_is_steered(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock) -> None:
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     changed = trio.Event()
     proxy = HttpProxy(tmp_path / "http", "weave", changed.set, lambda _: None)
@@ -38,7 +39,8 @@ async def test_missing_haproxy_is_reported_and_nothing_is_steered(
 
 
 async def test_a_disabled_proxy_steers_nothing_and_names_the_chart_value(
-        tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
+    tmp_path: Path, autojump_clock: trio.testing.MockClock
+) -> None:
     proxy = HttpProxy(tmp_path / "http", "weave", lambda: None, lambda _: None, "off")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(proxy.run)
@@ -48,26 +50,43 @@ async def test_a_disabled_proxy_steers_nothing_and_names_the_chart_value(
 
 
 def test_proxy_gets_static_neighbours_for_remote_endpoints() -> None:
-    far = RouterEndpoint("02:00:00:00:00:01", "c", (ip_address("10.32.0.9"), ip_address("fd00::9")), is_local=False,
-                         host="h2", networks=("10.32.0.0/12",))
+    far = RouterEndpoint(
+        "02:00:00:00:00:01",
+        "c",
+        (ip_address("10.32.0.9"), ip_address("fd00::9")),
+        is_local=False,
+        host="h2",
+        networks=("10.32.0.0/12",),
+    )
     east = JoinedEndpoint("east", (ip_address("10.48.0.1"),), {}, mac="02:00:00:00:00:02")
     assert static_routes([far], [east]) == {
-        "route 10.48.0.1", "neigh 10.48.0.1 lladdr 02:00:00:00:00:02 nud permanent",
-        "route 10.32.0.0/12", "neigh 10.32.0.9 lladdr 02:00:00:00:00:01 nud permanent",
-        "neigh fd00::9 lladdr 02:00:00:00:00:01 nud permanent"}
+        "route 10.48.0.1",
+        "neigh 10.48.0.1 lladdr 02:00:00:00:00:02 nud permanent",
+        "route 10.32.0.0/12",
+        "neigh 10.32.0.9 lladdr 02:00:00:00:00:01 nud permanent",
+        "neigh fd00::9 lladdr 02:00:00:00:00:01 nud permanent",
+    }
 
 
 def test_masqueraded_clients_get_the_host_address_in_the_subnet_of_the_server() -> None:
-    host = RouterEndpoint("02:00:00:00:00:01", HOST, (ip_address("10.2.0.1"), ip_address("10.3.0.1")), is_local=True,
-                          host="h1", networks=("10.2.0.0/16", "10.3.0.0/16"))
-    web = RouterEndpoint("02:00:00:00:00:02", "web", (ip_address("10.3.0.9"), ip_address("fd00::9")), is_local=True,
-                         host="h1")
+    host = RouterEndpoint(
+        "02:00:00:00:00:01",
+        HOST,
+        (ip_address("10.2.0.1"), ip_address("10.3.0.1")),
+        is_local=True,
+        host="h1",
+        networks=("10.2.0.0/16", "10.3.0.0/16"),
+    )
+    web = RouterEndpoint(
+        "02:00:00:00:00:02", "web", (ip_address("10.3.0.9"), ip_address("fd00::9")), is_local=True, host="h1"
+    )
     assert host_ips([host, web]) == {"10.3.0.9": "10.3.0.1"}
 
 
 def test_a_server_has_a_bridge_port_only_if_that_port_exists() -> None:
-    web = RouterEndpoint("02:00:00:00:00:02", "web", (ip_address("10.32.0.1"),), is_local=True, host="h1",
-                         interface="eth0")
+    web = RouterEndpoint(
+        "02:00:00:00:00:02", "web", (ip_address("10.32.0.1"),), is_local=True, host="h1", interface="eth0"
+    )
     port, tunnel = {"ifname": "vethwe1", "ifalias": alias("web", "eth0")}, {"ifname": "vxlan-6784"}
     assert server_ports(PLAN, [web], [port, tunnel]) == {"10.32.0.1 . 80": "vethwe1"}
     assert server_ports(PLAN, [web], [tunnel]) == {}
@@ -89,5 +108,6 @@ def test_every_http_backend_sends_partial_responses_without_delay() -> None:
 
 def test_the_denial_log_names_the_direction_and_ignores_other_lines() -> None:
     assert parse_denial(b"10.0.0.1 4000 10.0.0.2 80 Egress GET /a\x1b") == DeniedRequest(
-        ip_address("10.0.0.1"), 4000, ip_address("10.0.0.2"), 80, is_egress=True, request="GET /a")
+        ip_address("10.0.0.1"), 4000, ip_address("10.0.0.2"), 80, is_egress=True, request="GET /a"
+    )
     assert parse_denial(b"Proxy http4 started.") is None

@@ -38,29 +38,53 @@ from weave.npc.ruleset.compiler import Compiler, LocalPods
 from weave.npc.ruleset.interpreter import FirstPacket
 
 WEB = ip_address("10.32.0.2")
-ENDS = {"db": "10.32.0.3", "east db": "10.48.0.1", "unknown": "10.63.0.1", "world": "198.51.100.1",
-        "east job": "10.48.0.2", "east shop": "10.48.0.3", "east host": "10.48.0.4", "north db": "10.56.0.1",
-        "south pod": "10.60.0.1"}
-LABELS = {"east db": {"app": "db"}, "east job": {"app": "job"}, "east shop": {"app": "db", NAMESPACE: "shop"},
-          "east host": {}, "north db": {"app": "db", CLUSTER_LABEL: "east"},
-          "south pod": {POD_NAME: "db", POD_NAMESPACE: "default"}}
+ENDS = {
+    "db": "10.32.0.3",
+    "east db": "10.48.0.1",
+    "unknown": "10.63.0.1",
+    "world": "198.51.100.1",
+    "east job": "10.48.0.2",
+    "east shop": "10.48.0.3",
+    "east host": "10.48.0.4",
+    "north db": "10.56.0.1",
+    "south pod": "10.60.0.1",
+}
+LABELS = {
+    "east db": {"app": "db"},
+    "east job": {"app": "job"},
+    "east shop": {"app": "db", NAMESPACE: "shop"},
+    "east host": {},
+    "north db": {"app": "db", CLUSTER_LABEL: "east"},
+    "south pod": {POD_NAME: "db", POD_NAMESPACE: "default"},
+}
 """The endpoints of other clusters. The container in north claims to be in east."""
-NAMED = {"cluster": {"name": "west", "ranges": ["10.32.0.0/12"], "network_ranges": ["10.32.0.0/11"]},
-         "joined_endpoints": [{"cluster": name.split()[0], "addresses": [ENDS[name]], "labels": labels,
-                               "host": name == "east host"} for name, labels in LABELS.items()]}
+NAMED = {
+    "cluster": {"name": "west", "ranges": ["10.32.0.0/12"], "network_ranges": ["10.32.0.0/11"]},
+    "joined_endpoints": [
+        {"cluster": name.split()[0], "addresses": [ENDS[name]], "labels": labels, "host": name == "east host"}
+        for name, labels in LABELS.items()
+    ],
+}
 
 
 def cluster(policy: Any, response: Any = NAMED) -> Cluster:
-    objects = [manifest("Pod", "web", labels={"app": "web"}, status={"podIP": str(WEB)}),
-               manifest("Pod", "db", labels={"app": "db"}, status={"podIP": ENDS["db"]}), policy]
-    return replace(with_implied_namespaces(gather([parse(one) for one in objects])), identity=read_identity(response),
-                   joined_endpoints=read_joined(response)[1] or (),
-                   domains={"db.example": frozenset(map(ip_address, ENDS.values()))})
+    objects = [
+        manifest("Pod", "web", labels={"app": "web"}, status={"podIP": str(WEB)}),
+        manifest("Pod", "db", labels={"app": "db"}, status={"podIP": ENDS["db"]}),
+        policy,
+    ]
+    return replace(
+        with_implied_namespaces(gather([parse(one) for one in objects])),
+        identity=read_identity(response),
+        joined_endpoints=read_joined(response)[1] or (),
+        domains={"db.example": frozenset(map(ip_address, ENDS.values()))},
+    )
 
 
 def cilium(**spec: Any) -> Any:
-    return manifest("CiliumNetworkPolicy", "p", "cilium.io/v2",
-                    spec={"endpointSelector": {"matchLabels": {"app": "web"}}, **spec})
+    return manifest(
+        "CiliumNetworkPolicy", "p", "cilium.io/v2", spec={"endpointSelector": {"matchLabels": {"app": "web"}}, **spec}
+    )
 
 
 def allowed(known: Cluster, *, is_ingress: bool = False) -> set[str]:
@@ -80,17 +104,28 @@ def allowed(known: Cluster, *, is_ingress: bool = False) -> set[str]:
 def in_matrix(policies: Policies, address: str, *, is_ingress: bool) -> bool:
     """Return the verdict for an address's most specific group. The HTTP proxy uses these groups."""
     groups = group_ends(policies.cluster, mentions_of([policies.cluster]), 4)
-    blocks = {ip_network(str(group).replace("other addresses", "0.0.0.0/0")): index
-              for index, group in enumerate(groups) if group.kind is GroupKind.ADDRESSES}
+    blocks = {
+        ip_network(str(group).replace("other addresses", "0.0.0.0/0")): index
+        for index, group in enumerate(groups)
+        if group.kind is GroupKind.ADDRESSES
+    }
     peer = blocks[max((block for block in blocks if ip_address(address) in block), key=lambda one: one.prefixlen)]
     web = next(index for index, group in enumerate(groups) if "default/web" in group.members)
     [reachable] = Matrix(policies, groups, [PortGroup(Protocol.UDP, ((53, 53),))]).reachable
     return bool(reachable[peer] >> web & 1 if is_ingress else reachable[web] >> peer & 1)
 
 
-@pytest.mark.parametrize(("kind", "peers", "matched"), [
-    ("Entities", ["world"], {"world"}), ("CIDR", ["0.0.0.0/0"], {"world"}), ("CIDR", ["10.0.0.0/8"], set()),
-    ("Entities", ["cluster"], {"db"}), ("Endpoints", [{}], {"db"}), ("Entities", ["all"], set(ENDS))])
+@pytest.mark.parametrize(
+    ("kind", "peers", "matched"),
+    [
+        ("Entities", ["world"], {"world"}),
+        ("CIDR", ["0.0.0.0/0"], {"world"}),
+        ("CIDR", ["10.0.0.0/8"], set()),
+        ("Entities", ["cluster"], {"db"}),
+        ("Endpoints", [{}], {"db"}),
+        ("Entities", ["all"], set(ENDS)),
+    ],
+)
 def test_only_the_entity_all_allows_other_clusters(kind: str, peers: Any, matched: set[str]) -> None:
     assert allowed(cluster(cilium(egress=[{f"to{kind}": peers}]))) == matched
     assert allowed(cluster(cilium(ingress=[{f"from{kind}": peers}])), is_ingress=True) == matched
@@ -111,8 +146,12 @@ def test_other_clusters_stay_denied_where_the_world_is_denied(denied: Any) -> No
 
 def test_an_ip_block_matches_other_clusters_but_a_pod_selector_does_not() -> None:
     peers = [{"ipBlock": {"cidr": "10.48.0.1/32"}}, {"namespaceSelector": {}}]
-    policy = manifest("NetworkPolicy", "p", "networking.k8s.io/v1",
-                      spec={"podSelector": {"matchLabels": {"app": "web"}}, "egress": [{"to": peers}]})
+    policy = manifest(
+        "NetworkPolicy",
+        "p",
+        "networking.k8s.io/v1",
+        spec={"podSelector": {"matchLabels": {"app": "web"}}, "egress": [{"to": peers}]},
+    )
     assert allowed(cluster(policy)) == {"db", "east db"}
 
 
@@ -134,15 +173,31 @@ EVERY_CLUSTER = {"matchExpressions": [{"key": CLUSTER_LABEL, "operator": "Exists
 TEAM = {"io.cilium.k8s.namespace.labels.team": "a"}
 
 
-@pytest.mark.parametrize(("peer", "matched", "warning"), [
-    (selector("east", app="db"), {"east db"}, ""), (selector("east"), {"east db", "east job"}, ""),
-    (selector("east", **{POD_NAMESPACE: "shop"}), {"east shop"}, ""), (selector("west"), {"db"}, ""),
-    (selector("north"), {"north db"}, ""), (selector("south"), {"south pod"}, ""),
-    ({"matchLabels": {"app": "db"}}, {"db"}, ""),
-    (EVERY_CLUSTER, {"db", "east db", "east job", "north db", "south pod"}, ""),
-    ({"matchExpressions": [{"key": CLUSTER_LABEL, "operator": "NotIn", "values": ["west", "east"]},
-                           {"key": "app", "operator": "NotIn", "values": ["job"]}]}, {"north db"}, "pod default/db"),
-    (selector("east", **TEAM), set(), "namespace labels"), (selector("typo"), set(), "no selected cluster")])
+@pytest.mark.parametrize(
+    ("peer", "matched", "warning"),
+    [
+        (selector("east", app="db"), {"east db"}, ""),
+        (selector("east"), {"east db", "east job"}, ""),
+        (selector("east", **{POD_NAMESPACE: "shop"}), {"east shop"}, ""),
+        (selector("west"), {"db"}, ""),
+        (selector("north"), {"north db"}, ""),
+        (selector("south"), {"south pod"}, ""),
+        ({"matchLabels": {"app": "db"}}, {"db"}, ""),
+        (EVERY_CLUSTER, {"db", "east db", "east job", "north db", "south pod"}, ""),
+        (
+            {
+                "matchExpressions": [
+                    {"key": CLUSTER_LABEL, "operator": "NotIn", "values": ["west", "east"]},
+                    {"key": "app", "operator": "NotIn", "values": ["job"]},
+                ]
+            },
+            {"north db"},
+            "pod default/db",
+        ),
+        (selector("east", **TEAM), set(), "namespace labels"),
+        (selector("typo"), set(), "no selected cluster"),
+    ],
+)
 def test_selectors_with_a_cluster(peer: Any, matched: set[str], warning: str) -> None:
     known = cluster(cilium(egress=[{"toEndpoints": [peer]}]))
     assert allowed(known) == matched
@@ -150,10 +205,15 @@ def test_selectors_with_a_cluster(peer: Any, matched: set[str], warning: str) ->
     assert [warning in text for _, text in ineffective_peers(known)] == ([True] if warning else [])
 
 
-@pytest.mark.parametrize(("peer", "denied"), [
-    (selector("east", app="db"), {"east db", "unknown"}), (selector("west"), {"db"}),
-    (selector("south", app="job"), {"south pod", "unknown"}),
-    (selector("east", **TEAM), {"east db", "east job", "east shop", "unknown"})])
+@pytest.mark.parametrize(
+    ("peer", "denied"),
+    [
+        (selector("east", app="db"), {"east db", "unknown"}),
+        (selector("west"), {"db"}),
+        (selector("south", app="job"), {"south pod", "unknown"}),
+        (selector("east", **TEAM), {"east db", "east job", "east shop", "unknown"}),
+    ],
+)
 def test_a_deny_rule_also_matches_unknown_labels_and_addresses(peer: Any, denied: set[str]) -> None:
     assert set(ENDS) - allowed(cluster(cilium(egress=[ALL], egressDeny=[{"toEndpoints": [peer]}]))) == denied
 
@@ -173,27 +233,43 @@ def test_without_a_cluster_name_a_selector_for_a_cluster_fails_closed() -> None:
 
 def south(*shared: Any) -> Any:
     """Return a response with one endpoint at the address of "south pod" for each value of `kubernetes_labels`."""
-    return {**NAMED, "joined_endpoints": [{**NAMED["joined_endpoints"][-1], "kubernetes_labels": one}
-                                          for one in shared]}
+    return {
+        **NAMED,
+        "joined_endpoints": [{**NAMED["joined_endpoints"][-1], "kubernetes_labels": one} for one in shared],
+    }
 
 
 DB = {"pod": {"app": "db"}, "namespace": {"team": "a"}}
 JOB = {"pod": {"app": "job"}, "namespace": {"team": "b"}}
 
 
-@pytest.mark.parametrize(("conditions", "shared", "is_allowed", "is_denied", "warning"), [
-    ({"app": "db"}, [DB], True, True, ""), ({"app": "db"}, [JOB], False, False, ""),
-    (TEAM, [DB], True, True, ""), (TEAM, [JOB], False, False, ""),
-    ({"app": "db", POD_NAMESPACE: "shop"}, [{}], False, False, ""),
-    ({"app": "db"}, [{"pod": {}}], False, False, ""),
-    ({"app": "db"}, [{}], False, True, "labels of the pod default/db"),
-    ({"app": "db"}, [{"pod": {"app": "db", "count": 1}}], False, True, "labels of the pod default/db"),
-    (TEAM, [{"pod": {"team": "a"}}], False, True, "labels of the namespace default"),
-    ({"app": "db"}, [DB, JOB], False, True, ""), ({"app": "db"}, [DB, {}], False, True, "labels of the pod"),
-    ({POD_NAMESPACE: "shop"}, [{"namespace": {"kubernetes.io/metadata.name": "shop"}}], False, False, ""),
-    ({SERVICE_ACCOUNT_LABEL: "admin"}, [{"pod": {SERVICE_ACCOUNT_LABEL: "admin"}}], False, True, "service accounts")])
+@pytest.mark.parametrize(
+    ("conditions", "shared", "is_allowed", "is_denied", "warning"),
+    [
+        ({"app": "db"}, [DB], True, True, ""),
+        ({"app": "db"}, [JOB], False, False, ""),
+        (TEAM, [DB], True, True, ""),
+        (TEAM, [JOB], False, False, ""),
+        ({"app": "db", POD_NAMESPACE: "shop"}, [{}], False, False, ""),
+        ({"app": "db"}, [{"pod": {}}], False, False, ""),
+        ({"app": "db"}, [{}], False, True, "labels of the pod default/db"),
+        ({"app": "db"}, [{"pod": {"app": "db", "count": 1}}], False, True, "labels of the pod default/db"),
+        (TEAM, [{"pod": {"team": "a"}}], False, True, "labels of the namespace default"),
+        ({"app": "db"}, [DB, JOB], False, True, ""),
+        ({"app": "db"}, [DB, {}], False, True, "labels of the pod"),
+        ({POD_NAMESPACE: "shop"}, [{"namespace": {"kubernetes.io/metadata.name": "shop"}}], False, False, ""),
+        (
+            {SERVICE_ACCOUNT_LABEL: "admin"},
+            [{"pod": {SERVICE_ACCOUNT_LABEL: "admin"}}],
+            False,
+            True,
+            "service accounts",
+        ),
+    ],
+)
 def test_pods_of_other_clusters_are_selected_by_their_shared_labels(
-        conditions: Any, shared: Any, is_allowed: bool, is_denied: bool, warning: str) -> None:
+    conditions: Any, shared: Any, is_allowed: bool, is_denied: bool, warning: str
+) -> None:
     rule, response = {"toEndpoints": [selector("south", **conditions)]}, south(*shared)
     known = cluster(cilium(egress=[rule]), response)
     assert allowed(known) == ({"south pod"} if is_allowed else set())
@@ -207,16 +283,32 @@ def test_shared_labels_do_not_select_the_cluster() -> None:
         assert allowed(cluster(cilium(egress=[{"toEndpoints": [peer]}]), response)) == {"db"}
 
 
-@given(st.builds(PodPeer, selectors, selectors), pod_labels, namespace_labels, st.booleans(), st.booleans(),
-       st.booleans())
+@given(
+    st.builds(PodPeer, selectors, selectors), pod_labels, namespace_labels, st.booleans(), st.booleans(), st.booleans()
+)
 def test_a_remote_pod_matches_like_a_local_pod_or_fails_closed(
-        peer: PodPeer, of_pod: Any, of_namespace: Any, knows_pod: bool, knows_namespace: bool, is_denied: bool) -> None:
+    peer: PodPeer, of_pod: Any, of_namespace: Any, knows_pod: bool, knows_namespace: bool, is_denied: bool
+) -> None:
     address = ip_address(ENDS["south pod"])
-    policies = Policies(Cluster(
-        namespaces={"default": Namespace("default", of_namespace)}, identity=read_identity(NAMED),
-        joined_endpoints=(JoinedEndpoint("south", (address,), LABELS["south pod"], kubernetes_labels=PodLabels(
-            of_pod if knows_pod else None, of_namespace if knows_namespace else None)),)))
-    local, remote = (matches_peer(policies, ClusterPeer(Selector(), peer, is_denied), end, own_namespace=None)
-                     for end in (ConnectionEnd(WEB, Pod("default", "db", of_pod, (WEB,))), ConnectionEnd(address)))
+    policies = Policies(
+        Cluster(
+            namespaces={"default": Namespace("default", of_namespace)},
+            identity=read_identity(NAMED),
+            joined_endpoints=(
+                JoinedEndpoint(
+                    "south",
+                    (address,),
+                    LABELS["south pod"],
+                    kubernetes_labels=PodLabels(
+                        of_pod if knows_pod else None, of_namespace if knows_namespace else None
+                    ),
+                ),
+            ),
+        )
+    )
+    local, remote = (
+        matches_peer(policies, ClusterPeer(Selector(), peer, is_denied), end, own_namespace=None)
+        for end in (ConnectionEnd(WEB, Pod("default", "db", of_pod, (WEB,))), ConnectionEnd(address))
+    )
     is_known = knows_pod and knows_namespace and all(one.key != SERVICE_ACCOUNT_LABEL for one in peer.pods.requirements)
     assert remote in ({local} if is_known else {local, is_denied})

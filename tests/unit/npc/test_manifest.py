@@ -30,19 +30,38 @@ EVERY = Selector()
 
 
 def pod(spec=None, status=None, **meta):
-    return parse({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "namespace": "x", **meta},
-                  "spec": spec or {}, "status": status or {}})
+    return parse(
+        {
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {"name": "a", "namespace": "x", **meta},
+            "spec": spec or {},
+            "status": status or {},
+        }
+    )
 
 
 def policy(spec, **meta):
-    return parse({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-                  "metadata": {"name": "p", "namespace": "x", **meta}, "spec": spec})
+    return parse(
+        {
+            "apiVersion": "networking.k8s.io/v1",
+            "kind": "NetworkPolicy",
+            "metadata": {"name": "p", "namespace": "x", **meta},
+            "spec": spec,
+        }
+    )
 
 
 def cluster_policy(**changed):
     spec = {"tier": "Admin", "priority": 5, "subject": {"namespaces": {}}, **changed}
-    return parse({"apiVersion": "policy.networking.k8s.io/v1alpha2", "kind": "ClusterNetworkPolicy",
-                  "metadata": {"name": "p"}, "spec": spec})
+    return parse(
+        {
+            "apiVersion": "policy.networking.k8s.io/v1alpha2",
+            "kind": "ClusterNetworkPolicy",
+            "metadata": {"name": "p"},
+            "spec": spec,
+        }
+    )
 
 
 def the_peer(peer):
@@ -57,13 +76,20 @@ def the_port(port):
 
 # Pods, namespaces, nodes
 
+
 def test_pod_has_both_families_and_the_ports_of_sidecars():
-    found = pod({"nodeName": "n1",
-                 "containers": [{"ports": [{"name": "web", "containerPort": 80}, {"containerPort": 1}]}],
-                 "initContainers": [
-                     {"restartPolicy": "Always", "ports": [{"name": "dns", "containerPort": 53, "protocol": "UDP"}]},
-                     {"ports": [{"name": "gone", "containerPort": 9}]}]},
-                {"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]}, labels={"b": "2", "a": "1"})
+    found = pod(
+        {
+            "nodeName": "n1",
+            "containers": [{"ports": [{"name": "web", "containerPort": 80}, {"containerPort": 1}]}],
+            "initContainers": [
+                {"restartPolicy": "Always", "ports": [{"name": "dns", "containerPort": 53, "protocol": "UDP"}]},
+                {"ports": [{"name": "gone", "containerPort": 9}]},
+            ],
+        },
+        {"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]},
+        labels={"b": "2", "a": "1"},
+    )
     assert found.addresses == (ip_address("10.0.0.1"), ip_address("fd00::1"))
     assert found.ports == (ContainerPort("dns", 53, Protocol.UDP), ContainerPort("web", 80, Protocol.TCP))
     assert (found.node, found.host_network, list(found.labels)) == ("n1", False, ["a", "b"])
@@ -88,20 +114,36 @@ def test_label_of_an_object_without_a_value_is_empty_as_kubernetes_reads_it():
 
 
 def test_node_has_its_ip_addresses_alone():
-    found = parse({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n"}, "status": {"addresses": [
-        {"type": "Hostname", "address": "n"}, {"type": "InternalIP", "address": "192.0.2.1"}]}})
+    found = parse(
+        {
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": {"name": "n"},
+            "status": {
+                "addresses": [{"type": "Hostname", "address": "n"}, {"type": "InternalIP", "address": "192.0.2.1"}]
+            },
+        }
+    )
     assert found.addresses == (ip_address("192.0.2.1"),)
 
 
-@pytest.mark.parametrize("manifest", [
-    None, [], "x", {}, {"apiVersion": "v1", "kind": "Secret"}, {"apiVersion": 1, "kind": "Pod"},
-    {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": ""}},
-    {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a\n"}},
-    {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "labels": {"k": 5}}},
-    {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "status": {"podIP": "10.0.0"}},
-    {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}, "status": {"addresses": [[]]}},
-    {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"namespace": "x"}, "spec": {}},
-])
+@pytest.mark.parametrize(
+    "manifest",
+    [
+        None,
+        [],
+        "x",
+        {},
+        {"apiVersion": "v1", "kind": "Secret"},
+        {"apiVersion": 1, "kind": "Pod"},
+        {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": ""}},
+        {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a\n"}},
+        {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "labels": {"k": 5}}},
+        {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "status": {"podIP": "10.0.0"}},
+        {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}, "status": {"addresses": [[]]}},
+        {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"namespace": "x"}, "spec": {}},
+    ],
+)
 def test_what_is_no_such_object_is_refused(manifest):
     with pytest.raises(ManifestError):
         parse(manifest)
@@ -109,14 +151,18 @@ def test_what_is_no_such_object_is_refused(manifest):
 
 # NetworkPolicy
 
-@pytest.mark.parametrize(("spec", "ingress", "egress"), [
-    ({}, (), None),
-    ({"egress": []}, (), None),
-    ({"egress": [{}]}, (), (PolicyRule(None, None),)),
-    ({"ingress": [{}], "policyTypes": []}, (PolicyRule(None, None),), None),
-    ({"ingress": [{}], "policyTypes": ["Egress"]}, None, ()),
-    ({"policyTypes": ["Ingress", "Egress"], "ingress": None, "egress": None}, (), ()),
-])
+
+@pytest.mark.parametrize(
+    ("spec", "ingress", "egress"),
+    [
+        ({}, (), None),
+        ({"egress": []}, (), None),
+        ({"egress": [{}]}, (), (PolicyRule(None, None),)),
+        ({"ingress": [{}], "policyTypes": []}, (PolicyRule(None, None),), None),
+        ({"ingress": [{}], "policyTypes": ["Egress"]}, None, ()),
+        ({"policyTypes": ["Ingress", "Egress"], "ingress": None, "egress": None}, (), ()),
+    ],
+)
 def test_governed_directions_default_as_in_kubernetes(spec, ingress, egress):
     found = policy(spec)
     assert (found.ingress, found.egress, found.problems) == (ingress, egress, ())
@@ -126,42 +172,66 @@ def test_empty_peers_and_ports_are_all():
     assert policy({"ingress": [{"from": [], "ports": []}]}).ingress == (PolicyRule(None, None),)
 
 
-@pytest.mark.parametrize(("peer", "value"), [
-    ({"podSelector": {}}, PodPeer(None, EVERY)),
-    ({"namespaceSelector": {}}, PodPeer(EVERY, EVERY)),
-    ({"namespaceSelector": None, "podSelector": {}}, PodPeer(None, EVERY)),
-    ({"ipBlock": {"cidr": "10.0.0.5/8"}}, BlockPeer(ip_network("10.0.0.0/8"))),
-    ({"ipBlock": {"cidr": "fd00::/8", "except": ["fd01::/16"]}},
-     BlockPeer(ip_network("fd00::/8"), (ip_network("fd01::/16"),))),
-])
+@pytest.mark.parametrize(
+    ("peer", "value"),
+    [
+        ({"podSelector": {}}, PodPeer(None, EVERY)),
+        ({"namespaceSelector": {}}, PodPeer(EVERY, EVERY)),
+        ({"namespaceSelector": None, "podSelector": {}}, PodPeer(None, EVERY)),
+        ({"ipBlock": {"cidr": "10.0.0.5/8"}}, BlockPeer(ip_network("10.0.0.0/8"))),
+        (
+            {"ipBlock": {"cidr": "fd00::/8", "except": ["fd01::/16"]}},
+            BlockPeer(ip_network("fd00::/8"), (ip_network("fd01::/16"),)),
+        ),
+    ],
+)
 def test_peers(peer, value):
     assert the_peer(peer) == value
 
 
-@pytest.mark.parametrize(("port", "value"), [
-    ({}, AnyPort(Protocol.TCP)), ({"protocol": "SCTP"}, AnyPort(Protocol.SCTP)),
-    ({"port": 80}, PortRange(Protocol.TCP, 80, 80)), ({"port": 80, "endPort": 90}, PortRange(Protocol.TCP, 80, 90)),
-    ({"port": "web", "protocol": "UDP"}, NamedPort(Protocol.UDP, "web")),
-])
+@pytest.mark.parametrize(
+    ("port", "value"),
+    [
+        ({}, AnyPort(Protocol.TCP)),
+        ({"protocol": "SCTP"}, AnyPort(Protocol.SCTP)),
+        ({"port": 80}, PortRange(Protocol.TCP, 80, 80)),
+        ({"port": 80, "endPort": 90}, PortRange(Protocol.TCP, 80, 90)),
+        ({"port": "web", "protocol": "UDP"}, NamedPort(Protocol.UDP, "web")),
+    ],
+)
 def test_ports(port, value):
     assert the_port(port) == value
 
 
-@pytest.mark.parametrize("peer", [
-    {}, None, "x", {"podSelector": None}, {"services": {}}, {"podSelector": {}, "services": {}},
-    {"podSelector": {}, "ipBlock": {"cidr": "10.0.0.0/8"}},
-    {"podSelector": {"matchLabels": {"a": 1}}}, {"podSelector": {"matchLabel": {"a": "1"}}},
-    {"podSelector": {"matchLabels": {"a": None}}}, {"namespaceSelector": {"matchLabels": {"a": "1", "b": None}}},
-    {"podSelector": {"matchExpressions": [{"key": "a", "operator": "In", "values": None}]}},
-    {"podSelector": {"matchExpressions": [{"key": "a", "operator": "In", "values": [None]}]}},
-    {"ipBlock": {"cidr": "10.0.0.0/8", "except": [None]}},
-    {"podSelector": {"matchExpressions": [{"key": "a", "operator": "Near"}]}},
-    {"podSelector": {"matchExpressions": [{"key": "a", "operator": "In"}]}},
-    {"podSelector": {"matchExpressions": [{"key": "a", "operator": "Exists", "values": ["b"]}]}},
-    {"ipBlock": {}}, {"ipBlock": {"cidr": "10.0.0.0"}}, {"ipBlock": {"cidr": "10.0.0.0/33"}},
-    {"ipBlock": {"cidr": "fd00::/8", "except": ["10.0.0.0/8"]}}, {"ipBlock": {"cidr": "::ffff:10.0.0.0/104"}},
-    {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["11.0.0.0/8"]}}, {"ipBlock": {"cidr": "10.0.0.0/8", "excepts": []}},
-])
+@pytest.mark.parametrize(
+    "peer",
+    [
+        {},
+        None,
+        "x",
+        {"podSelector": None},
+        {"services": {}},
+        {"podSelector": {}, "services": {}},
+        {"podSelector": {}, "ipBlock": {"cidr": "10.0.0.0/8"}},
+        {"podSelector": {"matchLabels": {"a": 1}}},
+        {"podSelector": {"matchLabel": {"a": "1"}}},
+        {"podSelector": {"matchLabels": {"a": None}}},
+        {"namespaceSelector": {"matchLabels": {"a": "1", "b": None}}},
+        {"podSelector": {"matchExpressions": [{"key": "a", "operator": "In", "values": None}]}},
+        {"podSelector": {"matchExpressions": [{"key": "a", "operator": "In", "values": [None]}]}},
+        {"ipBlock": {"cidr": "10.0.0.0/8", "except": [None]}},
+        {"podSelector": {"matchExpressions": [{"key": "a", "operator": "Near"}]}},
+        {"podSelector": {"matchExpressions": [{"key": "a", "operator": "In"}]}},
+        {"podSelector": {"matchExpressions": [{"key": "a", "operator": "Exists", "values": ["b"]}]}},
+        {"ipBlock": {}},
+        {"ipBlock": {"cidr": "10.0.0.0"}},
+        {"ipBlock": {"cidr": "10.0.0.0/33"}},
+        {"ipBlock": {"cidr": "fd00::/8", "except": ["10.0.0.0/8"]}},
+        {"ipBlock": {"cidr": "::ffff:10.0.0.0/104"}},
+        {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["11.0.0.0/8"]}},
+        {"ipBlock": {"cidr": "10.0.0.0/8", "excepts": []}},
+    ],
+)
 def test_invalid_peer_matches_nothing_and_is_reported(peer):
     found = policy({"ingress": [{"from": [peer, {"podSelector": {}}]}]})
     unclear, clear = found.ingress[0].peers
@@ -172,12 +242,27 @@ def test_invalid_peer_matches_nothing_and_is_reported(peer):
     assert found.problems[0].endswith("this peer matches nothing.")
 
 
-@pytest.mark.parametrize("port", [
-    {"protocol": "tcp"}, {"protocol": "ICMP"}, {"endPort": 80}, {"port": "web", "endPort": 80}, {"port": 0},
-    {"port": 65536}, {"port": True}, {"port": 80.0}, {"port": 90, "endPort": 80}, {"port": "80"}, {"port": "Web"},
-    {"port": "a--b"}, {"port": 80, "ports": []}, "80", {"protocol": ["TCP"]},
-    None,
-])
+@pytest.mark.parametrize(
+    "port",
+    [
+        {"protocol": "tcp"},
+        {"protocol": "ICMP"},
+        {"endPort": 80},
+        {"port": "web", "endPort": 80},
+        {"port": 0},
+        {"port": 65536},
+        {"port": True},
+        {"port": 80.0},
+        {"port": 90, "endPort": 80},
+        {"port": "80"},
+        {"port": "Web"},
+        {"port": "a--b"},
+        {"port": 80, "ports": []},
+        "80",
+        {"protocol": ["TCP"]},
+        None,
+    ],
+)
 def test_invalid_port_matches_nothing(port):
     found = policy({"ingress": [{"ports": [port]}]})
     assert isinstance(found.ingress[0].ports[0], Invalid)
@@ -246,8 +331,9 @@ def test_yaml_alias_bomb_is_cheap():
     assert str(MAX_PARTS) in found.problems[0]
 
 
-@pytest.mark.parametrize(("said", "namespace"), [
-    ("Shop", "Shop"), ("my_team", "my_team"), ("", "default"), (None, "default")])
+@pytest.mark.parametrize(
+    ("said", "namespace"), [("Shop", "Shop"), ("my_team", "my_team"), ("", "default"), (None, "default")]
+)
 def test_namespace_is_taken_as_it_is_written(said, namespace):
     assert (policy({}, namespace=said).namespace, policy({}, namespace=said).problems) == (namespace, ())
     assert pod(namespace=said).namespace == namespace
@@ -276,6 +362,7 @@ def test_labels_of_a_policy_mean_nothing():
 
 # ClusterNetworkPolicy
 
+
 def the_rule(rule, direction="egress"):
     (found,) = getattr(cluster_policy(**{direction: [rule]}), direction)
     return found
@@ -285,23 +372,43 @@ def test_cluster_policy():
     found = cluster_policy(
         subject={"pods": {"podSelector": {"matchLabels": {"a": "b"}}}},
         ingress=[{"name": "one", "action": "Pass", "from": [{"namespaces": {}}, {"pods": {"podSelector": {}}}]}],
-        egress=[{"action": "Deny", "to": [{"networks": ["10.0.0.0/8", "::/0"]}, {"nodes": {}}], "protocols": [
-            {"tcp": {"destinationPort": {"number": 80}}},
-            {"udp": {"destinationPort": {"range": {"start": 1, "end": 9}}}}]}])
+        egress=[
+            {
+                "action": "Deny",
+                "to": [{"networks": ["10.0.0.0/8", "::/0"]}, {"nodes": {}}],
+                "protocols": [
+                    {"tcp": {"destinationPort": {"number": 80}}},
+                    {"udp": {"destinationPort": {"range": {"start": 1, "end": 9}}}},
+                ],
+            }
+        ],
+    )
     assert (found.tier, found.priority, found.namespaces) == (Tier.ADMIN, 5, EVERY)
     assert found.pods == parse_selector({"matchLabels": {"a": "b"}}, "")
     assert (found.ingress[0].name, found.ingress[0].action) == ("one", Action.PASS)
     assert found.ingress[0].peers == (PodPeer(EVERY, EVERY), PodPeer(EVERY, EVERY))
     assert found.egress[0].peers == (
-        BlockPeer(ip_network("10.0.0.0/8")), BlockPeer(ip_network("::/0")), NodePeer(EVERY))
+        BlockPeer(ip_network("10.0.0.0/8")),
+        BlockPeer(ip_network("::/0")),
+        NodePeer(EVERY),
+    )
     assert found.egress[0].ports == (PortRange(Protocol.TCP, 80, 80), PortRange(Protocol.UDP, 1, 9))
     assert found.problems == ()
 
 
 def test_the_next_version_of_the_api_is_read_alike():
     spec = {"tier": "Baseline", "priority": 1, "subject": {"namespaces": {}}}
-    one, other = (parse({"apiVersion": f"policy.networking.k8s.io/{version}", "kind": "ClusterNetworkPolicy",
-                         "metadata": {"name": "p"}, "spec": spec}) for version in ("v1alpha2", "v1beta1"))
+    one, other = (
+        parse(
+            {
+                "apiVersion": f"policy.networking.k8s.io/{version}",
+                "kind": "ClusterNetworkPolicy",
+                "metadata": {"name": "p"},
+                "spec": spec,
+            }
+        )
+        for version in ("v1alpha2", "v1beta1")
+    )
     assert one == other
 
 
@@ -311,21 +418,37 @@ def test_named_port_of_a_cluster_policy_has_the_protocol_of_the_pods_port():
 
 
 UNCLEAR_RULES = [
-    {"to": []}, {"to": None}, {"to": [{}]}, {"to": [{"namespaces": {}, "nodes": {}}]}, {"to": [{"services": {}}]},
-    {"to": [{"domainNames": ["*"]}]}, {"to": [{"networks": ["10.0.0.0"]}]}, {"to": [{"networks": []}]},
-    {"to": [{"namespaces": {"matchLabels": {"a": None}}}]}, {"to": [{"namespaces": None}]}, {"to": [None]},
-    {"to": [{"pods": {"podSelector": None}}]}, {"protocols": [None]},
+    {"to": []},
+    {"to": None},
+    {"to": [{}]},
+    {"to": [{"namespaces": {}, "nodes": {}}]},
+    {"to": [{"services": {}}]},
+    {"to": [{"domainNames": ["*"]}]},
+    {"to": [{"networks": ["10.0.0.0"]}]},
+    {"to": [{"networks": []}]},
+    {"to": [{"namespaces": {"matchLabels": {"a": None}}}]},
+    {"to": [{"namespaces": None}]},
+    {"to": [None]},
+    {"to": [{"pods": {"podSelector": None}}]},
+    {"protocols": [None]},
     {"protocols": [{"tcp": {"destinationPort": None}}]},
-    {"to": [{"pods": {}}]}, {"protocols": []}, {"protocols": [{}]}, {"protocols": [{"tcp": {}}]},
-    {"protocols": [{"icmp": {}}]}, {"protocols": [{"tcp": {"destinationPort": {"number": 0}}}]},
+    {"to": [{"pods": {}}]},
+    {"protocols": []},
+    {"protocols": [{}]},
+    {"protocols": [{"tcp": {}}]},
+    {"protocols": [{"icmp": {}}]},
+    {"protocols": [{"tcp": {"destinationPort": {"number": 0}}}]},
     {"protocols": [{"tcp": {"destinationPort": {"range": {"start": 9, "end": 1}}}}]},
-    {"to": [{"nodes": {}}], "protocols": [{"destinationNamedPort": "web"}]}, {"unless": []},
+    {"to": [{"nodes": {}}], "protocols": [{"destinationNamedPort": "web"}]},
+    {"unless": []},
 ]
 
 
 @pytest.mark.parametrize("part", UNCLEAR_RULES)
-@pytest.mark.parametrize(("action", "becomes"), [
-    ("Accept", Action.ACCEPT), ("Deny", Action.DENY), ("Pass", Action.DENY), ("Allow", Action.DENY)])
+@pytest.mark.parametrize(
+    ("action", "becomes"),
+    [("Accept", Action.ACCEPT), ("Deny", Action.DENY), ("Pass", Action.DENY), ("Allow", Action.DENY)],
+)
 def test_invalid_rule_accepts_nothing_or_denies_everything(part, action, becomes):
     found = cluster_policy(egress=[{"action": action, "to": [{"namespaces": {}}], **part}])
     (rule,) = found.egress
@@ -342,8 +465,9 @@ def test_domain_names_are_peers_of_rules_that_accept(name):
         assert isinstance(the_rule({"action": action, **rule}).peers[0], Invalid)
 
 
-@pytest.mark.parametrize("name", ["*", "org", "*.org", "a.*.org", "https://a.org", "10.0.0.1", "a..org", "-a.org",
-                                  "é.org"])
+@pytest.mark.parametrize(
+    "name", ["*", "org", "*.org", "a.*.org", "https://a.org", "10.0.0.1", "a..org", "-a.org", "é.org"]
+)
 def test_what_is_no_domain_name_accepts_nothing(name):
     assert isinstance(the_rule({"action": "Accept", "to": [{"domainNames": [name]}]}).peers[0], Invalid)
 
@@ -352,11 +476,21 @@ def test_nodes_are_no_peers_of_ingress():
     assert isinstance(the_rule({"action": "Accept", "from": [{"nodes": {}}]}, "ingress").peers[0], Invalid)
 
 
-@pytest.mark.parametrize("part", [
-    {"tier": "Middle"}, {"tier": None}, {"priority": -1}, {"priority": None}, {"priority": 1001},
-    {"subject": {}}, {"subject": {"namespaces": {}, "pods": {}}}, {"subject": None}, {"when": "monday"},
-    {"subject": {"namespaces": {"matchLabels": {"a": None}}}},
-])
+@pytest.mark.parametrize(
+    "part",
+    [
+        {"tier": "Middle"},
+        {"tier": None},
+        {"priority": -1},
+        {"priority": None},
+        {"priority": 1001},
+        {"subject": {}},
+        {"subject": {"namespaces": {}, "pods": {}}},
+        {"subject": None},
+        {"when": "monday"},
+        {"subject": {"namespaces": {"matchLabels": {"a": None}}}},
+    ],
+)
 def test_cluster_policy_with_an_invalid_tier_or_priority_only_denies(part):
     peers = [{"namespaces": {}}]
     found = cluster_policy(egress=[{"action": action, "to": peers} for action in ("Accept", "Deny", "Pass")], **part)
@@ -368,12 +502,19 @@ def test_cluster_policy_with_an_invalid_tier_or_priority_only_denies(part):
 
 @pytest.mark.parametrize("spec", ["x", [], 5])
 def test_cluster_policy_that_is_nonsense_denies_everything(spec):
-    found = parse({"apiVersion": "policy.networking.k8s.io/v1alpha2", "kind": "ClusterNetworkPolicy",
-                   "metadata": {"name": "p"}, "spec": spec})
+    found = parse(
+        {
+            "apiVersion": "policy.networking.k8s.io/v1alpha2",
+            "kind": "ClusterNetworkPolicy",
+            "metadata": {"name": "p"},
+            "spec": spec,
+        }
+    )
     assert [rule.action for rule in (*found.ingress, *found.egress)] == [Action.DENY, Action.DENY]
 
 
 # Everything
+
 
 @pytest.mark.slow
 @settings(max_examples=30, deadline=None)
@@ -382,4 +523,3 @@ def test_valid_manifests_have_no_problems(world):
     cluster = gather([parse(manifest) for manifest in world.values()])
     policies = (*cluster.policies.values(), *cluster.cluster_policies.values())
     assert not [problem for one in policies for problem in one.problems]
-

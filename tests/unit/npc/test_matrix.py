@@ -128,12 +128,16 @@ def test_table_text():
         "    everything               to other addresses\n"
         "    tcp/80-90                to x/a and 1 more\n"
         "from other addresses\n"
-        "    tcp/80-90                to x/a and 1 more")
+        "    tcp/80-90                to x/a and 1 more"
+    )
 
 
 def test_grid_text():
     assert grid_text(table(small(SHUT, names=["a"]), 4), Protocol.TCP, 80).splitlines() == [
-        "from / to             1  2", "  1  x/a              ·  +", "  2  other addresses  -  ·"]
+        "from / to             1  2",
+        "  1  x/a              ·  +",
+        "  2  other addresses  -  ·",
+    ]
 
 
 def test_rows_and_columns_of_a_grid_are_in_one_order():
@@ -141,8 +145,11 @@ def test_rows_and_columns_of_a_grid_are_in_one_order():
     b = Pod("x", "b", {"app": "b"}, (ip_address("10.0.0.2"),))
     cluster = gather([Namespace("x", {}), *pods("a"), b, NetworkPolicy("x", "shut", only_b, (), None)])
     assert grid_text(table(cluster, 4), Protocol.TCP, 80).splitlines() == [
-        "from / to             1  2  3", "  1  x/a              ·  -  +", "  2  x/b              +  ·  +",
-        "  3  other addresses  +  -  ·"]
+        "from / to             1  2  3",
+        "  1  x/a              ·  -  +",
+        "  2  x/b              +  ·  +",
+        "  3  other addresses  +  -  ·",
+    ]
 
 
 def test_table_json_names_all_members():
@@ -155,7 +162,8 @@ def test_diff_lists_opened_and_closed_ports():
     changes = diff(small(SHUT), small(WEB), 4)
     assert diff_text(changes).splitlines() == [
         "opens   x/a and 1 more → x/a and 1 more   tcp/80-90",
-        "opens   other addresses → x/a and 1 more  tcp/80-90"]
+        "opens   other addresses → x/a and 1 more  tcp/80-90",
+    ]
     assert [one["opens"] for one in diff_json(changes, 4)["changes"]] == [["tcp/80-90"], ["tcp/80-90"]]
     (closing, _) = diff(small(), small(WEB), 4)
     assert diff_text([closing]).startswith("closes ")
@@ -163,26 +171,48 @@ def test_diff_lists_opened_and_closed_ports():
 
 
 def test_blocks_cut_the_address_space():
-    rule = PolicyRule((BlockPeer(ip_network("10.1.0.0/16"), (ip_network("10.1.0.0/17"), ip_network("10.1.128.0/17"))),
-                       BlockPeer(ip_network("192.0.2.0/24"))), None)
-    groups = group_ends(small(NetworkPolicy("x", "p", EVERY, (rule,), None)), mentions_of(
-        [small(NetworkPolicy("x", "p", EVERY, (rule,), None))]), 4)
+    rule = PolicyRule(
+        (
+            BlockPeer(ip_network("10.1.0.0/16"), (ip_network("10.1.0.0/17"), ip_network("10.1.128.0/17"))),
+            BlockPeer(ip_network("192.0.2.0/24")),
+        ),
+        None,
+    )
+    groups = group_ends(
+        small(NetworkPolicy("x", "p", EVERY, (rule,), None)),
+        mentions_of([small(NetworkPolicy("x", "p", EVERY, (rule,), None))]),
+        4,
+    )
     assert [str(group) for group in groups if group.kind is GroupKind.ADDRESSES] == [
-        "other addresses", "10.1.0.0/17", "10.1.128.0/17", "192.0.2.0/24"]
+        "other addresses",
+        "10.1.0.0/17",
+        "10.1.128.0/17",
+        "192.0.2.0/24",
+    ]
 
 
 def test_equivalent_ports_form_one_group():
     assert [str(ports) for ports in group_ports(small(WEB), mentions_of([small(WEB)]))] == [
-        "tcp/1-79,91-65535", "tcp/80-90", "udp", "sctp", "icmp"]
+        "tcp/1-79,91-65535",
+        "tcp/80-90",
+        "udp",
+        "sctp",
+        "icmp",
+    ]
     assert str(PortGroup(Protocol.TCP, ((5, 5),))) == "tcp/5"
 
 
 def test_named_port_is_resolved_for_each_pod():
-    a, b = (replace(pod, ports=(ContainerPort("web", number, Protocol.TCP),))
-            for pod, number in zip(pods("a", "b"), (80, 443), strict=True))
+    a, b = (
+        replace(pod, ports=(ContainerPort("web", number, Protocol.TCP),))
+        for pod, number in zip(pods("a", "b"), (80, 443), strict=True)
+    )
     to_web = NetworkPolicy("x", "to-web", EVERY, None, (PolicyRule(None, (NamedPort(Protocol.TCP, "web"),)),))
-    reported = {(str(row.source), str(whom)): [str(ports) for ports in row.ports]
-            for row in table(gather([Namespace("x", {}), a, b, to_web]), 4) for whom in row.destinations}
+    reported = {
+        (str(row.source), str(whom)): [str(ports) for ports in row.ports]
+        for row in table(gather([Namespace("x", {}), a, b, to_web]), 4)
+        for whom in row.destinations
+    }
     assert reported["x/a", "x/b"] == ["tcp/443"]
     assert reported["x/b", "x/a"] == ["tcp/80"]
 
@@ -197,8 +227,15 @@ def test_matrix_agrees_with_the_evaluator_on_hosts_services_and_icmp(cluster):
         port = ports.ranges[0][0] if ports.ranges else 0
         for (row, source), (column, destination) in product(enumerate(matrix.groups), repeat=2):
             one, other = (end(cluster, group, -1, 4) for group in (source, destination))
-            if one.pod and one.address and other.address and row != column and not (
-                    policies.end(other.address).pod != other.pod or (
-                        destination.kind is GroupKind.ADDRESSES and policies.nodes_at(other.address))):
+            if (
+                one.pod
+                and one.address
+                and other.address
+                and row != column
+                and not (
+                    policies.end(other.address).pod != other.pod
+                    or (destination.kind is GroupKind.ADDRESSES and policies.nodes_at(other.address))
+                )
+            ):
                 is_allowed = evaluate(policies, PodConnection(one, other, ports.protocol, port)).allowed
                 assert bool(reachable[row] >> column & 1) == is_allowed, (source, destination, ports)

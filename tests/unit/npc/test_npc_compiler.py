@@ -66,12 +66,16 @@ def packets(cluster: Cluster) -> Iterator[FirstPacket]:
 @given(clusters() | joined_clusters())
 def test_rules_decide_as_the_evaluator_does(cluster: Cluster) -> None:
     policies = Policies(cluster)
-    hosts = {node: Compiler().compile(cluster, LocalPods(
-        {key: pod.addresses for key, pod in cluster.pods.items() if pod.node == node}, node=node))
-        for node in cluster.nodes}
+    hosts = {
+        node: Compiler().compile(
+            cluster, LocalPods({key: pod.addresses for key, pod in cluster.pods.items() if pod.node == node}, node=node)
+        )
+        for node in cluster.nodes
+    }
     for packet in packets(cluster):
-        connection = PodConnection(policies.end(packet.source), policies.end(packet.destination), packet.protocol,
-                                   packet.port)
+        connection = PodConnection(
+            policies.end(packet.source), policies.end(packet.destination), packet.protocol, packet.port
+        )
         server = connection.destination.pod
         if server is not None and any(node.name == server.node for node in policies.nodes_at(packet.source)):
             continue  # a node's packets to its own pods do not pass the policy chains
@@ -84,10 +88,19 @@ def test_rules_decide_as_the_evaluator_does(cluster: Cluster) -> None:
 @given(clusters(), clusters(), joined_clusters())
 def test_a_compiler_that_knew_other_clusters_makes_the_same_rules(one: Cluster, two: Cluster, three: Cluster) -> None:
     compiler = Compiler()
-    for cluster in (one, replace(one, pods=two.pods), replace(two, policies=one.policies), three,
-                    replace(three, namespaces=one.namespaces), replace(three, nodes={}),
-                    replace(three, services=one.services), replace(three, endpoint_slices={}), three,
-                    replace(three, joined_endpoints=()), replace(three, identity=one.identity)):
+    for cluster in (
+        one,
+        replace(one, pods=two.pods),
+        replace(two, policies=one.policies),
+        three,
+        replace(three, namespaces=one.namespaces),
+        replace(three, nodes={}),
+        replace(three, services=one.services),
+        replace(three, endpoint_slices={}),
+        three,
+        replace(three, joined_endpoints=()),
+        replace(three, identity=one.identity),
+    ):
         assert compiler.compile(cluster, everything_local(cluster)) == compiled(cluster)
 
 
@@ -106,8 +119,9 @@ def test_applying_a_diff_yields_the_new_ruleset(old: Cluster, new: Cluster) -> N
     held |= {(element.name, element.key) for element in change.added}
     wanted = {(name, key) for name, found in after.sets.items() for key in found.elements}
     assert wanted <= held
-    assert {name for name, _ in held - wanted if name.startswith(("pods", "port", "nodes", "block", "backends"))} \
-        <= set(change.dead_sets)
+    assert {
+        name for name, _ in held - wanted if name.startswith(("pods", "port", "nodes", "block", "backends"))
+    } <= set(change.dead_sets)
 
 
 @pytest.mark.slow
@@ -126,18 +140,25 @@ def pod(name: str, address: IPAddress) -> Pod:
 
 
 def test_what_selects_no_pod_of_this_host_costs_nothing() -> None:
-    cluster = Cluster({Key("default", "a"): pod("a", OUTSIDE[0])}, policies={
-        Key("default", "deny"): NetworkPolicy("default", "deny", Selector(), (), None)})
+    cluster = Cluster(
+        {Key("default", "a"): pod("a", OUTSIDE[0])},
+        policies={Key("default", "deny"): NetworkPolicy("default", "deny", Selector(), (), None)},
+    )
     assert compiled(cluster).chains
     assert Compiler().compile(cluster, LocalPods()) == replace(
-        PolicyRuleset(), dispatch={"egress4": {}, "egress6": {}, "ingress4": {}, "ingress6": {}},
-        policed={4: frozenset(), 6: frozenset()}, admitted={4: frozenset(), 6: frozenset()})
+        PolicyRuleset(),
+        dispatch={"egress4": {}, "egress6": {}, "ingress4": {}, "ingress6": {}},
+        policed={4: frozenset(), 6: frozenset()},
+        admitted={4: frozenset(), 6: frozenset()},
+    )
 
 
 def test_a_pod_more_changes_elements_alone() -> None:
     all_peers = (PolicyRule(None, None),)
-    cluster = Cluster({Key("default", "a"): pod("a", OUTSIDE[0])}, policies={
-        Key("default", "open"): NetworkPolicy("default", "open", Selector(), all_peers, None)})
+    cluster = Cluster(
+        {Key("default", "a"): pod("a", OUTSIDE[0])},
+        policies={Key("default", "open"): NetworkPolicy("default", "open", Selector(), all_peers, None)},
+    )
     more = replace(cluster, pods={**cluster.pods, Key("default", "b"): pod("b", OUTSIDE[1])})
     third = replace(more, pods={**more.pods, Key("default", "c"): Pod("default", "c", {}, (OUTSIDE[0] + 1,))})
     change = difference(compiled(more), compiled(third))
@@ -150,8 +171,13 @@ def test_a_local_pod_is_compiled_again_when_its_labels_or_addresses_change() -> 
     chosen = make_selector([Requirement("app", Operator.IN, frozenset({"a"}))])
     cluster = Cluster({key: pod("a", OUTSIDE[0])}, policies={key: NetworkPolicy("default", "a", chosen, (), None)})
     relabelled = replace(cluster, pods={key: replace(cluster.pods[key], labels={})})
-    for step, address in ((cluster, OUTSIDE[0]), (cluster, OUTSIDE[1]), (relabelled, OUTSIDE[1]),
-                          (replace(cluster, pods={}), OUTSIDE[1]), (cluster, OUTSIDE[1])):
+    for step, address in (
+        (cluster, OUTSIDE[0]),
+        (cluster, OUTSIDE[1]),
+        (relabelled, OUTSIDE[1]),
+        (replace(cluster, pods={}), OUTSIDE[1]),
+        (cluster, OUTSIDE[1]),
+    ):
         local = LocalPods({key: (address,)})
         assert compiler.compile(step, local) == Compiler().compile(step, local)
 
@@ -178,8 +204,10 @@ def test_removed_objects_leave_no_cache_entries() -> None:
             name = f"job-{number}"
             chosen = make_selector([Requirement("app", Operator.IN, frozenset({name}))])
             rule = PolicyRule((PodPeer(None, chosen),), (NamedPort(Protocol.TCP, name),))
-            cluster = Cluster({Key("default", name): pod(name, OUTSIDE[0])}, policies={
-                Key("default", name): NetworkPolicy("default", name, Selector(), (rule,), None)})
+            cluster = Cluster(
+                {Key("default", name): pod(name, OUTSIDE[0])},
+                policies={Key("default", name): NetworkPolicy("default", name, Selector(), (rule,), None)},
+            )
             compiler.compile(cluster, everything_local(cluster))
             compiler.compile(replace(cluster, pods={}), LocalPods())
         compiler.compile(Cluster(), LocalPods())
@@ -204,17 +232,24 @@ def objects_of(root: object) -> int:
 
 def test_untrusted_names_cannot_inject_nft_syntax() -> None:
     evil = 'ev"il; drop'
-    own = NetworkPolicy(evil, evil, Selector(), (PolicyRule((PodPeer(None, Selector()),), (NamedPort(None, evil),)),),
-                        ())
+    own = NetworkPolicy(
+        evil, evil, Selector(), (PolicyRule((PodPeer(None, Selector()),), (NamedPort(None, evil),)),), ()
+    )
     shared = replace(own, name="other")
-    cluster = Cluster({Key(evil, "a"): Pod(evil, "a", {evil: evil}, (OUTSIDE[0],))},
-                      policies={Key(evil, evil): own, Key(evil, "other"): shared})
+    cluster = Cluster(
+        {Key(evil, "a"): Pod(evil, "a", {evil: evil}, (OUTSIDE[0],))},
+        policies={Key(evil, evil): own, Key(evil, "other"): shared},
+    )
     assert evil[:5] not in full_text(compiled(cluster), bridge="weave", ports="vethwe", multicast=True)
 
 
 def test_denial_reason_names_the_isolating_policies() -> None:
-    cluster = Cluster({Key("default", "a"): pod("a", OUTSIDE[0])}, policies={
-        Key("default", name): NetworkPolicy("default", name, Selector(), (), None) for name in ("one", "two")})
+    cluster = Cluster(
+        {Key("default", "a"): pod("a", OUTSIDE[0])},
+        policies={
+            Key("default", name): NetworkPolicy("default", name, Selector(), (), None) for name in ("one", "two")
+        },
+    )
     rules = compiled(cluster)
     [tag] = trace(rules, FirstPacket(OUTSIDE[0] + 5, OUTSIDE[0]), Direction.INGRESS).tags
     assert rules.denial_reasons[tag].policy_names == "default/one, default/two"

@@ -20,8 +20,9 @@ OF_POD = {POD_NAMESPACE: "x", POD_NAME: "web"}
 
 
 def endpoint(container: str, *addresses: object, is_local: bool = True, mac: str = "", **labels: str) -> RouterEndpoint:
-    return RouterEndpoint(mac or f"mac of {container}", container, tuple(map(ip_address, addresses)), is_local, "h1",
-                          labels)
+    return RouterEndpoint(
+        mac or f"mac of {container}", container, tuple(map(ip_address, addresses)), is_local, "h1", labels
+    )
 
 
 def elsewhere(container: str, address: object, host: str, peer: str = "p", **labels: str) -> RouterEndpoint:
@@ -29,8 +30,17 @@ def elsewhere(container: str, address: object, host: str, peer: str = "p", **lab
 
 
 def raw(**changes: object) -> dict[str, object]:
-    return {"mac": "02:00:00:00:00:01", "container": "c", "interface": "ethwe", "addresses": ["10.32.0.1/12"],
-            "peer": "p", "nickname": "h1", "local": True, "labels": {"app": "web"}, **changes}
+    return {
+        "mac": "02:00:00:00:00:01",
+        "container": "c",
+        "interface": "ethwe",
+        "addresses": ["10.32.0.1/12"],
+        "peer": "p",
+        "nickname": "h1",
+        "local": True,
+        "labels": {"app": "web"},
+        **changes,
+    }
 
 
 def test_a_pod_has_the_addresses_of_its_endpoints() -> None:
@@ -48,8 +58,7 @@ def test_moved_pod_keeps_its_new_address_while_the_old_sandbox_exists() -> None:
 
 
 @pytest.mark.parametrize("labels", [{}, {POD_NAMESPACE: "x", POD_NAME: "other"}])
-def test_router_overrides_a_stale_address_from_the_source(
-        labels: dict[str, str]) -> None:
+def test_router_overrides_a_stale_address_from_the_source(labels: dict[str, str]) -> None:
     cluster = Cluster({WEB: Pod("x", "web", {}, (TWO,))}, SPACES)
     placed = Placement(Mode.KUBERNETES).place(cluster, [endpoint("c", ONE, **OF_POD), endpoint("d", TWO, **labels)])
     assert placed.cluster.pods[WEB].addresses == (ONE,)
@@ -63,8 +72,11 @@ def test_unreported_pod_is_not_admitted() -> None:
 
 def test_pod_in_an_unreported_namespace_is_not_admitted() -> None:
     placement, reported = Placement(Mode.KUBERNETES), Cluster({WEB: Pod("x", "web", {}, ())}, SPACES)
-    for cluster, pods, pending in ((replace(reported, namespaces={}), {}, {WEB}), (reported, {WEB: (ONE,)}, set()),
-                                   (replace(reported, namespaces={}), {}, {WEB})):
+    for cluster, pods, pending in (
+        (replace(reported, namespaces={}), {}, {WEB}),
+        (reported, {WEB: (ONE,)}, set()),
+        (replace(reported, namespaces={}), {}, {WEB}),
+    ):
         placed = placement.place(cluster, [endpoint("c", ONE, **OF_POD)])
         assert (placed.local, placed.pending) == (LocalPods(pods), pending)
 
@@ -88,43 +100,70 @@ def test_pods_of_other_hosts_have_the_addresses_of_their_second_interface_too() 
 
 def test_containers_count_as_pods_without_kubernetes() -> None:
     cluster = Cluster({Key("default", "c"): Pod("default", "c", {}, (), (ContainerPort("web", 80, Protocol.TCP),))})
-    placed = Placement(Mode.CONTAINERS).place(cluster, [
-        endpoint("c", ONE, app="web"), endpoint("c", TWO, mac="second", app="web"),
-        endpoint("far", THREE, is_local=False, **{"weave.local/namespace": "y"}), endpoint(HOST, "10.32.0.9")])
+    placed = Placement(Mode.CONTAINERS).place(
+        cluster,
+        [
+            endpoint("c", ONE, app="web"),
+            endpoint("c", TWO, mac="second", app="web"),
+            endpoint("far", THREE, is_local=False, **{"weave.local/namespace": "y"}),
+            endpoint(HOST, "10.32.0.9"),
+        ],
+    )
     assert placed.cluster.pods == {
-        Key("default", "c"): Pod("default", "c", {"app": "web"}, (ONE, TWO), (ContainerPort("web", 80, Protocol.TCP),),
-                                 "h1"),
-        Key("y", "far"): Pod("y", "far", {"weave.local/namespace": "y"}, (THREE,), (), "h1")}
+        Key("default", "c"): Pod(
+            "default", "c", {"app": "web"}, (ONE, TWO), (ContainerPort("web", 80, Protocol.TCP),), "h1"
+        ),
+        Key("y", "far"): Pod("y", "far", {"weave.local/namespace": "y"}, (THREE,), (), "h1"),
+    }
     assert placed.local == LocalPods({Key("default", "c"): (ONE, TWO)}, frozenset({ip_address("10.32.0.9")}), "h1")
     assert placed.cluster.namespaces["y"].labels == {"kubernetes.io/metadata.name": "y"}
 
 
 def test_containers_of_one_name_on_several_hosts_are_pods_of_their_own() -> None:
-    placed = Placement(Mode.CONTAINERS).place(Cluster(), [
-        endpoint("blue", ONE, app="web"), elsewhere("blue", TWO, "h2", role="admin"), elsewhere("far", THREE, "h2")])
+    placed = Placement(Mode.CONTAINERS).place(
+        Cluster(),
+        [endpoint("blue", ONE, app="web"), elsewhere("blue", TWO, "h2", role="admin"), elsewhere("far", THREE, "h2")],
+    )
     assert {str(key): (pod.labels, pod.addresses) for key, pod in placed.cluster.pods.items()} == {
-        "default/blue": ({"app": "web"}, (ONE,)), "default/blue@h2": ({"role": "admin"}, (TWO,)),
-        "default/far": ({}, (THREE,))}
+        "default/blue": ({"app": "web"}, (ONE,)),
+        "default/blue@h2": ({"role": "admin"}, (TWO,)),
+        "default/far": ({}, (THREE,)),
+    }
     assert placed.local == LocalPods({Key("default", "blue"): (ONE,)})
 
 
 def test_duplicate_nicknames_and_container_names_stay_unique() -> None:
-    placed = Placement(Mode.CONTAINERS).place(Cluster(), [
-        elsewhere("blue", ONE, "h2", "p2"), elsewhere("blue", TWO, "h2", "p3"),
-        elsewhere("blue@h2", THREE, "h4", "p4")])
+    placed = Placement(Mode.CONTAINERS).place(
+        Cluster(),
+        [
+            elsewhere("blue", ONE, "h2", "p2"),
+            elsewhere("blue", TWO, "h2", "p3"),
+            elsewhere("blue@h2", THREE, "h4", "p4"),
+        ],
+    )
     assert {key.name: pod.addresses for key, pod in placed.cluster.pods.items()} == {
-        "blue@h2": (ONE,), "blue@h2@p3": (TWO,), "blue@h2@p4": (THREE,)}
+        "blue@h2": (ONE,),
+        "blue@h2@p3": (TWO,),
+        "blue@h2@p4": (THREE,),
+    }
 
 
 def test_long_names_are_shortened_and_stay_unique() -> None:
     name, long = "b" * 200, "n" * 255
-    containers = [endpoint(name, ONE), elsewhere(name, TWO, long, "p2"), elsewhere(name, THREE, long, "p3"),
-                  elsewhere(f"{long}1", "10.32.0.4", "h2"), elsewhere(f"{long}2", "10.32.0.5", "h2")]
+    containers = [
+        endpoint(name, ONE),
+        elsewhere(name, TWO, long, "p2"),
+        elsewhere(name, THREE, long, "p3"),
+        elsewhere(f"{long}1", "10.32.0.4", "h2"),
+        elsewhere(f"{long}2", "10.32.0.5", "h2"),
+    ]
     first, again = (Placement(Mode.CONTAINERS).place(Cluster(), containers).cluster.pods for _ in range(2))
     assert first == again
     assert len(first) == len(containers)
-    assert all(len(key.name) <= MAX_NAME_CHARACTERS and len(pod.node or "") <= MAX_NAME_CHARACTERS
-               for key, pod in first.items())
+    assert all(
+        len(key.name) <= MAX_NAME_CHARACTERS and len(pod.node or "") <= MAX_NAME_CHARACTERS
+        for key, pod in first.items()
+    )
     assert first[Key("default", name)].addresses == (ONE,)
 
 
@@ -146,18 +185,37 @@ def test_what_did_not_change_is_the_same_object(mode: Mode) -> None:
 
 # Endpoints
 
+
 def test_router_endpoints_are_parsed() -> None:
     generation, [found] = read_endpoints({"generation": 3, "endpoints": [raw()]})
     assert generation == 3
-    assert found == RouterEndpoint("02:00:00:00:00:01", "c", (ONE,), is_local=True, host="h1", labels={"app": "web"},
-                                   peer="p", networks=("10.32.0.0/12",), interface="ethwe")
+    assert found == RouterEndpoint(
+        "02:00:00:00:00:01",
+        "c",
+        (ONE,),
+        is_local=True,
+        host="h1",
+        labels={"app": "web"},
+        peer="p",
+        networks=("10.32.0.0/12",),
+        interface="ethwe",
+    )
     assert found.key == Key("default", "c")
 
 
-@pytest.mark.parametrize("value", [None, {}, {"endpoints": []}, {"generation": "1", "endpoints": []},
-                                   {"generation": 1, "endpoints": [raw(addresses=["x"])]},
-                                   {"generation": 1, "endpoints": [raw(labels=None)]},
-                                   {"generation": 1, "endpoints": [{}]}, {"generation": 1, "endpoints": ["x"]}])
+@pytest.mark.parametrize(
+    "value",
+    [
+        None,
+        {},
+        {"endpoints": []},
+        {"generation": "1", "endpoints": []},
+        {"generation": 1, "endpoints": [raw(addresses=["x"])]},
+        {"generation": 1, "endpoints": [raw(labels=None)]},
+        {"generation": 1, "endpoints": [{}]},
+        {"generation": 1, "endpoints": ["x"]},
+    ],
+)
 def test_answers_that_hold_no_endpoints_are_refused(value: object) -> None:
     with pytest.raises(RemoteError):
         read_endpoints(value)

@@ -32,13 +32,22 @@ Answers = Callable[[str], tuple[int, object]]
 
 
 def endpoint(address: str) -> dict[str, object]:
-    return {"mac": "02:00:00:00:00:01", "container": "c", "addresses": [f"{address}/12"], "nickname": "h1",
-            "peer": "p", "interface": "eth0", "local": True, "labels": {POD_NAMESPACE: "x", POD_NAME: "web"}}
+    return {
+        "mac": "02:00:00:00:00:01",
+        "container": "c",
+        "addresses": [f"{address}/12"],
+        "nickname": "h1",
+        "peer": "p",
+        "interface": "eth0",
+        "local": True,
+        "labels": {POD_NAMESPACE: "x", POD_NAME: "web"},
+    }
 
 
 @asynccontextmanager
 async def fake_router(path: Path, answers: Answers) -> AsyncIterator[None]:
     """Answer every request on a unix socket with what `answers` says of its path."""
+
     async def serve(stream: trio.SocketStream) -> None:
         request = (await stream.receive_some()).decode()
         status, value = answers(request.split(" ")[1])
@@ -77,8 +86,12 @@ async def test_the_router_is_followed_through_its_absence(tmp_path: Path) -> Non
         nursery.start_soon(watch.run)
         await until(lambda: "cannot connect to the router" in watch.error)
         async with fake_router(tmp_path / "s", answers):
-            await until(lambda: [one.addresses for one in endpoint_store.endpoints(trio.current_time())]
-                        == [(ip_address("10.32.0.2"),)])
+            await until(
+                lambda: (
+                    [one.addresses for one in endpoint_store.endpoints(trio.current_time())]
+                    == [(ip_address("10.32.0.2"),)]
+                )
+            )
             await until(lambda: len(asked) >= 3)
             assert not watch.error
             assert not watch.has_dns
@@ -90,8 +103,11 @@ async def test_the_router_is_followed_through_its_absence(tmp_path: Path) -> Non
 
 async def test_the_endpoints_of_other_clusters_are_kept_until_the_router_lists_them_again(tmp_path: Path) -> None:
     db = {"cluster": "east", "addresses": ["10.48.0.1"], "labels": {}, "host": False}
-    responses = [{"joined_generation": 1, "joined_endpoints": [db]}, {"joined_generation": 1},
-                 {"joined_generation": 2, "joined_endpoints": [db, db]}]
+    responses = [
+        {"joined_generation": 1, "joined_endpoints": [db]},
+        {"joined_generation": 1},
+        {"joined_generation": 2, "joined_endpoints": [db, db]},
+    ]
     store, asked = EndpointStore(), list[tuple[str, int]]()
 
     def answers(path: str) -> tuple[int, object]:
@@ -155,6 +171,7 @@ def test_metrics_keep_the_names_of_weave_net_and_of_older_versions(tmp_path: Pat
 
 def asking(made: Controller, path: Path, *questions: Mapping[str, Any]) -> list[Any]:
     """Return the responses to requests on the status socket; for an error, its status code."""
+
     def ask(question: Mapping[str, Any]) -> object:
         try:
             return Client(path).value("GET", *question["words"], query=question.get("query"))
@@ -186,11 +203,18 @@ def test_the_state_can_be_evaluated_elsewhere(tmp_path: Path) -> None:
     assert gather([parse(manifest) for manifest in state["manifests"]]) == made.store.cluster
 
 
-@pytest.mark.parametrize("parts", [
-    {"container": "c" * 255}, {"container": ""}, {"host": "h" * 255}, {"container": "c" * 255, "host": "h" * 255},
-    {"labels": {"weave.local/namespace": "n" * MAX_VALUE_CHARACTERS}}, {"labels": {"app": "a" * MAX_VALUE_CHARACTERS}},
-    {"labels": {POD_NAMESPACE: "x", POD_NAME: "n" * MAX_VALUE_CHARACTERS}},
-])
+@pytest.mark.parametrize(
+    "parts",
+    [
+        {"container": "c" * 255},
+        {"container": ""},
+        {"host": "h" * 255},
+        {"container": "c" * 255, "host": "h" * 255},
+        {"labels": {"weave.local/namespace": "n" * MAX_VALUE_CHARACTERS}},
+        {"labels": {"app": "a" * MAX_VALUE_CHARACTERS}},
+        {"labels": {POD_NAMESPACE: "x", POD_NAME: "n" * MAX_VALUE_CHARACTERS}},
+    ],
+)
 def test_state_is_parsable_for_any_endpoint(tmp_path: Path, parts: dict[str, Any]) -> None:
     made = controller(tmp_path)
     one = RouterEndpoint("m1", "c", (ip_address("10.32.0.1"),), is_local=False, host="h1", peer="p1")
@@ -200,14 +224,24 @@ def test_state_is_parsable_for_any_endpoint(tmp_path: Path, parts: dict[str, Any
     assert gather([parse(manifest) for manifest in state["manifests"]]) == made.placed.cluster
 
 
-@pytest.mark.parametrize("query", [{}, {"src": "10.0.0.1"}, {"src": "10.0.0.1", "dst": "fd00::1"},
-                                   {"src": "10.0.0.1", "dst": "10.0.0.2", "proto": "what"},
-                                   {"src": "10.0.0.1", "dst": "10.0.0.2", "port": "70000"}])
+@pytest.mark.parametrize(
+    "query",
+    [
+        {},
+        {"src": "10.0.0.1"},
+        {"src": "10.0.0.1", "dst": "fd00::1"},
+        {"src": "10.0.0.1", "dst": "10.0.0.2", "proto": "what"},
+        {"src": "10.0.0.1", "dst": "10.0.0.2", "port": "70000"},
+    ],
+)
 def test_invalid_queries_are_rejected(tmp_path: Path, query: dict[str, str]) -> None:
     assert asking(controller(tmp_path), tmp_path / "s", {"words": ["policy", "kernel"], "query": query}) == [400]
 
 
 def test_kernel_verdict_is_reported_per_direction(tmp_path: Path) -> None:
-    [found] = asking(controller(tmp_path), tmp_path / "s", {
-        "words": ["policy", "kernel"], "query": {"src": "10.0.0.1", "dst": "10.0.0.2", "proto": "tcp", "port": "80"}})
+    [found] = asking(
+        controller(tmp_path),
+        tmp_path / "s",
+        {"words": ["policy", "kernel"], "query": {"src": "10.0.0.1", "dst": "10.0.0.2", "proto": "tcp", "port": "80"}},
+    )
     assert found["ingress"] == {"here": False, "allowed": True, "chain": None, "rule": "", "refused_by": []}

@@ -28,13 +28,22 @@ WEB = ObjectKey("Pod", "x", "web")
 
 
 def pod(name: str = "web", address: str = "10.32.0.1", **labels: str) -> dict[str, Any]:
-    return {"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "x", "name": name, "labels": labels},
-            "spec": {"containers": []}, "status": {"podIPs": [{"ip": address}]}}
+    return {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"namespace": "x", "name": name, "labels": labels},
+        "spec": {"containers": []},
+        "status": {"podIPs": [{"ip": address}]},
+    }
 
 
 def policy(name: str = "deny", spec: object = None) -> dict[str, Any]:
-    return {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"namespace": "x", "name": name},
-            "spec": spec or {"podSelector": {}}}
+    return {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {"namespace": "x", "name": name},
+        "spec": spec or {"podSelector": {}},
+    }
 
 
 def upsert(manifest: Mapping[str, Any]) -> ObjectChanged:
@@ -87,10 +96,17 @@ def test_synced_matters_once_and_state_never() -> None:
     assert store.state.message == "away"
 
 
-@pytest.mark.parametrize("value", [{}, {"kind": "Pod"}, {"kind": 1, "metadata": {"name": "a"}},
-                                   {"kind": "Pod", "metadata": {"name": ""}},
-                                   {"kind": "NetworkPolicy", "metadata": {"name": "a", "namespace": 2024}},
-                                   {"kind": "Pod", "metadata": {"name": "a", "namespace": "x\n"}}])
+@pytest.mark.parametrize(
+    "value",
+    [
+        {},
+        {"kind": "Pod"},
+        {"kind": 1, "metadata": {"name": "a"}},
+        {"kind": "Pod", "metadata": {"name": ""}},
+        {"kind": "NetworkPolicy", "metadata": {"name": "a", "namespace": 2024}},
+        {"kind": "Pod", "metadata": {"name": "a", "namespace": "x\n"}},
+    ],
+)
 def test_what_has_no_name_has_no_identity(value: Mapping[str, Any]) -> None:
     with pytest.raises(ManifestError):
         identify(value)
@@ -111,9 +127,13 @@ def test_policy_is_in_the_namespace_in_which_others_read_it(namespace: str | Non
 
 # A directory
 
+
 def names(changes: list[Any]) -> list[str]:
-    return [f"{type(change).__name__} {getattr(change, 'identity', '')}".strip()
-            for change in changes if not isinstance(change, SourceState)]
+    return [
+        f"{type(change).__name__} {getattr(change, 'identity', '')}".strip()
+        for change in changes
+        if not isinstance(change, SourceState)
+    ]
 
 
 def test_directory_syncs_once_then_reports_changes(tmp_path: Path) -> None:
@@ -159,8 +179,9 @@ def test_file_with_an_invalid_namespace_keeps_its_previous_objects(tmp_path: Pat
     assert "metadata.namespace" in state.message
 
 
-@pytest.mark.parametrize("mistyped", [{"kind": "Networkpolicy"}, {"apiVersion": "extensions/v1beta1"},
-                                      {"apiVersion": None}])
+@pytest.mark.parametrize(
+    "mistyped", [{"kind": "Networkpolicy"}, {"apiVersion": "extensions/v1beta1"}, {"apiVersion": None}]
+)
 def test_a_mistyped_policy_stays_what_it_was_and_is_a_problem(tmp_path: Path, mistyped: Mapping[str, Any]) -> None:
     source, store = DirectorySource(tmp_path), PolicyStore()
     (tmp_path / "one.json").write_text(json.dumps(policy("one")))
@@ -180,8 +201,9 @@ def test_a_mistyped_policy_stays_what_it_was_and_is_a_problem(tmp_path: Path, mi
 def test_labels_that_break_stay_what_they_were(tmp_path: Path, kind: str) -> None:
     source, store = DirectorySource(tmp_path), PolicyStore()
     for team in ("red", 5):
-        (tmp_path / "one.json").write_text(json.dumps({"apiVersion": "v1", "kind": kind, "metadata": {
-            "name": "shop", "labels": {"team": team}}}))
+        (tmp_path / "one.json").write_text(
+            json.dumps({"apiVersion": "v1", "kind": kind, "metadata": {"name": "shop", "labels": {"team": team}}})
+        )
         store.apply(source.poll())
     [value] = [*store.cluster.namespaces.values(), *store.cluster.nodes.values()]
     assert value.labels["team"] == "red"
@@ -208,6 +230,7 @@ def test_a_directory_that_is_away_changes_nothing(tmp_path: Path) -> None:
 
 
 # Kubernetes
+
 
 def test_a_cluster_is_synced_once_every_kind_is() -> None:
     progress = KindProgress({kind.plural for kind in KINDS})
@@ -242,7 +265,8 @@ def test_an_old_rbac_role_without_services_does_not_block_the_sync() -> None:
     assert isinstance(state, SourceState)
     assert (state.is_healthy, state.knows_services, synced) == (True, False, SourceSynced())
     assert progress.translate(resource.SERVICES, [reflector.State(is_healthy=True, message="fine")]) == [
-        SourceState(is_healthy=True, message="watching the API server")]
+        SourceState(is_healthy=True, message="watching the API server")
+    ]
 
 
 def test_missing_crd_is_reported_but_healthy() -> None:
@@ -250,6 +274,7 @@ def test_missing_crd_is_reported_but_healthy() -> None:
     absent = reflector.State(is_healthy=True, message="clusternetworkpolicies are not installed", is_absent=True)
     [reported] = progress.translate(resource.CLUSTER_NETWORK_POLICIES, [absent])
     assert reported == SourceState(
-        is_healthy=True, message="watching the API server; clusternetworkpolicies are not installed")
+        is_healthy=True, message="watching the API server; clusternetworkpolicies are not installed"
+    )
     [later] = progress.translate(resource.CLUSTER_NETWORK_POLICIES, [reflector.State(is_healthy=True, message="fine")])
     assert later == SourceState(is_healthy=True, message="watching the API server")

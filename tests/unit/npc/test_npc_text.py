@@ -64,14 +64,17 @@ def test_multicast_is_open_or_closed_as_a_whole() -> None:
     assert "255.255.255.255" not in closed
 
 
-@pytest.mark.parametrize(("block", "excepts", "ranges"), [
-    ("10.0.0.0/8", [], ["10.0.0.0-10.255.255.255"]),
-    ("10.0.0.0/30", ["10.0.0.1/32"], ["10.0.0.0", "10.0.0.2-10.0.0.3"]),
-    ("10.0.0.0/30", ["10.0.0.2/31", "10.0.0.0/31"], []),
-    ("10.0.0.0/30", ["10.0.0.0/8"], []),
-    ("10.0.0.0/31", ["10.0.0.4/30", "fd00::/8"], ["10.0.0.0-10.0.0.1"]),
-    ("fd00::/127", [], ["fd00::-fd00::1"]),
-])
+@pytest.mark.parametrize(
+    ("block", "excepts", "ranges"),
+    [
+        ("10.0.0.0/8", [], ["10.0.0.0-10.255.255.255"]),
+        ("10.0.0.0/30", ["10.0.0.1/32"], ["10.0.0.0", "10.0.0.2-10.0.0.3"]),
+        ("10.0.0.0/30", ["10.0.0.2/31", "10.0.0.0/31"], []),
+        ("10.0.0.0/30", ["10.0.0.0/8"], []),
+        ("10.0.0.0/31", ["10.0.0.4/30", "fd00::/8"], ["10.0.0.0-10.0.0.1"]),
+        ("fd00::/127", [], ["fd00::-fd00::1"]),
+    ],
+)
 def test_a_block_is_what_its_exceptions_leave(block: str, excepts: list[str], ranges: list[str]) -> None:
     assert list(ranges_of(BlockPeer(ip_network(block), tuple(map(ip_network, excepts))))) == ranges
 
@@ -82,8 +85,12 @@ def test_the_scope_of_an_address_is_left_out() -> None:
 
 def test_options_come_from_arguments_and_environment() -> None:
     settings = parse_options(["--policy-dir", "/p", "--no-allow-multicast"], {"WEAVE_SOCKET": "/s", "NODE_NAME": "n1"})
-    assert (str(settings.policy_dir), str(settings.socket), settings.node_name, settings.multicast) \
-        == ("/p", "/s", "n1", False)
+    assert (str(settings.policy_dir), str(settings.socket), settings.node_name, settings.multicast) == (
+        "/p",
+        "/s",
+        "n1",
+        False,
+    )
     assert settings.metrics == ("127.0.0.1", 6781)
     assert parse_options(["--metrics-addr", "[::1]:1"], {}).metrics == ("::1", 1)
     assert parse_options(["--metrics-addr", "off"], {}).metrics is None
@@ -105,8 +112,16 @@ def test_second_controller_fails_to_start(tmp_path: Path) -> None:
             require_single_instance(tmp_path / "npc.sock")
 
 
-@pytest.mark.parametrize("words", [["--metrics-addr", "x"], ["--metrics-addr", "127.0.0.1:99999"],
-                                   ["--log-level", "loud"], ["--bridge", "a b"], ["--bridge", "x" * 16]])
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["--metrics-addr", "x"],
+        ["--metrics-addr", "127.0.0.1:99999"],
+        ["--log-level", "loud"],
+        ["--bridge", "a b"],
+        ["--bridge", "x" * 16],
+    ],
+)
 def test_options_that_make_no_sense_are_refused(words: list[str]) -> None:
     with pytest.raises(LocalError):
         parse_options(words, {})
@@ -115,4 +130,5 @@ def test_options_that_make_no_sense_are_refused(words: list[str]) -> None:
 def test_a_kernel_without_reports_gets_the_same_rules_without_them() -> None:
     chain = PolicyChain(4, (NftRule((), Log("tag")), NftRule((), DropAll(Direction.EGRESS))))
     assert without_reports(PolicyRuleset(chains={"refuse": chain})).chains == {
-        "refuse": PolicyChain(4, (NftRule((), DropAll(Direction.EGRESS)),))}
+        "refuse": PolicyChain(4, (NftRule((), DropAll(Direction.EGRESS)),))
+    }

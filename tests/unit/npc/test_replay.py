@@ -20,17 +20,26 @@ from weave.npc.policy.model import Cluster, Key, NetworkPolicy, Pod, Protocol
 from weave.npc.policy.selectors import EVERYTHING
 
 NAMES = ("a", "b", "c", "db", "web-6d5f7c9b8-x2x4z")
-PODS = {name: Pod("shop", name, {"app": name[:3]}, (ip_address(f"10.0.0.{number}"), ip_address(f"fd00::{number}")),
-                  node="h1") for number, name in enumerate(NAMES, start=1)}
+PODS = {
+    name: Pod(
+        "shop", name, {"app": name[:3]}, (ip_address(f"10.0.0.{number}"), ip_address(f"fd00::{number}")), node="h1"
+    )
+    for number, name in enumerate(NAMES, start=1)
+}
 CLUSTER = gather(list(PODS.values()))
 DB = end_at(CLUSTER, ip_address("10.0.0.4"))
 OWNERS = owners_of(CLUSTER)
 
 
 def policy(name: str, app: str, **spec: object) -> object:
-    return parse({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-                  "metadata": {"name": name, "namespace": "shop"},
-                  "spec": {"podSelector": {"matchLabels": {"app": app}}, **spec}})
+    return parse(
+        {
+            "apiVersion": "networking.k8s.io/v1",
+            "kind": "NetworkPolicy",
+            "metadata": {"name": name, "namespace": "shop"},
+            "spec": {"podSelector": {"matchLabels": {"app": app}}, **spec},
+        }
+    )
 
 
 def cluster(*policies: object) -> Cluster:
@@ -51,29 +60,55 @@ def cuts(found: Replay) -> list[tuple[str, int]]:
 def test_replay_lists_only_recorded_flows_as_cut() -> None:
     flows = [flow(client("b"), DB, connections=3, seconds_ago=3000), flow(client("a"), DB, connections=201)]
     found = replay(CLUSTER, SHUT, flows, OWNERS)
-    assert found == Replay([ReplayedFlow("shop/a", "shop/db", "tcp", 80, 201, 0, "ingress", ("shop/shut",)),
-                            ReplayedFlow("shop/b", "shop/db", "tcp", 80, 3, 3000, "ingress", ("shop/shut",))],
-                           [], [], 2)
+    assert found == Replay(
+        [
+            ReplayedFlow("shop/a", "shop/db", "tcp", 80, 201, 0, "ingress", ("shop/shut",)),
+            ReplayedFlow("shop/b", "shop/db", "tcp", 80, 3, 3000, "ingress", ("shop/shut",)),
+        ],
+        [],
+        [],
+        2,
+    )
     assert "  shop/b  shop/db  80/tcp            3  50 m  shop/shut (ingress)" in replay_text(found)
 
 
-@pytest.mark.parametrize(("before", "record", "found"), [
-    (CLUSTER, [flow(client("a"), DB)], ["shop/a"]),
-    (CLUSTER, [flow(client("b"), DB)], []),
-    (CLUSTER, [flow(client("a"), DB, verdict="denied")], []),
-    (SHUT, [flow(client("a"), DB)], []),
-], ids=["in use", "never used", "only tried", "denied before the change"])
+@pytest.mark.parametrize(
+    ("before", "record", "found"),
+    [
+        (CLUSTER, [flow(client("a"), DB)], ["shop/a"]),
+        (CLUSTER, [flow(client("b"), DB)], []),
+        (CLUSTER, [flow(client("a"), DB, verdict="denied")], []),
+        (SHUT, [flow(client("a"), DB)], []),
+    ],
+    ids=["in use", "never used", "only tried", "denied before the change"],
+)
 def test_a_change_is_to_blame_for_connections_that_were_in_use(
-        before: Cluster, record: list[FlowReport], found: list[str]) -> None:
+    before: Cluster, record: list[FlowReport], found: list[str]
+) -> None:
     denied = [flow(client("a"), DB, verdict="denied")]
     assert [one["From"]["Name"] for one in refused_by_change(before, record, denied, OWNERS)] == found
 
 
 def test_connections_that_would_get_http_rules_are_named() -> None:
-    spec = {"endpointSelector": {"matchLabels": {"app": "db"}}, "ingress": [{"fromEntities": ["all"], "toPorts": [
-        {"ports": [{"port": "80", "protocol": "TCP"}], "rules": {"http": [{"method": "GET"}]}}]}]}
-    limited = cluster(parse({"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy", "spec": spec,
-                             "metadata": {"name": "read", "namespace": "shop"}}))
+    spec = {
+        "endpointSelector": {"matchLabels": {"app": "db"}},
+        "ingress": [
+            {
+                "fromEntities": ["all"],
+                "toPorts": [{"ports": [{"port": "80", "protocol": "TCP"}], "rules": {"http": [{"method": "GET"}]}}],
+            }
+        ],
+    }
+    limited = cluster(
+        parse(
+            {
+                "apiVersion": "cilium.io/v2",
+                "kind": "CiliumNetworkPolicy",
+                "spec": spec,
+                "metadata": {"name": "read", "namespace": "shop"},
+            }
+        )
+    )
     flows = [flow(client("a"), DB, connections=3)]
     found = replay(CLUSTER, limited, flows, OWNERS)
     assert not found.cuts
@@ -89,8 +124,10 @@ def test_a_change_that_denies_no_flow_is_reported_as_such() -> None:
 
 
 def test_both_families_of_a_pair_are_one_line() -> None:
-    flows = [flow(client("a", family), end_at(CLUSTER, ip_address(address)))
-             for family, address in ((4, "10.0.0.4"), (6, "fd00::4"))]
+    flows = [
+        flow(client("a", family), end_at(CLUSTER, ip_address(address)))
+        for family, address in ((4, "10.0.0.4"), (6, "fd00::4"))
+    ]
     assert cuts(replay(CLUSTER, SHUT, flows, OWNERS)) == [("shop/a", 2)]
 
 
@@ -118,9 +155,15 @@ def test_a_removed_policy_may_have_opened_what_others_close() -> None:
         without(before, ["other"], "shop")
 
 
-@pytest.mark.parametrize(("name", "expected"), [
-    ("shop/a", [("shop/a", 1)]), ("shop/web-6d5f7c9b8-b4b6c", [("shop/web-6d5f7c9b8-b4b6c", 1)]),
-    ("shop/web-5c7d8f9b6-b4b6c", [("shop/web-5c7d8f9b6-b4b6c", 1)]), ("shop/job", [])])
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        ("shop/a", [("shop/a", 1)]),
+        ("shop/web-6d5f7c9b8-b4b6c", [("shop/web-6d5f7c9b8-b4b6c", 1)]),
+        ("shop/web-5c7d8f9b6-b4b6c", [("shop/web-5c7d8f9b6-b4b6c", 1)]),
+        ("shop/job", []),
+    ],
+)
 def test_deleted_pod_is_evaluated_as_its_replacement(name: str, expected: list[tuple[str, int]]) -> None:
     flows = [flow(end("10.0.0.3", name, "gone", "h1"), DB)]  # another pod has its address now
     only_c = cluster(policy("only-c", "db", ingress=[{"from": [{"podSelector": {"matchLabels": {"app": "c"}}}]}]))
@@ -149,10 +192,19 @@ def test_replay_cuts_what_only_the_new_policies_deny(before: Cluster, data: st.D
     after = replace(before, policies=shut, cluster_policies={})
     found = replay(before, after, flows_between(before, talks), owners_of(before))
     old = Policies(before)
-    connections = [PodConnection(old.end(ip_address(source)), old.end(ip_address(destination)),
-                                 Protocol(protocol.upper()), port) for source, destination, protocol, port in talks]
-    expected = {(one.source.pod.name, one.destination.pod.name, one.protocol) for one in connections
-                if one.source.pod and one.destination.pod and one.source.pod != one.destination.pod
-                and evaluate(old, one).allowed}
-    assert {(one.source.partition("/")[2], one.destination.partition("/")[2], Protocol(one.protocol.upper()))
-            for one in found.cuts} == expected
+    connections = [
+        PodConnection(old.end(ip_address(source)), old.end(ip_address(destination)), Protocol(protocol.upper()), port)
+        for source, destination, protocol, port in talks
+    ]
+    expected = {
+        (one.source.pod.name, one.destination.pod.name, one.protocol)
+        for one in connections
+        if one.source.pod
+        and one.destination.pod
+        and one.source.pod != one.destination.pod
+        and evaluate(old, one).allowed
+    }
+    assert {
+        (one.source.partition("/")[2], one.destination.partition("/")[2], Protocol(one.protocol.upper()))
+        for one in found.cuts
+    } == expected

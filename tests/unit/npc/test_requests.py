@@ -21,8 +21,33 @@ from weave.npc.policy.requests import (
     unrolled_length,
 )
 
-PIECES = ("/", "//", ".", "..", "%2e", "%2E%2e", "%2f", "%5C", "\\", "%00", "%0a", ";", "%3b", "a", "admin", "api",
-          "%61dmin", "%252e", "%", "?", "é", "x=1", "%41", "+", "~")
+PIECES = (
+    "/",
+    "//",
+    ".",
+    "..",
+    "%2e",
+    "%2E%2e",
+    "%2f",
+    "%5C",
+    "\\",
+    "%00",
+    "%0a",
+    ";",
+    "%3b",
+    "a",
+    "admin",
+    "api",
+    "%61dmin",
+    "%252e",
+    "%",
+    "?",
+    "é",
+    "x=1",
+    "%41",
+    "+",
+    "~",
+)
 
 
 def as_nginx(path: str) -> str:
@@ -82,59 +107,112 @@ def test_the_proxy_looks_up_paths_as_they_are_only_if_they_need_no_resolution() 
     assert plain > 1000
 
 
-@pytest.mark.parametrize("path", ["/a%5cb", "/a\\b", "/a%00", "/a%0ab", "/a%7f", "/a%zz", "/a%", "/é", "/a b",
-                                  "/public/..;/admin", "/public/%2e%2e;x/admin", "/public/..%3b/admin",
-                                  "/admin/../public", "/public/a%2F..%2F..%2Fadmin", "//public/admin", "/a#/b", "*"])
+@pytest.mark.parametrize(
+    "path",
+    [
+        "/a%5cb",
+        "/a\\b",
+        "/a%00",
+        "/a%0ab",
+        "/a%7f",
+        "/a%zz",
+        "/a%",
+        "/é",
+        "/a b",
+        "/public/..;/admin",
+        "/public/%2e%2e;x/admin",
+        "/public/..%3b/admin",
+        "/admin/../public",
+        "/public/a%2F..%2F..%2Fadmin",
+        "//public/admin",
+        "/a#/b",
+        "*",
+    ],
+)
 def test_a_path_that_servers_read_differently_matches_only_rules_for_all_paths(path: str) -> None:
     assert resolve_path(path) is None
     assert matches_request(RequestPattern(), HttpRequest("GET", path))
     assert not matches_request(RequestPattern(path="/.+"), HttpRequest("GET", path))
 
 
-@pytest.mark.parametrize(("pattern", "request_", "matches"), [
-    (RequestPattern(), HttpRequest("GET", "/"), True),
-    (RequestPattern(), NOT_HTTP, False),
-    (RequestPattern("GET", "/public"), HttpRequest("GET", "/public?a=1"), False),
-    (RequestPattern(path=r"/a\?do=view"), HttpRequest("GET", "/./%61?do=view"), True),
-    (RequestPattern(path=r"/a\?do=view"), HttpRequest("GET", "/a?do=delete"), False),
-    (RequestPattern(path=r"/a\?do=view"), HttpRequest("GET", "/a%3Fdo=view"), False),
-    (RequestPattern(path=parse_pattern("^$", "path")), HttpRequest("GET", "/"), False),
-    (RequestPattern(parse_pattern("^", "method")), HttpRequest("GET", "/"), False),
-    (RequestPattern(path="/a/.+/c"), HttpRequest("GET", "/a/x%2Fy/c"), True),
-    (RequestPattern(path="/a/[^/]+/c"), HttpRequest("GET", "/a/x%2Fy/c"), False),
-    (RequestPattern(path="/a/c"), HttpRequest("GET", "/a%2Fc"), False),
-    (RequestPattern("GET", "/public"), HttpRequest("GET", "/public/a"), False),
-    (RequestPattern("GET", "/public/.*"), HttpRequest("GET", "/public/../admin"), False),
-    (RequestPattern("GET", "/public/.*"), HttpRequest("GET", "/public/%2e%2E/admin"), False),
-    (RequestPattern("GET|HEAD"), HttpRequest("POST", "/"), False),
-    (RequestPattern(host=r"api\.example"), HttpRequest("GET", "/", "API.example:8080"), True),
-    (RequestPattern(host=r"api\.example"), HttpRequest("GET", "/", "api-example"), False),
-    (RequestPattern(headers=(("x-team", "blue"),)), HttpRequest("GET", "/", "", {"x-team": "blue"}), True),
-    (RequestPattern(headers=(("x-team", "blue"),)), HttpRequest("GET", "/", "", {"x-team": "blues"}), False),
-    (RequestPattern(headers=(("x-team", None),)), HttpRequest("GET", "/"), False),
-])
+@pytest.mark.parametrize(
+    ("pattern", "request_", "matches"),
+    [
+        (RequestPattern(), HttpRequest("GET", "/"), True),
+        (RequestPattern(), NOT_HTTP, False),
+        (RequestPattern("GET", "/public"), HttpRequest("GET", "/public?a=1"), False),
+        (RequestPattern(path=r"/a\?do=view"), HttpRequest("GET", "/./%61?do=view"), True),
+        (RequestPattern(path=r"/a\?do=view"), HttpRequest("GET", "/a?do=delete"), False),
+        (RequestPattern(path=r"/a\?do=view"), HttpRequest("GET", "/a%3Fdo=view"), False),
+        (RequestPattern(path=parse_pattern("^$", "path")), HttpRequest("GET", "/"), False),
+        (RequestPattern(parse_pattern("^", "method")), HttpRequest("GET", "/"), False),
+        (RequestPattern(path="/a/.+/c"), HttpRequest("GET", "/a/x%2Fy/c"), True),
+        (RequestPattern(path="/a/[^/]+/c"), HttpRequest("GET", "/a/x%2Fy/c"), False),
+        (RequestPattern(path="/a/c"), HttpRequest("GET", "/a%2Fc"), False),
+        (RequestPattern("GET", "/public"), HttpRequest("GET", "/public/a"), False),
+        (RequestPattern("GET", "/public/.*"), HttpRequest("GET", "/public/../admin"), False),
+        (RequestPattern("GET", "/public/.*"), HttpRequest("GET", "/public/%2e%2E/admin"), False),
+        (RequestPattern("GET|HEAD"), HttpRequest("POST", "/"), False),
+        (RequestPattern(host=r"api\.example"), HttpRequest("GET", "/", "API.example:8080"), True),
+        (RequestPattern(host=r"api\.example"), HttpRequest("GET", "/", "api-example"), False),
+        (RequestPattern(headers=(("x-team", "blue"),)), HttpRequest("GET", "/", "", {"x-team": "blue"}), True),
+        (RequestPattern(headers=(("x-team", "blue"),)), HttpRequest("GET", "/", "", {"x-team": "blues"}), False),
+        (RequestPattern(headers=(("x-team", None),)), HttpRequest("GET", "/"), False),
+    ],
+)
 def test_a_pattern_matches_whole_parts(pattern: RequestPattern, request_: HttpRequest, matches: bool) -> None:
     assert matches_request(pattern, request_) is matches
 
 
-@pytest.mark.parametrize("pattern", ["(?=a)", "(?i)a", "a\\b", "a*+", "a*?", "[[:alpha:]]", "[a--b]", "\\1", "(a", "*",
-                                     "a b", "é", "[é]", "a$b", "[z-a]", "a{1001}", "\\/\\", "\n", "[:a:]",
-                                     "[.a.]"])
+@pytest.mark.parametrize(
+    "pattern",
+    [
+        "(?=a)",
+        "(?i)a",
+        "a\\b",
+        "a*+",
+        "a*?",
+        "[[:alpha:]]",
+        "[a--b]",
+        "\\1",
+        "(a",
+        "*",
+        "a b",
+        "é",
+        "[é]",
+        "a$b",
+        "[z-a]",
+        "a{1001}",
+        "\\/\\",
+        "\n",
+        "[:a:]",
+        "[.a.]",
+    ],
+)
 def test_a_pattern_that_programs_read_differently_is_refused(pattern: str) -> None:
     with pytest.raises(ManifestError, match="spec"):
         parse_pattern(pattern, "spec")
 
 
-@pytest.mark.parametrize(("pattern", "inside", "outside"), [
-    ("/a/.*", "/a/b", "/a/b c"), ("[^/]+", "ab", "a b"), (r"\.+", "..", ". "), (r"a[.]", "a.", "a "),
-    ("[^-/]+", "a.b", "a b")])
+@pytest.mark.parametrize(
+    ("pattern", "inside", "outside"),
+    [
+        ("/a/.*", "/a/b", "/a/b c"),
+        ("[^/]+", "ab", "a b"),
+        (r"\.+", "..", ". "),
+        (r"a[.]", "a.", "a "),
+        ("[^-/]+", "a.b", "a b"),
+    ],
+)
 def test_a_confined_pattern_ends_with_its_field(pattern: str, inside: str, outside: str) -> None:
     assert re.fullmatch(confined(parse_pattern(pattern, "spec"), " "), inside)
     assert not re.fullmatch(confined(pattern, " "), outside)
 
 
-@pytest.mark.parametrize(("pattern", "length"), [
-    ("a{999}", 6), ("(ab){3}", 12), ("(ab){3,}", 12), ("((a){1,10}){10}", 320), (r"\){9}", 5), (r"([(\]]){2}", 14)])
+@pytest.mark.parametrize(
+    ("pattern", "length"),
+    [("a{999}", 6), ("(ab){3}", 12), ("(ab){3,}", 12), ("((a){1,10}){10}", 320), (r"\){9}", 5), (r"([(\]]){2}", 14)],
+)
 def test_repeated_groups_count_as_often_as_they_may_occur(pattern: str, length: int) -> None:
     assert unrolled_length(pattern) == length
 

@@ -21,14 +21,18 @@ from weave.npc.source.files import read_objects
 
 Talk = tuple[str, str, str, int]
 ROOT = Path(__file__).resolve().parents[3]
-COMPOSED = [path for pattern in ("examples/*/compose.yaml", "tests/lab/applications/*.yaml")
-            for path in sorted(ROOT.glob(pattern))
-            if "network_mode" not in path.read_text(encoding="utf-8")]
+COMPOSED = [
+    path
+    for pattern in ("examples/*/compose.yaml", "tests/lab/applications/*.yaml")
+    for path in sorted(ROOT.glob(pattern))
+    if "network_mode" not in path.read_text(encoding="utf-8")
+]
 
 
 def read(text: str) -> Cluster:
-    return with_implied_namespaces(gather([
-        one.value for one in read_objects(text.encode(), is_json=False).objects.values()]))
+    return with_implied_namespaces(
+        gather([one.value for one in read_objects(text.encode(), is_json=False).objects.values()])
+    )
 
 
 def composed(path: Path, *, is_labelled: bool) -> tuple[Cluster, set[Talk]]:
@@ -37,29 +41,52 @@ def composed(path: Path, *, is_labelled: bool) -> tuple[Cluster, set[Talk]]:
     The command of a service names those that it uses. In the examples, all use the web server.
     """
     services = yaml.safe_load(path.read_text(encoding="utf-8"))["services"]
-    pods = {(name, host): Pod("default", f"{path.stem}-{name}-{host}", {"app": name} if is_labelled else {},
-                              (ip_address(f"10.32.{host}.{number}"),), node=f"h{host}")
-            for number, name in enumerate(services, start=1) for host in (1, 2)}
-    uses = {name: set(re.findall(r"[\w-]+", service["command"])) & services.keys() - {name}
-            for name, service in services.items()}
+    pods = {
+        (name, host): Pod(
+            "default",
+            f"{path.stem}-{name}-{host}",
+            {"app": name} if is_labelled else {},
+            (ip_address(f"10.32.{host}.{number}"),),
+            node=f"h{host}",
+        )
+        for number, name in enumerate(services, start=1)
+        for host in (1, 2)
+    }
+    uses = {
+        name: set(re.findall(r"[\w-]+", service["command"])) & services.keys() - {name}
+        for name, service in services.items()
+    }
     if not any(uses.values()):
         uses = {name: {"web"} - {name} for name in services}
     return with_implied_namespaces(gather(list(pods.values()))), {
         (str(pods[client, here].addresses[0]), str(pods[server, there].addresses[0]), "tcp", 80)
-        for client, servers in uses.items() for server in servers for here, there in product((1, 2), repeat=2)}
+        for client, servers in uses.items()
+        for server in servers
+        for here, there in product((1, 2), repeat=2)
+    }
 
 
 def allowed() -> Iterator[tuple[str, set[Talk]]]:
     """Yield each example of a policy with the pods that may talk by it."""
     addresses = {str(key): str(pod.addresses[0]) for key, pod in world().pods.items()}
     for path in sorted(FOLDER.glob("*.yaml")):
-        talks = {(addresses[source], addresses.get(destination, destination), *parse_port(port))
-                 for verdict, source, destination, port, *_ in CLAIM.findall(path.read_text(encoding="utf-8"))
-                 if verdict == "allowed" and source in addresses and "/" in port
-                 and (destination in addresses or destination[-1].isdigit())}
+        talks = {
+            (addresses[source], addresses.get(destination, destination), *parse_port(port))
+            for verdict, source, destination, port, *_ in CLAIM.findall(path.read_text(encoding="utf-8"))
+            if verdict == "allowed"
+            and source in addresses
+            and "/" in port
+            and (destination in addresses or destination[-1].isdigit())
+        }
         if talks:
-            yield path.stem, {(source, destination, protocol.value.lower(), number)
-                              for source, destination, protocol, number in talks if protocol and number}
+            yield (
+                path.stem,
+                {
+                    (source, destination, protocol.value.lower(), number)
+                    for source, destination, protocol, number in talks
+                    if protocol and number
+                },
+            )
 
 
 def world() -> Cluster:

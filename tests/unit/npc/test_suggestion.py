@@ -38,12 +38,15 @@ def applied(cluster: Cluster, found: Suggestion) -> Cluster:
 def records(draw: st.DrawFn) -> tuple[Cluster, set[tuple[str, str, str, int]]]:
     """Generate pods without policies, and flows between them."""
     found = [draw(pods(number)) for number in range(1, draw(st.integers(1, 5)) + 1)]
-    cluster = Cluster({Key(pod.namespace, pod.name): pod for pod in found},
-                      {name: Namespace(name, {NAME_LABEL: name}) for name in NAMESPACES})
+    cluster = Cluster(
+        {Key(pod.namespace, pod.name): pod for pod in found},
+        {name: Namespace(name, {NAME_LABEL: name}) for name in NAMESPACES},
+    )
     own = [str(address) for pod in cluster.pods.values() for address in pod.addresses]
     ends = st.sampled_from([*own, *map(str, OUTSIDE)])
-    return cluster, draw(st.sets(st.tuples(ends, ends, st.sampled_from(("tcp", "udp")),
-                                           st.sampled_from((*PORTS, DNS_PORT))), max_size=6))
+    return cluster, draw(
+        st.sets(st.tuples(ends, ends, st.sampled_from(("tcp", "udp")), st.sampled_from((*PORTS, DNS_PORT))), max_size=6)
+    )
 
 
 @pytest.mark.slow
@@ -71,8 +74,11 @@ def test_suggestion_denies_unrecorded_flows(drawn: tuple[Cluster, set[tuple[str,
         pod = pod_at(address)
         return address if pod is None else workloads.of(pod)
 
-    talked = {(identity(source), identity(destination), protocol, port)
-              for source, destination, protocol, port in talks if pod_at(source) != pod_at(destination)}
+    talked = {
+        (identity(source), identity(destination), protocol, port)
+        for source, destination, protocol, port in talks
+        if pod_at(source) != pod_at(destination)
+    }
     busy = {one for source, destination, *_ in talked for one in (source, destination)}
     ends = [str(address) for pod in cluster.pods.values() for address in pod.addresses] + list(map(str, OUTSIDE))
     for source, destination, protocol, port in product(ends, ends, ("tcp", "udp"), PORTS):
@@ -89,17 +95,25 @@ def test_suggestion_denies_unrecorded_flows(drawn: tuple[Cluster, set[tuple[str,
 @settings(max_examples=60, deadline=None)
 @given(clusters(), st.data())
 def test_a_suggestion_opens_only_what_was_requested(cluster: Cluster, data: st.DataObject) -> None:
-    cluster = replace(cluster, namespaces={name: Namespace(name, {NAME_LABEL: name, "ns": name})
-                                           for name in NAMESPACES})
+    cluster = replace(
+        cluster, namespaces={name: Namespace(name, {NAME_LABEL: name, "ns": name}) for name in NAMESPACES}
+    )
     before, workloads = Policies(cluster), Workloads(cluster)
-    ends = [before.end(address) for address in (*OUTSIDE, *(one for pod in cluster.pods.values()
-                                                            for one in pod.addresses))]
-    possible = [PodConnection(one, other, Protocol.TCP, port) for one, other, port in product(ends, ends, (*PORTS, 53))
-                if one.address and other.address and one.address.version == other.address.version]
+    ends = [
+        before.end(address) for address in (*OUTSIDE, *(one for pod in cluster.pods.values() for one in pod.addresses))
+    ]
+    possible = [
+        PodConnection(one, other, Protocol.TCP, port)
+        for one, other, port in product(ends, ends, (*PORTS, 53))
+        if one.address and other.address and one.address.version == other.address.version
+    ]
     requested = data.draw(st.lists(st.sampled_from(possible), max_size=1))
-    flows = [flow(end_at(cluster, one.source.address), end_at(cluster, one.destination.address), one.port,
-                  verdict=verdict) for verdict, some in (("allowed", possible), ("denied", requested))
-             for one in some if one.source.address and one.destination.address]
+    flows = [
+        flow(end_at(cluster, one.source.address), end_at(cluster, one.destination.address), one.port, verdict=verdict)
+        for verdict, some in (("allowed", possible), ("denied", requested))
+        for one in some
+        if one.source.address and one.destination.address
+    ]
     suggested = applied(cluster, suggest(cluster, flows, owners_of(cluster))).policies
     after = Policies(replace(cluster, policies={**cluster.policies, **suggested}))
 
@@ -112,8 +126,9 @@ def test_a_suggestion_opens_only_what_was_requested(cluster: Cluster, data: st.D
             assert identity(one) in map(identity, requested), connection
 
 
-labels = st.dictionaries(st.sampled_from(("app", "tier", "x", "pod-template-hash")),
-                         st.sampled_from(("a", "b", "c" * 64)), max_size=3)
+labels = st.dictionaries(
+    st.sampled_from(("app", "tier", "x", "pod-template-hash")), st.sampled_from(("a", "b", "c" * 64)), max_size=3
+)
 
 
 @pytest.mark.slow
@@ -133,15 +148,24 @@ def pod(namespace: str, name: str, address: str, **own: str) -> Pod:
     return Pod(namespace, name, own, (parse_address(address),))
 
 
-SHOP = gather([pod("shop", "web-1", "10.0.0.1", app="web", tier="front"), pod("shop", "db-0", "10.0.0.2", app="db"),
-               pod("shop", "web-2", "10.0.0.3", app="web", tier="front"), pod("blog", "blog", "10.0.0.4", app="5"),
-               pod("kube-system", "dns", "10.0.0.5", app="dns")])
+SHOP = gather(
+    [
+        pod("shop", "web-1", "10.0.0.1", app="web", tier="front"),
+        pod("shop", "db-0", "10.0.0.2", app="db"),
+        pod("shop", "web-2", "10.0.0.3", app="web", tier="front"),
+        pod("blog", "blog", "10.0.0.4", app="5"),
+        pod("kube-system", "dns", "10.0.0.5", app="dns"),
+    ]
+)
 OWNERS = owners_of(SHOP)
 WEB, DB, BLOG, DNS = (end_at(SHOP, parse_address(f"10.0.0.{number}")) for number in (1, 2, 4, 5))
-FLOWS = [flow(WEB, DB, 5432, connections=201), flow(BLOG, WEB, 8080, seconds_ago=3000),
-         flow(end("192.0.2.8"), WEB, 8080, connections=2, seconds_ago=9),
-         flow(end("192.0.2.9"), WEB, 8080, connections=3, seconds_ago=7),
-         flow(WEB, DNS, 53, protocol="udp")]
+FLOWS = [
+    flow(WEB, DB, 5432, connections=201),
+    flow(BLOG, WEB, 8080, seconds_ago=3000),
+    flow(end("192.0.2.8"), WEB, 8080, connections=2, seconds_ago=9),
+    flow(end("192.0.2.9"), WEB, 8080, connections=3, seconds_ago=7),
+    flow(WEB, DNS, 53, protocol="udp"),
+]
 DENIED = flow(DB, BLOG, 22, verdict="denied")
 WEB_POLICY = """\
 ---
@@ -198,17 +222,30 @@ def test_suggestion_yaml_is_commented() -> None:
     assert suggestion_yaml(suggest(SHOP, FLOWS, OWNERS, "shop/web-1"), "1h") == WEB_POLICY
 
 
-@pytest.mark.parametrize(("word", "namespace", "names"), [
-    ("", "", ["5-seen", "db-seen", "web-seen"]), ("shop/db-0", "", ["db-seen"]), ("db-0", "shop", ["db-seen"]),
-    ("app=web", "shop", ["web-seen"]), ("app=web,tier=back", "shop", []), ("10.0.0.4", "", ["5-seen"]),
-    ("kube-system/dns", "", ["dns-seen"]), ("nobody", "shop", [])])
+@pytest.mark.parametrize(
+    ("word", "namespace", "names"),
+    [
+        ("", "", ["5-seen", "db-seen", "web-seen"]),
+        ("shop/db-0", "", ["db-seen"]),
+        ("db-0", "shop", ["db-seen"]),
+        ("app=web", "shop", ["web-seen"]),
+        ("app=web,tier=back", "shop", []),
+        ("10.0.0.4", "", ["5-seen"]),
+        ("kube-system/dns", "", ["dns-seen"]),
+        ("nobody", "shop", []),
+    ],
+)
 def test_suggestion_can_be_limited_to_some_pods(word: str, namespace: str, names: list[str]) -> None:
     assert [policy.name for policy in suggest(SHOP, FLOWS, OWNERS, word, namespace).policies] == names
 
 
 def test_a_policy_of_other_pods_is_not_replaced() -> None:
-    manifest = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-                "metadata": {"name": "db-seen", "namespace": "shop"}, "spec": {"podSelector": {}}}
+    manifest = {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {"name": "db-seen", "namespace": "shop"},
+        "spec": {"podSelector": {}},
+    }
     other = with_policies(SHOP, gather([parse(manifest)]))
     [policy] = suggest(other, FLOWS, OWNERS, "shop/db-0").policies
     assert policy.name == "db-seen-2"
@@ -216,10 +253,10 @@ def test_a_policy_of_other_pods_is_not_replaced() -> None:
     assert [policy.name for policy in suggest(again, FLOWS, OWNERS, "shop/db-0").policies] == ["db-seen"]
 
 
-@pytest.mark.parametrize(("allow", "deny", "found"), [
-    ([], [], FLOWS),
-    (["shop/db-0"], [], [*FLOWS, DENIED]),
-    ([], ["10.0.0.4", "192.0.2.0/24"], [FLOWS[0], FLOWS[4]]),
-], ids=["what was allowed", "a denied client", "without some"])
+@pytest.mark.parametrize(
+    ("allow", "deny", "found"),
+    [([], [], FLOWS), (["shop/db-0"], [], [*FLOWS, DENIED]), ([], ["10.0.0.4", "192.0.2.0/24"], [FLOWS[0], FLOWS[4]])],
+    ids=["what was allowed", "a denied client", "without some"],
+)
 def test_allow_and_deny_options_filter_the_flows(allow: list[str], deny: list[str], found: object) -> None:
     assert to_allow([*FLOWS, DENIED], allow, deny) == found

@@ -25,16 +25,29 @@ def selectors(draw: st.DrawFn) -> Json:
     if draw(st.integers(0, 3)) == 0:
         operator = draw(st.sampled_from(["In", "NotIn", "Exists", "DoesNotExist"]))
         values = draw(st.lists(st.sampled_from(VALUES), min_size=1, max_size=2, unique=True))
-        found["matchExpressions"] = [{"key": draw(st.sampled_from(KEYS)), "operator": operator,
-                                      **({"values": values} if operator in ("In", "NotIn") else {})}]
+        found["matchExpressions"] = [
+            {
+                "key": draw(st.sampled_from(KEYS)),
+                "operator": operator,
+                **({"values": values} if operator in ("In", "NotIn") else {}),
+            }
+        ]
     return found
 
 
 @st.composite
 def blocks(draw: st.DrawFn) -> Json:
-    outer, inner = draw(st.sampled_from([("0.0.0.0/0", "10.0.0.4/30"), ("10.0.0.0/29", "10.0.0.2/32"),
-                                         ("192.0.2.0/24", "192.0.2.1/32"), ("::/0", "fd00::4/126"),
-                                         ("fd00::/125", "fd00::2/128")]))
+    outer, inner = draw(
+        st.sampled_from(
+            [
+                ("0.0.0.0/0", "10.0.0.4/30"),
+                ("10.0.0.0/29", "10.0.0.2/32"),
+                ("192.0.2.0/24", "192.0.2.1/32"),
+                ("::/0", "fd00::4/126"),
+                ("fd00::/125", "fd00::2/128"),
+            ]
+        )
+    )
     return {"cidr": outer, **({"except": [inner]} if draw(st.booleans()) else {})}
 
 
@@ -83,8 +96,12 @@ def network_policies(draw: st.DrawFn, index: int) -> Json:
             spec[direction] = draw(some(rules(key)))
     if draw(st.booleans()):
         spec["policyTypes"] = draw(st.sampled_from([["Ingress"], ["Egress"], ["Ingress", "Egress"]]))
-    return {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-            "metadata": {"namespace": draw(st.sampled_from(SPACES)), "name": f"policy-{index}"}, "spec": spec}
+    return {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {"namespace": draw(st.sampled_from(SPACES)), "name": f"policy-{index}"},
+        "spec": spec,
+    }
 
 
 @st.composite
@@ -106,8 +123,10 @@ def protocols(draw: st.DrawFn) -> Json:
 def tier_rules(draw: st.DrawFn, key: str) -> Json:
     found: Json = {"action": draw(st.sampled_from(["Accept", "Deny", "Pass"]))}
     only_pods = key == "from" or draw(st.booleans())
-    others = [st.fixed_dictionaries({"nodes": selectors()}),
-              st.fixed_dictionaries({"networks": st.lists(st.sampled_from(BLOCKS), min_size=1, max_size=2)})]
+    others = [
+        st.fixed_dictionaries({"nodes": selectors()}),
+        st.fixed_dictionaries({"networks": st.lists(st.sampled_from(BLOCKS), min_size=1, max_size=2)}),
+    ]
     found[key] = draw(st.lists(st.one_of(subjects(), *([] if only_pods else others)), min_size=1, max_size=2))
     names = [st.fixed_dictionaries({"destinationNamedPort": st.sampled_from(PORT_NAMES)})] if only_pods else []
     if draw(st.booleans()):
@@ -117,11 +136,19 @@ def tier_rules(draw: st.DrawFn, key: str) -> Json:
 
 @st.composite
 def cluster_policies(draw: st.DrawFn, index: int) -> Json:
-    spec = {"tier": draw(st.sampled_from(["Admin", "Baseline"])), "priority": draw(st.integers(0, 3)),
-            "subject": draw(subjects()), "ingress": draw(some(tier_rules("from"))),
-            "egress": draw(some(tier_rules("to")))}
-    return {"apiVersion": "policy.networking.k8s.io/v1alpha2", "kind": "ClusterNetworkPolicy",
-            "metadata": {"name": f"cluster-{index}"}, "spec": spec}
+    spec = {
+        "tier": draw(st.sampled_from(["Admin", "Baseline"])),
+        "priority": draw(st.integers(0, 3)),
+        "subject": draw(subjects()),
+        "ingress": draw(some(tier_rules("from"))),
+        "egress": draw(some(tier_rules("to"))),
+    }
+    return {
+        "apiVersion": "policy.networking.k8s.io/v1alpha2",
+        "kind": "ClusterNetworkPolicy",
+        "metadata": {"name": f"cluster-{index}"},
+        "spec": spec,
+    }
 
 
 @st.composite
@@ -141,18 +168,34 @@ def pods(draw: st.DrawFn, index: int, family: int, may_be_host: bool) -> Json:
 def worlds(draw: st.DrawFn, may_be_host: bool = True) -> World:
     """Draw a world of one family: up to four pods, two policies of each kind, two nodes."""
     family = draw(st.sampled_from([4, 6]))
-    nodes = [{"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": draw(labels)},
-              "status": {"addresses": [{"type": "InternalIP", "address": f"192.0.2.{name[1]}"},
-                                       {"type": "InternalIP", "address": f"fd00:1::{name[1]}"}]}}
-             for name in ("n1", "n2")]
-    return world(*(namespace(name, draw(labels)) for name in SPACES), *nodes,
-                 *(draw(pods(index, family, may_be_host)) for index in range(draw(st.integers(2, 4)))),
-                 *(draw(network_policies(index)) for index in range(draw(st.integers(0, 2)))),
-                 *(draw(cluster_policies(index)) for index in range(draw(st.integers(0, 2)))))
+    nodes = [
+        {
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": {"name": name, "labels": draw(labels)},
+            "status": {
+                "addresses": [
+                    {"type": "InternalIP", "address": f"192.0.2.{name[1]}"},
+                    {"type": "InternalIP", "address": f"fd00:1::{name[1]}"},
+                ]
+            },
+        }
+        for name in ("n1", "n2")
+    ]
+    return world(
+        *(namespace(name, draw(labels)) for name in SPACES),
+        *nodes,
+        *(draw(pods(index, family, may_be_host)) for index in range(draw(st.integers(2, 4)))),
+        *(draw(network_policies(index)) for index in range(draw(st.integers(0, 2)))),
+        *(draw(cluster_policies(index)) for index in range(draw(st.integers(0, 2)))),
+    )
 
 
 def all_probes(drawn: World) -> list[Probe]:
     """Return every pair of pods over every port that any rule could mean."""
     pairs = sorted({(probe.source, probe.destination) for probe in probes(drawn)})
-    return [Probe(source, destination, protocol, number) for source, destination in pairs
-            for protocol, number in (*PORTS, ("TCP", 81), ("UDP", 80))]
+    return [
+        Probe(source, destination, protocol, number)
+        for source, destination in pairs
+        for protocol, number in (*PORTS, ("TCP", 81), ("UDP", 80))
+    ]

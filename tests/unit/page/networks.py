@@ -32,13 +32,37 @@ class Network(FakeControl):
         self.the_report = known = report(Endpoints=[], Services=[], Outside=[], BGP=[])
         known["Router"] |= {"Name": self.hosts[0], "NickName": self.hosts[0], "Connections": [], "Targets": []}
         known["Router"]["Peers"] = [
-            {"Name": host, "NickName": host, "Reachable": True, "Connections": []} for host in self.hosts]
-        known["Links"] = [{"Peer": host, "NickName": host, "Mode": "vxlan+wireguard", "Address": f"192.0.2.{number}",
-                           "MTU": 1370, "Reason": "", "Quality": {"RTTms": 0.3 + number % 7 / 10, "LossPercent": 0}}
-                          for number, host in enumerate(self.hosts[1:], 2)]
-        known["IPAM"] |= {"Entries": [], "PendingAllocates": [], "PendingClaims": [], "Conflicts": [], "Owners": [
-            {"Peer": host, "Nickname": host, "IPs": 2**20 // hosts, "Percent": 100 / hosts, "Active": None,
-             "Reachable": True} for host in self.hosts]}
+            {"Name": host, "NickName": host, "Reachable": True, "Connections": []} for host in self.hosts
+        ]
+        known["Links"] = [
+            {
+                "Peer": host,
+                "NickName": host,
+                "Mode": "vxlan+wireguard",
+                "Address": f"192.0.2.{number}",
+                "MTU": 1370,
+                "Reason": "",
+                "Quality": {"RTTms": 0.3 + number % 7 / 10, "LossPercent": 0},
+            }
+            for number, host in enumerate(self.hosts[1:], 2)
+        ]
+        known["IPAM"] |= {
+            "Entries": [],
+            "PendingAllocates": [],
+            "PendingClaims": [],
+            "Conflicts": [],
+            "Owners": [
+                {
+                    "Peer": host,
+                    "Nickname": host,
+                    "IPs": 2**20 // hosts,
+                    "Percent": 100 / hosts,
+                    "Active": None,
+                    "Reachable": True,
+                }
+                for host in self.hosts
+            ],
+        }
         known["DNS"] |= {"Entries": [], "Counters": {}}
 
     class Flows:
@@ -56,33 +80,79 @@ class Network(FakeControl):
             number, name = len(endpoints), f"{workload}-{replica}"
             host, address = self.hosts[number % len(self.hosts)], f"10.32.{number // 250}.{number % 250 + 1}"
             identity = f"{number * 2654435761 % 2**32:08x}" * 8
-            endpoints.append({"Addresses": [f"{address}/12"], "ContainerID": identity, "Peer": host, "NickName": host,
-                              "Labels": {"app": workload} if labels is None else labels})
-            names.append({"Hostname": f"{name}.weave.local.", "Origin": host, "ContainerID": identity,
-                          "Address": address, "Reachable": True})
+            endpoints.append(
+                {
+                    "Addresses": [f"{address}/12"],
+                    "ContainerID": identity,
+                    "Peer": host,
+                    "NickName": host,
+                    "Labels": {"app": workload} if labels is None else labels,
+                }
+            )
+            names.append(
+                {
+                    "Hostname": f"{name}.weave.local.",
+                    "Origin": host,
+                    "ContainerID": identity,
+                    "Address": address,
+                    "Reachable": True,
+                }
+            )
             self.ends[name] = {"Name": name, "Address": address, "NickName": host, "ContainerID": identity}
             added.append(self.ends[name])
         known["Endpoints"], known["DNS"]["Entries"] = endpoints, names
         return added
 
-    def connect(self, clients: Sequence[Row], servers: Sequence[Row], port: int, size: int | None = 50_000,
-                policy: str = "") -> None:
+    def connect(
+        self, clients: Sequence[Row], servers: Sequence[Row], port: int, size: int | None = 50_000, policy: str = ""
+    ) -> None:
         """Add a flow from each client to one of the servers; `policy` denies the flows."""
-        self.flows.found["Flows"] = [*self.flows.found["Flows"], *(
-            {"From": client, "To": servers[number % len(servers)], "Protocol": "tcp", "Port": port,
-             "Connections": 12 + number, "Bytes": None if policy else size, "SecondsAgo": 1.0 + number % 5,
-             "Verdict": "denied" if policy else "allowed", "Policy": policy, "Host": client["NickName"]}
-            for number, client in enumerate(clients))]
+        self.flows.found["Flows"] = [
+            *self.flows.found["Flows"],
+            *(
+                {
+                    "From": client,
+                    "To": servers[number % len(servers)],
+                    "Protocol": "tcp",
+                    "Port": port,
+                    "Connections": 12 + number,
+                    "Bytes": None if policy else size,
+                    "SecondsAgo": 1.0 + number % 5,
+                    "Verdict": "denied" if policy else "allowed",
+                    "Policy": policy,
+                    "Host": client["NickName"],
+                }
+                for number, client in enumerate(clients)
+            ),
+        ]
 
     def serve(self, name: str, port: str, backends: Sequence[Row], external_ip: str = "") -> None:
         """Add a service."""
-        vips = [{"Address": external_ip, "For": [f"service {name}"], "Holder": self.hosts[1], "Hosts": [
-            {"NickName": "h1", "State": "next", "Reason": ""}]}] if external_ip else []
+        vips = (
+            [
+                {
+                    "Address": external_ip,
+                    "For": [f"service {name}"],
+                    "Holder": self.hosts[1],
+                    "Hosts": [{"NickName": "h1", "State": "next", "Reason": ""}],
+                }
+            ]
+            if external_ip
+            else []
+        )
         self.the_report["Outside"] += vips
-        self.the_report["Services"].append({
-            "Name": name, "Addresses": [f"10.40.0.{len(self.the_report['Services']) + 1}"], "Ports": [port],
-            "Of": f"label:app={name}", "Outside": vips, "SecondsDown": 0 if backends else 600, "Conflicts": [],
-            "Backends": [{**end, "State": "up", "Reason": "", "SeesClients": False} for end in backends]})
+        self.the_report["Services"].append(
+            {
+                "Name": name,
+                "Addresses": [f"10.40.0.{len(self.the_report['Services']) + 1}"],
+                "Ports": [port],
+                "Of": f"label:app={name}",
+                "Outside": vips,
+                "SecondsDown": 0 if backends else 600,
+                "Conflicts": [],
+                "Backends": [{**end, "State": "up", "Reason": "", "SeesClients": False} for end in backends],
+            }
+        )
 
     def fail(self, host: str) -> None:
         """Make a host unreachable."""
@@ -91,26 +161,56 @@ class Network(FakeControl):
             row["Reachable"] &= host not in (row.get("Name"), row.get("Peer"), row.get("Origin"))
         for backend in (row for service in known["Services"] for row in service["Backends"]):
             backend["State"] = "unreachable" if backend["NickName"] == host else backend["State"]
-        known["Router"]["Connections"].append({
-            "Address": f"192.0.2.{self.hosts.index(host) + 1}:6783", "State": "failed",
-            "Info": "the host has not answered for 8 s", "Outbound": True, "Name": None, "NickName": None, "Attrs": {}})
+        known["Router"]["Connections"].append(
+            {
+                "Address": f"192.0.2.{self.hosts.index(host) + 1}:6783",
+                "State": "failed",
+                "Info": "the host has not answered for 8 s",
+                "Outbound": True,
+                "Name": None,
+                "NickName": None,
+                "Attrs": {},
+            }
+        )
         self.flows.found["Missing"][host] = "is not reachable"
 
     async def check(self, source, destination, port, *, repair=True):
         known = self.the_report
         if source is None:
             found = [*mesh_findings(known), *service_findings(known["Services"]), *denials(self.flows.found["Flows"])]
-            return conclude(found, hosts=self.hosts, silent=unreachable_hosts(known),
-                            summary=overview(known, len(self.hosts)))
+            return conclude(
+                found, hosts=self.hosts, silent=unreachable_hosts(known), summary=overview(known, len(self.hosts))
+            )
         self.checks.append((source, destination, port, repair))
-        hops = [{"Host": host, "Place": place, "There": there, "Back": 0} for host, place, there in (
-            ("h1", "the veth of the client", 3), ("h1", "tunnel vxlan", 3), ("h2", "tunnel vxlan", 3),
-            ("h2", "the veth of the server", 0))]
-        cause = finding("broken", "policy", "h2", "tcp/5432: ingress is denied: default/db-clients",
-                        "to show the matching rules, run", f"weave policy trace {source} {destination} {port}")
-        return conclude([cause], hosts=self.hosts, silent=[], summary="", paths=[{
-            "Trace": {"To": {"Address": destination}},
-            "Packets": [{"Flow": port, "Sent": 3, "Answered": 0, "Hops": hops}]}])
+        hops = [
+            {"Host": host, "Place": place, "There": there, "Back": 0}
+            for host, place, there in (
+                ("h1", "the veth of the client", 3),
+                ("h1", "tunnel vxlan", 3),
+                ("h2", "tunnel vxlan", 3),
+                ("h2", "the veth of the server", 0),
+            )
+        ]
+        cause = finding(
+            "broken",
+            "policy",
+            "h2",
+            "tcp/5432: ingress is denied: default/db-clients",
+            "to show the matching rules, run",
+            f"weave policy trace {source} {destination} {port}",
+        )
+        return conclude(
+            [cause],
+            hosts=self.hosts,
+            silent=[],
+            summary="",
+            paths=[
+                {
+                    "Trace": {"To": {"Address": destination}},
+                    "Packets": [{"Flow": port, "Sent": 3, "Answered": 0, "Hops": hops}],
+                }
+            ],
+        )
 
 
 def external(address: str) -> Row:
@@ -121,18 +221,35 @@ def external(address: str) -> Row:
 def healthy(hosts: int = 3, scale: int = 1) -> Network:
     """Return a shop with 40 containers, times `scale`."""
     net = Network(hosts)
-    web, api, worker, db, cache, queue, search, mail, _ = (net.add(name, replicas * scale) for name, replicas in (
-        ("web", 9), ("api", 8), ("worker", 8), ("db", 2), ("cache", 3), ("queue", 2), ("search", 2), ("mail", 1),
-        ("cron", 5)))
+    web, api, worker, db, cache, queue, search, mail, _ = (
+        net.add(name, replicas * scale)
+        for name, replicas in (
+            ("web", 9),
+            ("api", 8),
+            ("worker", 8),
+            ("db", 2),
+            ("cache", 3),
+            ("queue", 2),
+            ("search", 2),
+            ("mail", 1),
+            ("cron", 5),
+        )
+    )
     net.serve("shop", "443:8443/tcp", web, "192.0.2.200")
     net.serve("api", "80:8080/tcp", api)
     net.connect([external(f"203.0.113.{number}") for number in range(1, 13)], web, 8443, None)
     net.connect(web, api, 8080, 900_000)
-    for clients, servers, port, size in ((api, db, 5432, 2_000_000), (api, cache, 6379, 200_000),
-                                         (api, queue, 5672, 9000), (api, search, 9200, 70_000),
-                                         (worker, queue, 5672, 40_000), (worker, db, 5432, 300_000),
-                                         (worker, mail, 25, 4000), (db[1:], db[:1], 5432, 500_000),
-                                         (worker[:2], [external("198.51.100.80")], 443, 8000)):
+    for clients, servers, port, size in (
+        (api, db, 5432, 2_000_000),
+        (api, cache, 6379, 200_000),
+        (api, queue, 5672, 9000),
+        (api, search, 9200, 70_000),
+        (worker, queue, 5672, 40_000),
+        (worker, db, 5432, 300_000),
+        (worker, mail, 25, 4000),
+        (db[1:], db[:1], 5432, 500_000),
+        (worker[:2], [external("198.51.100.80")], 443, 8000),
+    ):
         net.connect(clients, servers, port, size)
     return net
 
@@ -159,8 +276,15 @@ def large() -> Network:
     """Return 300 containers on 10 hosts: the shop, and a data pipeline whose connections form cycles."""
     net = healthy(10, 5)
     ingest, kafka, etl, store, grafana = (net.add(name, 20) for name in ("ingest", "kafka", "etl", "store", "grafana"))
-    for clients, servers, port in ((ingest, kafka, 9092), (etl, kafka, 9092), (etl, store, 9000), (kafka, etl, 7000),
-                                   (grafana, store, 8123), (etl, [net.ends["db-1"]], 5432), (store, ingest, 80)):
+    for clients, servers, port in (
+        (ingest, kafka, 9092),
+        (etl, kafka, 9092),
+        (etl, store, 9000),
+        (kafka, etl, 7000),
+        (grafana, store, 8123),
+        (etl, [net.ends["db-1"]], 5432),
+        (store, ingest, 80),
+    ):
         net.connect(clients, servers, port, 400_000)
     return net
 
@@ -171,8 +295,13 @@ def crowded(hosts: int, workloads: int, replicas: int, pairs: int) -> Network:
     groups = [net.add(f"app{number}x", replicas) for number in range(workloads)]
     for number in range(pairs // replicas):
         client, server = number % workloads, (number * 7 + number // workloads * 13 + 1) % workloads
-        net.connect(groups[client], groups[server], 8000 + server % 3, 1000 * (number % 97),
-                    "default/strict (ingress)" if number % 41 == 40 else "")
+        net.connect(
+            groups[client],
+            groups[server],
+            8000 + server % 3,
+            1000 * (number % 97),
+            "default/strict (ingress)" if number % 41 == 40 else "",
+        )
     return net
 
 

@@ -8,11 +8,14 @@ from tests.unit.page.networks import NETWORKS, served
 
 SCREENS = ((1440, 900), (390, 844))
 MORE_VIEWS = {
-    "containers": {"view": "containers"}, "services": {"view": "services", "select": "service:shop"},
-    "connections": {"view": "connections", "sort": "Verdict"}, "names": {"view": "names"},
+    "containers": {"view": "containers"},
+    "services": {"view": "services", "select": "service:shop"},
+    "connections": {"view": "connections", "sort": "Verdict"},
+    "names": {"view": "names"},
     "container": {"view": "containers", "select": "container:10.32.0.26"},
     "unfolded": {"view": "map", "open": "workload:db"},
-    "check": {"view": "map", "select": "workload:cron", "to": "workload:db"}}
+    "check": {"view": "map", "select": "workload:cron", "to": "workload:db"},
+}
 """These views are captured only for the network with a denied connection."""
 
 

@@ -69,13 +69,16 @@ def showing(page: Page, net: Network) -> Iterator[None]:
         yield
 
 
-@pytest.mark.parametrize(("network", "state", "cause"), [
-    ("healthy", "The network is healthy", "Checked 3 hosts, 40 containers"),
-    ("host-down", "1 problem", "The router of h3 cannot be reached"),
-    ("denied", "Denied cron → db on tcp/5432", "denied by policy default/db-clients"),
-    ("no-backends", "1 warning", "The service payments has no backends"),
-    ("large", "The network is healthy", "Checked 10 hosts, 300 containers"),
-])
+@pytest.mark.parametrize(
+    ("network", "state", "cause"),
+    [
+        ("healthy", "The network is healthy", "Checked 3 hosts, 40 containers"),
+        ("host-down", "1 problem", "The router of h3 cannot be reached"),
+        ("denied", "Denied cron → db on tcp/5432", "denied by policy default/db-clients"),
+        ("no-backends", "1 warning", "The service payments has no backends"),
+        ("large", "The network is healthy", "Checked 10 hosts, 300 containers"),
+    ],
+)
 def test_the_first_screen_shows_state_and_cause_and_the_map_has_no_collisions(page, network, state, cause):
     with showing(page, NETWORKS[network]()):
         page.shows(cause)
@@ -96,13 +99,23 @@ def test_the_overview_does_not_hide_a_new_service_without_backends_or_the_source
     net.serve("payments", "443/tcp", [])
     net.the_report["Services"][0]["SecondsDown"] = 1
     net.the_report["Links"][0] |= {"Mode": "vxlan", "Quality": None}
-    net.the_report["Router"]["Connections"].append({
-        "Address": "192.0.2.2:6783", "State": "established", "Info": "", "Outbound": True, "Name": "h2",
-        "NickName": "h2", "Attrs": {"rtt_ms": 12}})
+    net.the_report["Router"]["Connections"].append(
+        {
+            "Address": "192.0.2.2:6783",
+            "State": "established",
+            "Info": "",
+            "Outbound": True,
+            "Name": "h2",
+            "NickName": "h2",
+            "Attrs": {"rtt_ms": 12},
+        }
+    )
     with showing(page, net):
         assert page.texts(".headline > *") == ["1 service down", "No backend of payments is up."]
-        assert page.texts(".host .hint")[1:] == ["Not encrypted · vxlan · control connection RTT 12\xa0ms",
-                                                 "Encrypted · vxlan+wireguard · RTT 0.6\xa0ms"]
+        assert page.texts(".host .hint")[1:] == [
+            "Not encrypted · vxlan · control connection RTT 12\xa0ms",
+            "Encrypted · vxlan+wireguard · RTT 0.6\xa0ms",
+        ]
 
 
 def test_the_fix_for_an_unreachable_host_does_not_name_the_local_host(page):
@@ -188,7 +201,8 @@ def test_the_details_show_policies_commands_and_where_probes_stopped(page):
         page.shows("cron → db", "#details-title")
         assert page.texts("#details .command code") == [
             f"weave policy trace {client} {server} tcp/5432",
-            f"weave policy suggest --for {server} --allow {client} > new.yaml\nweave policy apply new.yaml"]
+            f"weave policy suggest --for {server} --allow {client} > new.yaml\nweave policy apply new.yaml",
+        ]
         page.click("button", "Run check")
         page.shows("0 of 3 probes answered")
         assert page.texts(".hops li")[3] == "The probes stopped here"
@@ -218,11 +232,24 @@ def test_markup_is_text_in_every_view(page):
     net.connect(ends, net.add("db", 1), 80, policy=f"x/db (ingress): GET /{MARKUP}")
     net.fail(net.hosts[1])
     views = [{"view": view} for view in ("", "map", "containers", "services", "connections", "names")]
-    selections = [{"select": key} for key in (f"workload:{MARKUP}", f"service:{MARKUP}", f"host:{net.hosts[0]}",
-                                              "container:10.32.0.1", "vip:192.0.2.200", MARKUP)]
+    selections = [
+        {"select": key}
+        for key in (
+            f"workload:{MARKUP}",
+            f"service:{MARKUP}",
+            f"host:{net.hosts[0]}",
+            "container:10.32.0.1",
+            "vip:192.0.2.200",
+            MARKUP,
+        )
+    ]
     with showing(page, net):
-        for parameters in (*views, {"view": "names", "q": MARKUP}, *selections,
-                           {"select": f"workload:{MARKUP}", "to": "workload:db"}):
+        for parameters in (
+            *views,
+            {"view": "names", "q": MARKUP},
+            *selections,
+            {"select": f"workload:{MARKUP}", "to": "workload:db"},
+        ):
             page.go(**parameters)
             assert MARKUP in page.texts("#details" if "select" in parameters else "#view")[0], parameters
             assert page.run("[document.images.length, document.title]") == [0, f"weave on {MARKUP}1"]

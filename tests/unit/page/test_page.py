@@ -72,13 +72,16 @@ async def test_events_hold_the_whole_network(tmp_path):
         events = await first_events(tmp_path / "s")
         assert [host["Name"] for host in events["report"]["Hosts"]] == ["h1", "h2"]
         assert [(row["Host"], row["Name"], row["Addresses"]) for row in events["report"]["Containers"]] == [
-            ("h2", "c2", ["10.40.0.1"]), ("h1", "c1", ["10.32.0.9", "10.32.0.10"])]
+            ("h2", "c2", ["10.40.0.1"]),
+            ("h1", "c1", ["10.32.0.9", "10.32.0.10"]),
+        ]
         assert [flow["Verdict"] for flow in events["flows"]["Flows"]] == ["denied", "allowed"]
         assert events["check"] == {"Verdict": {"State": "ok", "Text": "2 hosts"}, "Findings": [], "Summary": "2 hosts"}
 
 
 async def test_a_proxy_passes_events_on_at_once(tmp_path):
     """Buffering and compression are disabled, and the first byte is sent before any part is ready."""
+
     class SlowFlows:
         async def report(self, query):
             await trio.sleep_forever()
@@ -90,8 +93,10 @@ async def test_a_proxy_passes_events_on_at_once(tmp_path):
         async def check(self, source, destination, port):
             await trio.sleep_forever()
 
-    async with running_page(tmp_path / "s", control=Slow(flows=SlowFlows())), \
-            asked(tmp_path / "s", "/events") as (head, answer):
+    async with (
+        running_page(tmp_path / "s", control=Slow(flows=SlowFlows())),
+        asked(tmp_path / "s", "/events") as (head, answer),
+    ):
         assert "x-accel-buffering: no" in head.lower()
         assert "cache-control: no-store, no-transform" in head.lower()
         assert b":\n\n" in await answer.until(lambda got: b":\n\n" in got)
@@ -153,16 +158,19 @@ def test_an_open_page_does_not_keep_the_router_from_ending(tmp_path):
     trio.run(main)
 
 
-@pytest.mark.parametrize(("access", "headers", "status", "said"), [
-    (LOCAL, ["Host: 127.0.0.1:6782"], 200, ""),
-    (LOCAL, ["Host: [::1]:6782"], 200, ""),
-    (LOCAL, ["Host: evil.example:6782"], 403, "through a host name of its own"),
-    (CLOSED, ["Host: 192.0.2.1"], 403, "start the router with --ui-token-file"),
-    (CLOSED, ["Host: 192.0.2.1", "Authorization: Bearer "], 403, "start the router with --ui-token-file"),
-    (OPEN, ["Host: 192.0.2.1"], 401, "this needs the token"),
-    (OPEN, ["Host: 192.0.2.1", "Authorization: Bearer wrong"], 401, "this needs the token"),
-    (OPEN, ["Host: host1.example", f"Authorization: Bearer {TOKEN}"], 200, ""),
-])
+@pytest.mark.parametrize(
+    ("access", "headers", "status", "said"),
+    [
+        (LOCAL, ["Host: 127.0.0.1:6782"], 200, ""),
+        (LOCAL, ["Host: [::1]:6782"], 200, ""),
+        (LOCAL, ["Host: evil.example:6782"], 403, "through a host name of its own"),
+        (CLOSED, ["Host: 192.0.2.1"], 403, "start the router with --ui-token-file"),
+        (CLOSED, ["Host: 192.0.2.1", "Authorization: Bearer "], 403, "start the router with --ui-token-file"),
+        (OPEN, ["Host: 192.0.2.1"], 401, "this needs the token"),
+        (OPEN, ["Host: 192.0.2.1", "Authorization: Bearer wrong"], 401, "this needs the token"),
+        (OPEN, ["Host: host1.example", f"Authorization: Bearer {TOKEN}"], 200, ""),
+    ],
+)
 async def test_who_may_see_the_traffic(tmp_path, access, headers, status, said):
     async with running_page(tmp_path / "s", access), asked(tmp_path / "s", "/events", *headers) as (head, answer):
         assert head.startswith(f"HTTP/1.1 {status} ")
@@ -189,11 +197,22 @@ async def test_only_the_pages_own_script_and_style_run(tmp_path):
 
 
 def test_bundled_modules_run_after_their_imports():
-    script = bundle({"a": 'import {\n  one,\n} from "./b.js";\nexport function two() {}\n',
-                     "b": "export const one = 1;\n"})
+    script = bundle(
+        {"a": 'import {\n  one,\n} from "./b.js";\nexport function two() {}\n', "b": "export const one = 1;\n"}
+    )
     assert script.splitlines()[1:] == [
-        "const $b = (() => {", "const one = 1;", "return { one };", "})();",
-        "const $a = (() => {", "const {", "  one,", "} = $b;", "function two() {}", "return { two };", "})();"]
+        "const $b = (() => {",
+        "const one = 1;",
+        "return { one };",
+        "})();",
+        "const $a = (() => {",
+        "const {",
+        "  one,",
+        "} = $b;",
+        "function two() {}",
+        "return { two };",
+        "})();",
+    ]
 
 
 def test_containers_have_their_workload_and_network():
@@ -224,17 +243,20 @@ async def status_of(path, target, *headers, method="POST"):
         return int(head.split()[1])
 
 
-@pytest.mark.parametrize(("access", "headers", "status"), [
-    (LOCAL, OWN_PAGE, 200),
-    (LOCAL, [*OWN_PAGE, "Sec-Fetch-Site: same-origin"], 200),
-    (LOCAL, ["Host: localhost:6782"], 403),
-    (LOCAL, [*OWN_PAGE, "Sec-Fetch-Site: cross-site"], 403),
-    (LOCAL, [*OWN_PAGE, "Sec-Fetch-Site: same-site"], 403),
-    (LOCAL, ["Host: rebound.example:6782", "X-Weave-UI: 1"], 403),
-    (CLOSED, OWN_PAGE, 403),
-    (OPEN, OWN_PAGE, 401),
-    (OPEN, [*OWN_PAGE, f"Authorization: Bearer {TOKEN}"], 200),
-])
+@pytest.mark.parametrize(
+    ("access", "headers", "status"),
+    [
+        (LOCAL, OWN_PAGE, 200),
+        (LOCAL, [*OWN_PAGE, "Sec-Fetch-Site: same-origin"], 200),
+        (LOCAL, ["Host: localhost:6782"], 403),
+        (LOCAL, [*OWN_PAGE, "Sec-Fetch-Site: cross-site"], 403),
+        (LOCAL, [*OWN_PAGE, "Sec-Fetch-Site: same-site"], 403),
+        (LOCAL, ["Host: rebound.example:6782", "X-Weave-UI: 1"], 403),
+        (CLOSED, OWN_PAGE, 403),
+        (OPEN, OWN_PAGE, 401),
+        (OPEN, [*OWN_PAGE, f"Authorization: Bearer {TOKEN}"], 200),
+    ],
+)
 async def test_only_the_web_ui_may_send_queries(tmp_path, access, headers, status):
     net = healthy()
     async with running_page(tmp_path / "s", access, net):
@@ -243,16 +265,19 @@ async def test_only_the_web_ui_may_send_queries(tmp_path, access, headers, statu
     assert net.checks == [("10.32.0.1", "10.32.0.2", "tcp/80", False)] * (status == 200)
 
 
-@pytest.mark.parametrize(("method", "query", "status"), [
-    ("POST", "from=10.32.0.1&to=10.40.0.1", 200),
-    ("POST", "from=10.32.0.1&to=192.0.2.2", 400),
-    ("POST", "from=10.32.0.1&to=outside.example", 400),
-    ("POST", "from=host&to=10.32.0.1", 400),
-    ("POST", "", 400),
-    ("POST", f"from=10.32.0.1&to=10.32.0.2&port={'9' * 65}", 400),
-    ("GET", "from=10.32.0.1&to=10.32.0.2", 405),
-    ("OPTIONS", "from=10.32.0.1&to=10.32.0.2", 405),
-])
+@pytest.mark.parametrize(
+    ("method", "query", "status"),
+    [
+        ("POST", "from=10.32.0.1&to=10.40.0.1", 200),
+        ("POST", "from=10.32.0.1&to=192.0.2.2", 400),
+        ("POST", "from=10.32.0.1&to=outside.example", 400),
+        ("POST", "from=host&to=10.32.0.1", 400),
+        ("POST", "", 400),
+        ("POST", f"from=10.32.0.1&to=10.32.0.2&port={'9' * 65}", 400),
+        ("GET", "from=10.32.0.1&to=10.32.0.2", 405),
+        ("OPTIONS", "from=10.32.0.1&to=10.32.0.2", 405),
+    ],
+)
 async def test_a_check_probes_only_containers_and_services(tmp_path, method, query, status):
     net = healthy()
     async with running_page(tmp_path / "s", control=net):

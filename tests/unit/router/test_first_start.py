@@ -35,28 +35,40 @@ class NameServer(trio.abc.HostnameResolver):
 def prepared(*words: str, store: MemoryStore | None = None, routes: tuple[str, ...] = ()) -> object:
     async def prepare() -> object:
         trio.socket.set_custom_hostname_resolver(NameServer())
-        return (await first_start.prepare(parse_settings(words, {}), store or MemoryStore(), OWN, lambda _: [
-            ForeignRoute(ip_network(route), "tun0", ()) for route in routes])).ipalloc_init
+        return (
+            await first_start.prepare(
+                parse_settings(words, {}),
+                store or MemoryStore(),
+                OWN,
+                lambda _: [ForeignRoute(ip_network(route), "tun0", ()) for route in routes],
+            )
+        ).ipalloc_init
 
     return trio.run(prepare)
 
 
-@pytest.mark.parametrize(("words", "hosts"), [
-    (["192.0.2.1"], 1),
-    (["192.0.2.1:6783", "192.0.2.2"], 2),
-    (["192.0.2.1:7000"], 2),
-    (["self.example"], 1),
-    (["unknown.example"], 2),
-    (["192.0.2.1", "--ipalloc-init=consensus=3"], 3),
-])
+@pytest.mark.parametrize(
+    ("words", "hosts"),
+    [
+        (["192.0.2.1"], 1),
+        (["192.0.2.1:6783", "192.0.2.2"], 2),
+        (["192.0.2.1:7000"], 2),
+        (["self.example"], 1),
+        (["unknown.example"], 2),
+        (["192.0.2.1", "--ipalloc-init=consensus=3"], 3),
+    ],
+)
 def test_a_host_among_its_own_peers_counts_once(words: list[str], hosts: int) -> None:
     assert prepared(*words) == Consensus(hosts)
 
 
-@pytest.mark.parametrize(("range_", "taken"), [
-    ("192.0.2.0/24", "192.0.2.1, an address of this host (eth0)"),
-    ("198.51.100.0/24", "198.51.100.7, the address of the peer 198.51.100.7"),
-])
+@pytest.mark.parametrize(
+    ("range_", "taken"),
+    [
+        ("192.0.2.0/24", "192.0.2.1, an address of this host (eth0)"),
+        ("198.51.100.0/24", "198.51.100.7, the address of the peer 198.51.100.7"),
+    ],
+)
 def test_a_range_with_the_address_of_a_host_is_refused(range_: str, taken: str) -> None:
     with pytest.raises(LocalError, match=re.escape(f"--ipalloc-range {range_} contains {taken}")):
         prepared(f"--ipalloc-range={range_}", "198.51.100.7")
@@ -76,13 +88,16 @@ def test_the_default_range_is_refused_only_if_a_route_overlaps_it() -> None:
     assert prepared("192.0.2.2", "--ipalloc-range=10.32.0.0/12", routes=("10.32.0.0/16",)) == Consensus(2)
 
 
-@pytest.mark.parametrize(("destination", "address", "harmful"), [
-    ("10.32.5.0/24", "10.8.0.2", True),
-    ("10.32.0.0/12", "10.8.0.2", True),
-    ("10.0.0.0/8", "10.8.0.2", False),  # the bridge has a longer prefix
-    ("10.32.0.0/12", "10.32.0.1", False),  # a bridge whose addresses come from us
-    ("fd00::/64", "10.8.0.2", False),
-])
+@pytest.mark.parametrize(
+    ("destination", "address", "harmful"),
+    [
+        ("10.32.5.0/24", "10.8.0.2", True),
+        ("10.32.0.0/12", "10.8.0.2", True),
+        ("10.0.0.0/8", "10.8.0.2", False),  # the bridge has a longer prefix
+        ("10.32.0.0/12", "10.32.0.1", False),  # a bridge whose addresses come from us
+        ("fd00::/64", "10.8.0.2", False),
+    ],
+)
 def test_a_route_is_reported_if_it_takes_packets_for_containers(destination: str, address: str, harmful: bool) -> None:
     route = ForeignRoute(ip_network(destination), "tun0", (ip_address(address),))
     assert is_harmful(route, ip_network("10.32.0.0/12"), [ip_address("10.32.0.1")]) is harmful

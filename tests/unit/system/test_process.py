@@ -17,10 +17,15 @@ def test_a_body_that_ends_is_exit_status_0() -> None:
     assert ended.value.code == 0
 
 
-@pytest.mark.parametrize("failure", [
-    LocalError("cannot do it"),
-    ExceptionGroup("outer", [ExceptionGroup("inner", [EnvironmentFailure("cannot do it"), LocalError("nor this")])]),
-])
+@pytest.mark.parametrize(
+    "failure",
+    [
+        LocalError("cannot do it"),
+        ExceptionGroup(
+            "outer", [ExceptionGroup("inner", [EnvironmentFailure("cannot do it"), LocalError("nor this")])]
+        ),
+    ],
+)
 def test_what_could_not_be_is_one_line(failure: Exception) -> None:
     def body() -> None:
         raise failure

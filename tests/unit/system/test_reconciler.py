@@ -72,8 +72,9 @@ async def test_the_earliest_deadline_wins_and_a_pass_clears_the_others(autojump_
     assert controller.times == [0, 5]
 
 
-@pytest.mark.parametrize(("failure", "reason"), [(EnvironmentFailure("no nft"), "no nft"),
-                                                 (trio.TooSlowError(), "timed out")])
+@pytest.mark.parametrize(
+    ("failure", "reason"), [(EnvironmentFailure("no nft"), "no nft"), (trio.TooSlowError(), "timed out")]
+)
 async def test_failures_back_off_up_to_the_limit(autojump_clock, nursery, failure, reason):
     controller = await started(nursery, failure=failure, max_backoff_s=2)
     await trio.sleep(6)

@@ -6,14 +6,18 @@ from weave.defaults import DEFAULT_SOCKET
 from weave.system import router_command as starting
 
 
-@pytest.mark.parametrize(("has_options", "has_systemd", "socket", "command"), [
-    (True, True, DEFAULT_SOCKET, "systemctl start weave"),
-    (True, True, "/run/another.sock", "weave launch"),
-    (True, False, DEFAULT_SOCKET, "weave launch"),
-    (False, True, DEFAULT_SOCKET, "weave launch"),
-])
-def test_a_service_is_started_as_one(has_options: bool, has_systemd: bool, socket: str, command: str, tmp_path: Path,
-                                     monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("has_options", "has_systemd", "socket", "command"),
+    [
+        (True, True, DEFAULT_SOCKET, "systemctl start weave"),
+        (True, True, "/run/another.sock", "weave launch"),
+        (True, False, DEFAULT_SOCKET, "weave launch"),
+        (False, True, DEFAULT_SOCKET, "weave launch"),
+    ],
+)
+def test_a_service_is_started_as_one(
+    has_options: bool, has_systemd: bool, socket: str, command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(starting, "SERVICE_OPTIONS", str(tmp_path if has_options else tmp_path / "none"))
     monkeypatch.setattr(starting, "SYSTEMD", str(tmp_path if has_systemd else tmp_path / "none"))
     assert starting.start_command(socket) == command

@@ -59,11 +59,15 @@ def test_the_watchdog_hears_from_the_event_loop(manager: socket.socket, monkeypa
         assert trio.run(_signs_of_life, manager, 3) == [b"WATCHDOG=1"] * 3
 
 
-@pytest.mark.parametrize(("environ", "interval"), [
-    ({"WATCHDOG_USEC": "60000000", "WATCHDOG_PID": "7"}, 30.0), ({"WATCHDOG_USEC": "60000000"}, 30.0),
-    ({"WATCHDOG_USEC": "60000000", "WATCHDOG_PID": "8"}, None), ({}, None), ({"WATCHDOG_USEC": "0"}, None),
-])
-def test_an_enabled_watchdog_is_notified_twice_per_interval(
-    environ: dict[str, str], interval: float | None
-) -> None:
+@pytest.mark.parametrize(
+    ("environ", "interval"),
+    [
+        ({"WATCHDOG_USEC": "60000000", "WATCHDOG_PID": "7"}, 30.0),
+        ({"WATCHDOG_USEC": "60000000"}, 30.0),
+        ({"WATCHDOG_USEC": "60000000", "WATCHDOG_PID": "8"}, None),
+        ({}, None),
+        ({"WATCHDOG_USEC": "0"}, None),
+    ],
+)
+def test_an_enabled_watchdog_is_notified_twice_per_interval(environ: dict[str, str], interval: float | None) -> None:
     assert watchdog_interval(environ, 7) == interval

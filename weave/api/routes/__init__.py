@@ -10,12 +10,19 @@ from weave.api.server.replies import ApiReply
 
 def all_operations(features: Sequence[Operation]) -> tuple[Operation, ...]:
     """Return all API operations: the core operations, those in `features`, and `GET /openapi.json`."""
+
     async def describe(_: ApiCall) -> ApiReply:
         return ApiReply(value=document(operations))
 
     operations = (
-        *status.OPERATIONS, *mesh.OPERATIONS, *addresses.OPERATIONS, *containers.OPERATIONS, *names.OPERATIONS,
+        *status.OPERATIONS,
+        *mesh.OPERATIONS,
+        *addresses.OPERATIONS,
+        *containers.OPERATIONS,
+        *names.OPERATIONS,
         *features,
-        Operation("GET", "/openapi.json", "Describe this API as OpenAPI 3.1", describe, "the document",
-                  subject="about"))
+        Operation(
+            "GET", "/openapi.json", "Describe this API as OpenAPI 3.1", describe, "the document", subject="about"
+        ),
+    )
     return operations

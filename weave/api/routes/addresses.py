@@ -19,9 +19,13 @@ def _addresses_reply(addresses: Sequence[IPInterface]) -> ApiReply:
 
 async def _owned(call: ApiCall) -> ApiReply:
     owned = sorted(call.parts.addressing.ipam.owned().items())
-    return ApiReply(value={"owned": [
-        {"containerid": ident, "addrs": [str(address) for address in addresses]} for ident, addresses in owned
-    ]})
+    return ApiReply(
+        value={
+            "owned": [
+                {"containerid": ident, "addrs": [str(address) for address in addresses]} for ident, addresses in owned
+            ]
+        }
+    )
 
 
 async def _lookup(call: ApiCall) -> ApiReply:
@@ -63,20 +67,55 @@ async def _default_subnet(call: ApiCall) -> ApiReply:
 OPERATIONS = (
     Operation("GET", "/ip", "List the allocations of this host", _owned, "the addresses by owner", subject="addresses"),
     Operation("GET", _BY_IDENT, "List the addresses of one owner", _lookup, "its addresses", subject="addresses"),
-    Operation("GET", _BY_SUBNET, "List the addresses of one owner in a subnet", _lookup, "its addresses",
-              subject="addresses"),
-    Operation("POST", _BY_IDENT, "Allocate an address of the default subnet", _allocate,
-              "the address; a repeated request gets the same address", fields=(LEGACY,), subject="addresses",
-              deadline_s=WAIT_DEADLINE_S, waits=True),
-    Operation("POST", _BY_SUBNET, "Allocate an address of a subnet", _allocate,
-              "the address; a repeated request gets the same address", fields=(LEGACY,), subject="addresses",
-              deadline_s=WAIT_DEADLINE_S, waits=True),
-    Operation("PUT", _BY_SUBNET, "Claim one address", _claim, "nothing; 409 if another owner has it",
-              fields=(LEGACY,), subject="addresses", deadline_s=WAIT_DEADLINE_S, waits=True),
+    Operation(
+        "GET", _BY_SUBNET, "List the addresses of one owner in a subnet", _lookup, "its addresses", subject="addresses"
+    ),
+    Operation(
+        "POST",
+        _BY_IDENT,
+        "Allocate an address of the default subnet",
+        _allocate,
+        "the address; a repeated request gets the same address",
+        fields=(LEGACY,),
+        subject="addresses",
+        deadline_s=WAIT_DEADLINE_S,
+        waits=True,
+    ),
+    Operation(
+        "POST",
+        _BY_SUBNET,
+        "Allocate an address of a subnet",
+        _allocate,
+        "the address; a repeated request gets the same address",
+        fields=(LEGACY,),
+        subject="addresses",
+        deadline_s=WAIT_DEADLINE_S,
+        waits=True,
+    ),
+    Operation(
+        "PUT",
+        _BY_SUBNET,
+        "Claim one address",
+        _claim,
+        "nothing; 409 if another owner has it",
+        fields=(LEGACY,),
+        subject="addresses",
+        deadline_s=WAIT_DEADLINE_S,
+        waits=True,
+    ),
     Operation("DELETE", _BY_IDENT, "Release all addresses of one owner", _release, "nothing", subject="addresses"),
     Operation("DELETE", "/ip/{ident}/{address}", "Release one address", _release, "nothing", subject="addresses"),
-    Operation("GET", "/ring", "Complete the initial allocation of the range", _prime, "nothing",
-              subject="addresses", deadline_s=WAIT_DEADLINE_S, waits=True),
-    Operation("GET", "/ipinfo/defaultsubnet", "Get the default subnet", _default_subnet, "the subnet",
-              subject="addresses"),
+    Operation(
+        "GET",
+        "/ring",
+        "Complete the initial allocation of the range",
+        _prime,
+        "nothing",
+        subject="addresses",
+        deadline_s=WAIT_DEADLINE_S,
+        waits=True,
+    ),
+    Operation(
+        "GET", "/ipinfo/defaultsubnet", "Get the default subnet", _default_subnet, "the subnet", subject="addresses"
+    ),
 )

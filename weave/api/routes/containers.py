@@ -25,8 +25,13 @@ MAX_GENERATION = (1 << 53) - 1
 _INTERFACE = re.compile(r"[^\s/:]{1,15}")
 """The kernel's rule for interface names, without the exceptions `.` and `..`."""
 _MAC = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
-_REQUESTS = Field("addresses", FieldShape.TEXTS, "10.32.0.5/12 or ip:… for one address, net:10.32.2.0/24 for any of a "
-                "subnet, net:default for any of the default subnet.", ("net:default",))
+_REQUESTS = Field(
+    "addresses",
+    FieldShape.TEXTS,
+    "10.32.0.5/12 or ip:… for one address, net:10.32.2.0/24 for any of a "
+    "subnet, net:default for any of the default subnet.",
+    ("net:default",),
+)
 _ADDRESSES_ANSWER = "the addresses, as text without prefix lengths"
 
 
@@ -55,19 +60,21 @@ def _attachment_value(attachment: ContainerAttachment) -> dict[str, object]:
 
 
 async def _attach(call: ApiCall) -> ApiReply:
-    done = await call.control.attach(AttachSpec(
-        container=call.path["container"],
-        netns=_netns(call.text("netns"), call.number("pid")),
-        interface=_interface(call.text("interface")),
-        requests=parse_address_requests(call.texts("addresses")) or (DEFAULT_REQUEST,),
-        fqdns=call.texts("fqdns"),
-        own_fqdn=call.text("own_fqdn"),
-        mac=_mac(call.text("mac")),
-        mtu=call.number("mtu"),
-        default_route=call.flag("default_route"),
-        multicast_route=call.flag("multicast_route", default=True),
-        labels=parse_labels(call.texts("labels")),
-    ))
+    done = await call.control.attach(
+        AttachSpec(
+            container=call.path["container"],
+            netns=_netns(call.text("netns"), call.number("pid")),
+            interface=_interface(call.text("interface")),
+            requests=parse_address_requests(call.texts("addresses")) or (DEFAULT_REQUEST,),
+            fqdns=call.texts("fqdns"),
+            own_fqdn=call.text("own_fqdn"),
+            mac=_mac(call.text("mac")),
+            mtu=call.number("mtu"),
+            default_route=call.flag("default_route"),
+            multicast_route=call.flag("multicast_route", default=True),
+            labels=parse_labels(call.texts("labels")),
+        )
+    )
     return ApiReply(value=_attachment_value(done))
 
 
@@ -100,11 +107,13 @@ def _mac(text: str | None) -> str | None:
 
 async def _detach(call: ApiCall) -> ApiReply:
     interface = call.text("interface")
-    removed = await call.control.detach(DetachSpec(
-        container=call.path["container"],
-        interface=None if interface is None else _interface(interface),
-        requests=parse_address_requests(call.texts("addresses")),
-    ))
+    removed = await call.control.detach(
+        DetachSpec(
+            container=call.path["container"],
+            interface=None if interface is None else _interface(interface),
+            requests=parse_address_requests(call.texts("addresses")),
+        )
+    )
     return _addresses_reply(removed)
 
 
@@ -156,11 +165,23 @@ async def _endpoints(call: ApiCall) -> ApiReply:
             waiting.cancel()
     generation, endpoints = found or await call.control.endpoints(None)
     hosts, is_complete = call.control.hosts()
-    return ApiReply(value={
-        **await _clusters_value(call, after, joined_after),
-        "generation": generation, "endpoints": [_endpoint_value(item) for item in endpoints],
-        "hosts": [{"peer": host.peer, "nickname": host.nickname, "local": host.is_local,
-                   "addresses": list(host.addresses)} for host in hosts], "hosts_complete": is_complete})
+    return ApiReply(
+        value={
+            **await _clusters_value(call, after, joined_after),
+            "generation": generation,
+            "endpoints": [_endpoint_value(item) for item in endpoints],
+            "hosts": [
+                {
+                    "peer": host.peer,
+                    "nickname": host.nickname,
+                    "local": host.is_local,
+                    "addresses": list(host.addresses),
+                }
+                for host in hosts
+            ],
+            "hosts_complete": is_complete,
+        }
+    )
 
 
 async def _cancel_on_joined_change(call: ApiCall, joined_after: int, waiting: trio.CancelScope) -> None:
@@ -215,8 +236,9 @@ async def _hide(call: ApiCall) -> ApiReply:
 
 _NETNS_FIELDS = (
     Field("netns", FieldShape.TEXT, "Path of the container's network namespace.", "/run/netns/blue"),
-    Field("pid", FieldShape.NUMBER, "A process in that namespace, instead of its path.", 4711, minimum=1,
-          maximum=MAX_PID),
+    Field(
+        "pid", FieldShape.NUMBER, "A process in that namespace, instead of its path.", 4711, minimum=1, maximum=MAX_PID
+    ),
 )
 _ATTACH_FIELDS = (
     *_NETNS_FIELDS,
@@ -231,44 +253,149 @@ _ATTACH_FIELDS = (
     Field("labels", FieldShape.TEXTS, "Labels for selectors, each as key=value.", ("app=web",)),
 )
 OPERATIONS = (
-    Operation("GET", "/attachments", "List the attached containers", _attachments, "a list of attachments",
-              subject="containers"),
-    Operation("GET", "/attachment/{container}", "List the attachments of one container", _attachments_of,
-              "a list of attachments", subject="containers"),
-    Operation("PUT", "/attachment/{container}", "Attach a container", _attach,
-              "the attachment, with the requested addresses", fields=_ATTACH_FIELDS, subject="containers",
-              deadline_s=WAIT_DEADLINE_S, waits=True),
-    Operation("DELETE", "/attachment/{container}", "Detach a container or remove its addresses",
-              _detach, _ADDRESSES_ANSWER, subject="containers", deadline_s=WAIT_DEADLINE_S, fields=(
-                  Field("interface", FieldShape.TEXT, "One of its interfaces; all by default.", "eth0"), _REQUESTS)),
-    Operation("GET", "/extras", "List the secondary interfaces of this host's containers",
-              _extras, "a list of interfaces", subject="containers"),
-    Operation("PUT", "/extra/{container}", "Add a secondary interface to a container",
-              _attach_extra, "the interface", fields=_NETNS_FIELDS, subject="containers", takes_raw_body=True,
-              deadline_s=WAIT_DEADLINE_S, waits=True),
-    Operation("GET", "/endpoints", "Watch the endpoints of the network", _endpoints,
-              f"`generation`, `endpoints` and `hosts`; unchanged after {WATCH_S:g} s without a change",
-              subject="containers",
-              deadline_s=WAIT_DEADLINE_S, waits=True, fields=(
-                  Field("after", FieldShape.NUMBER, "Wait until the generation differs from this value.", 1,
-                        maximum=MAX_GENERATION),
-                  Field("joined_after", FieldShape.NUMBER, "Also stop waiting when `joined_generation` differs from "
-                        "this value, and then list the endpoints of other clusters.", 1, maximum=MAX_GENERATION),
-              )),
-    Operation("POST", "/expose", "Expose the host on the network", _expose, _ADDRESSES_ANSWER,
-              subject="containers", deadline_s=WAIT_DEADLINE_S, waits=True, fields=(
-                  _REQUESTS,
-                  Field("fqdn", FieldShape.TEXT, "Name to register with them.", "h1.weave.local."),
-                  Field("masquerade", FieldShape.FLAG,
-                        "Let containers reach other networks through the host's address (default).", example=True))),
-    Operation("POST", "/expose/{address}/{length}", "Expose the host with one address", _expose_one,
-              "nothing", subject="containers", deadline_s=WAIT_DEADLINE_S, waits=True,
-              fields=(Field("skipNAT", FieldShape.FLAG, "Do not masquerade.", example=False),)),
-    Operation("DELETE", "/expose", "Remove the given host addresses, or all", _hide,
-              _ADDRESSES_ANSWER, subject="containers", fields=(_REQUESTS,), deadline_s=WAIT_DEADLINE_S),
-    Operation("POST", "/pods", "Sync the secondary networks that the pods of this node select", _pods,
-              "whether every pod of the node is known", subject="containers", takes_raw_body=True),
-    Operation("POST", "/cni/{plugin}", "Handle a CNI request", _cni,
-              "the exit status, a line feed, and what the plugin prints", subject="containers",
-              deadline_s=WAIT_DEADLINE_S, waits=True, takes_raw_body=True),
+    Operation(
+        "GET",
+        "/attachments",
+        "List the attached containers",
+        _attachments,
+        "a list of attachments",
+        subject="containers",
+    ),
+    Operation(
+        "GET",
+        "/attachment/{container}",
+        "List the attachments of one container",
+        _attachments_of,
+        "a list of attachments",
+        subject="containers",
+    ),
+    Operation(
+        "PUT",
+        "/attachment/{container}",
+        "Attach a container",
+        _attach,
+        "the attachment, with the requested addresses",
+        fields=_ATTACH_FIELDS,
+        subject="containers",
+        deadline_s=WAIT_DEADLINE_S,
+        waits=True,
+    ),
+    Operation(
+        "DELETE",
+        "/attachment/{container}",
+        "Detach a container or remove its addresses",
+        _detach,
+        _ADDRESSES_ANSWER,
+        subject="containers",
+        deadline_s=WAIT_DEADLINE_S,
+        fields=(Field("interface", FieldShape.TEXT, "One of its interfaces; all by default.", "eth0"), _REQUESTS),
+    ),
+    Operation(
+        "GET",
+        "/extras",
+        "List the secondary interfaces of this host's containers",
+        _extras,
+        "a list of interfaces",
+        subject="containers",
+    ),
+    Operation(
+        "PUT",
+        "/extra/{container}",
+        "Add a secondary interface to a container",
+        _attach_extra,
+        "the interface",
+        fields=_NETNS_FIELDS,
+        subject="containers",
+        takes_raw_body=True,
+        deadline_s=WAIT_DEADLINE_S,
+        waits=True,
+    ),
+    Operation(
+        "GET",
+        "/endpoints",
+        "Watch the endpoints of the network",
+        _endpoints,
+        f"`generation`, `endpoints` and `hosts`; unchanged after {WATCH_S:g} s without a change",
+        subject="containers",
+        deadline_s=WAIT_DEADLINE_S,
+        waits=True,
+        fields=(
+            Field(
+                "after",
+                FieldShape.NUMBER,
+                "Wait until the generation differs from this value.",
+                1,
+                maximum=MAX_GENERATION,
+            ),
+            Field(
+                "joined_after",
+                FieldShape.NUMBER,
+                "Also stop waiting when `joined_generation` differs from "
+                "this value, and then list the endpoints of other clusters.",
+                1,
+                maximum=MAX_GENERATION,
+            ),
+        ),
+    ),
+    Operation(
+        "POST",
+        "/expose",
+        "Expose the host on the network",
+        _expose,
+        _ADDRESSES_ANSWER,
+        subject="containers",
+        deadline_s=WAIT_DEADLINE_S,
+        waits=True,
+        fields=(
+            _REQUESTS,
+            Field("fqdn", FieldShape.TEXT, "Name to register with them.", "h1.weave.local."),
+            Field(
+                "masquerade",
+                FieldShape.FLAG,
+                "Let containers reach other networks through the host's address (default).",
+                example=True,
+            ),
+        ),
+    ),
+    Operation(
+        "POST",
+        "/expose/{address}/{length}",
+        "Expose the host with one address",
+        _expose_one,
+        "nothing",
+        subject="containers",
+        deadline_s=WAIT_DEADLINE_S,
+        waits=True,
+        fields=(Field("skipNAT", FieldShape.FLAG, "Do not masquerade.", example=False),),
+    ),
+    Operation(
+        "DELETE",
+        "/expose",
+        "Remove the given host addresses, or all",
+        _hide,
+        _ADDRESSES_ANSWER,
+        subject="containers",
+        fields=(_REQUESTS,),
+        deadline_s=WAIT_DEADLINE_S,
+    ),
+    Operation(
+        "POST",
+        "/pods",
+        "Sync the secondary networks that the pods of this node select",
+        _pods,
+        "whether every pod of the node is known",
+        subject="containers",
+        takes_raw_body=True,
+    ),
+    Operation(
+        "POST",
+        "/cni/{plugin}",
+        "Handle a CNI request",
+        _cni,
+        "the exit status, a line feed, and what the plugin prints",
+        subject="containers",
+        deadline_s=WAIT_DEADLINE_S,
+        waits=True,
+        takes_raw_body=True,
+    ),
 )

@@ -40,20 +40,67 @@ async def _stop(call: ApiCall) -> ApiReply:
 
 
 OPERATIONS = (
-    Operation("POST", "/connect", "Add targets to connect to", _connect, "nothing", subject="mesh", fields=(
-        Field("peer", FieldShape.TEXTS, _PEERS, ("192.0.2.7:6783",)),
-        Field("replace", FieldShape.FLAG, "Replace all existing targets.", example=True),
-    )),
-    Operation("POST", "/forget", "Remove targets", _forget, "nothing", subject="mesh", fields=(
-        Field("peer", FieldShape.TEXTS, _PEERS, ("192.0.2.7:6783",), required=True),
-    )),
-    Operation("POST", "/invite", "Create a one-time invitation for a new host", _invite,
-              "a secret token, and the address at which the new host reaches this host", subject="mesh"),
-    Operation("DELETE", "/peer", "Hand the address space over to another peer", _hand_over,
-              "nothing", subject="mesh", deadline_s=WAIT_DEADLINE_S),
-    Operation("DELETE", "/peer/{peer}", "Take over the address space of a dead peer", _take_over,
-              "how many addresses were taken over", subject="mesh", deadline_s=WAIT_DEADLINE_S),
-    Operation("POST", "/stop", "Stop this router", _stop, "nothing, before the router has exited", subject="mesh",
-              fields=(Field("wipe", FieldShape.FLAG,
-                            "Also remove its state, its bridge and everything else it created.", example=False),)),
+    Operation(
+        "POST",
+        "/connect",
+        "Add targets to connect to",
+        _connect,
+        "nothing",
+        subject="mesh",
+        fields=(
+            Field("peer", FieldShape.TEXTS, _PEERS, ("192.0.2.7:6783",)),
+            Field("replace", FieldShape.FLAG, "Replace all existing targets.", example=True),
+        ),
+    ),
+    Operation(
+        "POST",
+        "/forget",
+        "Remove targets",
+        _forget,
+        "nothing",
+        subject="mesh",
+        fields=(Field("peer", FieldShape.TEXTS, _PEERS, ("192.0.2.7:6783",), required=True),),
+    ),
+    Operation(
+        "POST",
+        "/invite",
+        "Create a one-time invitation for a new host",
+        _invite,
+        "a secret token, and the address at which the new host reaches this host",
+        subject="mesh",
+    ),
+    Operation(
+        "DELETE",
+        "/peer",
+        "Hand the address space over to another peer",
+        _hand_over,
+        "nothing",
+        subject="mesh",
+        deadline_s=WAIT_DEADLINE_S,
+    ),
+    Operation(
+        "DELETE",
+        "/peer/{peer}",
+        "Take over the address space of a dead peer",
+        _take_over,
+        "how many addresses were taken over",
+        subject="mesh",
+        deadline_s=WAIT_DEADLINE_S,
+    ),
+    Operation(
+        "POST",
+        "/stop",
+        "Stop this router",
+        _stop,
+        "nothing, before the router has exited",
+        subject="mesh",
+        fields=(
+            Field(
+                "wipe",
+                FieldShape.FLAG,
+                "Also remove its state, its bridge and everything else it created.",
+                example=False,
+            ),
+        ),
+    ),
 )

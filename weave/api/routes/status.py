@@ -48,35 +48,91 @@ async def _bundle(call: ApiCall) -> ApiReply:
 async def _metrics(call: ApiCall) -> ApiReply:
     # Imported at the first request: the Prometheus library is large, and many routers never need it.
     from weave.api.metrics import CONTENT_TYPE, exposition
+
     return ApiReply(exposition(call.control, call.metrics()), content_type=CONTENT_TYPE)
 
 
 _END = "An address, a name, a container id or its prefix, NAMESPACE/POD, a peer, or `host` for this host."
-_PORT = Field("port", FieldShape.TEXT,
-              "Protocol and port, or `icmp`; tcp/80 by default. The port does not have to be open.", "tcp/80")
+_PORT = Field(
+    "port",
+    FieldShape.TEXT,
+    "Protocol and port, or `icmp`; tcp/80 by default. The port does not have to be open.",
+    "tcp/80",
+)
 OPERATIONS = (
-    Operation("GET", "/report", "Get the report of this router", _report, "the report", subject="status",
-              is_public=True),
-    Operation("GET", "/status", "Get the status overview", _overview,
-              "the overview as text, or the report as JSON; 503 with the same body until the router is ready",
-              subject="status", is_public=True),
-    Operation("GET", "/status/{part}", "Get one status page", _part,
-              "the part as text, or as JSON; 503 with the same body until the router is ready",
-              subject="status", is_public=True),
-    Operation("GET", "/trace", "Trace the path between two endpoints", _trace,
-              "the path in both directions, as text or as JSON", subject="status", deadline_s=WAIT_DEADLINE_S,
-              waits=True, fields=(
-                  Field("from", FieldShape.TEXT, f"{_END} It must be on the network.", "10.32.0.1", required=True),
-                  Field("to", FieldShape.TEXT, _END, "web.weave.local", required=True), _PORT)),
-    Operation("GET", "/check", "Check all hosts or the path between two endpoints", _check,
-              "findings, the most serious first, as text or as JSON", subject="status", deadline_s=WAIT_DEADLINE_S,
-              waits=True, fields=(
-                  Field("from", FieldShape.TEXT,
-                        f"{_END} If set, probes are sent; otherwise all hosts are checked.", "10.32.0.1"),
-                  Field("to", FieldShape.TEXT, _END, "web.weave.local"), _PORT)),
-    Operation("GET", "/bundle", "Collect a support bundle without secrets", _bundle,
-              "reports, logs, kernel state and versions, by host and name of the file", subject="status",
-              deadline_s=WAIT_DEADLINE_S, waits=True),
-    Operation("GET", "/metrics", "Get the Prometheus metrics", _metrics, "metrics in Prometheus' text format",
-              subject="status", is_public=True),
+    Operation(
+        "GET", "/report", "Get the report of this router", _report, "the report", subject="status", is_public=True
+    ),
+    Operation(
+        "GET",
+        "/status",
+        "Get the status overview",
+        _overview,
+        "the overview as text, or the report as JSON; 503 with the same body until the router is ready",
+        subject="status",
+        is_public=True,
+    ),
+    Operation(
+        "GET",
+        "/status/{part}",
+        "Get one status page",
+        _part,
+        "the part as text, or as JSON; 503 with the same body until the router is ready",
+        subject="status",
+        is_public=True,
+    ),
+    Operation(
+        "GET",
+        "/trace",
+        "Trace the path between two endpoints",
+        _trace,
+        "the path in both directions, as text or as JSON",
+        subject="status",
+        deadline_s=WAIT_DEADLINE_S,
+        waits=True,
+        fields=(
+            Field("from", FieldShape.TEXT, f"{_END} It must be on the network.", "10.32.0.1", required=True),
+            Field("to", FieldShape.TEXT, _END, "web.weave.local", required=True),
+            _PORT,
+        ),
+    ),
+    Operation(
+        "GET",
+        "/check",
+        "Check all hosts or the path between two endpoints",
+        _check,
+        "findings, the most serious first, as text or as JSON",
+        subject="status",
+        deadline_s=WAIT_DEADLINE_S,
+        waits=True,
+        fields=(
+            Field(
+                "from",
+                FieldShape.TEXT,
+                f"{_END} If set, probes are sent; otherwise all hosts are checked.",
+                "10.32.0.1",
+            ),
+            Field("to", FieldShape.TEXT, _END, "web.weave.local"),
+            _PORT,
+        ),
+    ),
+    Operation(
+        "GET",
+        "/bundle",
+        "Collect a support bundle without secrets",
+        _bundle,
+        "reports, logs, kernel state and versions, by host and name of the file",
+        subject="status",
+        deadline_s=WAIT_DEADLINE_S,
+        waits=True,
+    ),
+    Operation(
+        "GET",
+        "/metrics",
+        "Get the Prometheus metrics",
+        _metrics,
+        "metrics in Prometheus' text format",
+        subject="status",
+        is_public=True,
+    ),
 )

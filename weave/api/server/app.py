@@ -43,16 +43,37 @@ class Statistics:
     def metrics(self) -> Sequence[Metric]:
         """Return the API server's request counts, connection counts and latencies as metrics."""
         return [
-            Sample("weave_api_refused_connections_total", "Connections to the API beyond the limit.",
-                   SampleKind.COUNTER, self.refused_connections),
-            Sample("weave_api_failed_connections_total", "Connections to the API that ended with an error.",
-                   SampleKind.COUNTER, self.failed_connections),
-            *(Sample("weave_api_requests_total", "Requests to the API.", SampleKind.COUNTER, count,
-                     (("method", method), ("path", path), ("status", str(status))))
-              for (method, path, status), count in sorted(self.requests.items())),
-            *(Distribution("weave_api_request_duration_seconds", "Time to answer a request.", latencies,
-                           (("method", method), ("path", path)))
-              for (method, path), latencies in sorted(self.latencies.items())),
+            Sample(
+                "weave_api_refused_connections_total",
+                "Connections to the API beyond the limit.",
+                SampleKind.COUNTER,
+                self.refused_connections,
+            ),
+            Sample(
+                "weave_api_failed_connections_total",
+                "Connections to the API that ended with an error.",
+                SampleKind.COUNTER,
+                self.failed_connections,
+            ),
+            *(
+                Sample(
+                    "weave_api_requests_total",
+                    "Requests to the API.",
+                    SampleKind.COUNTER,
+                    count,
+                    (("method", method), ("path", path), ("status", str(status))),
+                )
+                for (method, path, status), count in sorted(self.requests.items())
+            ),
+            *(
+                Distribution(
+                    "weave_api_request_duration_seconds",
+                    "Time to answer a request.",
+                    latencies,
+                    (("method", method), ("path", path)),
+                )
+                for (method, path), latencies in sorted(self.latencies.items())
+            ),
         ]
 
 
@@ -93,8 +114,9 @@ class _Resource:
             call = ApiCall(self.control, self.statistics.metrics, operation, path, values, raw_body)
             deadline_s = float(call.number("timeout") or deadline_s)
             with trio.fail_after(deadline_s):
-                reply = await (_until_disconnected(call, request.receive) if operation.waits
-                               else operation.handler(call))
+                reply = await (
+                    _until_disconnected(call, request.receive) if operation.waits else operation.handler(call)
+                )
         except Exception as exc:  # noqa: BLE001 - the boundary: every error but cancellation becomes a response
             return response_to(exc, deadline_s, operation.action)
         wants_json = "application/json" in request.headers.get("accept", "")
@@ -105,6 +127,7 @@ async def _until_disconnected(call: ApiCall, receive: Receive) -> ApiReply | Non
     """Run the handler; cancel it and return None if the client disconnects."""
     reply: ApiReply | None = None
     async with trio.open_nursery() as nursery:
+
         async def watch() -> None:
             while (await receive())["type"] != "http.disconnect":
                 pass
@@ -116,17 +139,27 @@ async def _until_disconnected(call: ApiCall, receive: Receive) -> ApiReply | Non
     return reply
 
 
-def build_app(control: Control, statistics: Statistics, pages: Sequence[Route] = (), *,
-              features: Sequence[Operation] = (), only_public: bool = False, only: str = "",
-              is_loopback: bool = False) -> ASGIApp:
+def build_app(
+    control: Control,
+    statistics: Statistics,
+    pages: Sequence[Route] = (),
+    *,
+    features: Sequence[Operation] = (),
+    only_public: bool = False,
+    only: str = "",
+    is_loopback: bool = False,
+) -> ASGIApp:
     """Build the ASGI application that serves the API operations and the web UI pages.
 
     With `only_public`, serve only the operations that are allowed on the metrics port. With `only`, serve only the
     operations at that path. With `is_loopback`, the operations check the `Host` header to prevent DNS rebinding. The
     pages check `Host` themselves, because they also accept a token.
     """
-    operations = [operation for operation in all_operations(features)
-                  if (operation.is_public or not only_public) and only in ("", operation.path)]
+    operations = [
+        operation
+        for operation in all_operations(features)
+        if (operation.is_public or not only_public) and only in ("", operation.path)
+    ]
     resources = {path: _Resource(control, statistics, methods) for path, methods in _by_path(operations).items()}
     routes = [Route(path, LocalOnly(resource) if is_loopback else resource) for path, resource in resources.items()]
     router = Router([*routes, *pages], redirect_slashes=False, default=_nothing_here)

@@ -17,8 +17,10 @@ MAX_BODY = 2 * 1024 * 1024
 """The maximum request size. CNI executables forward up to 1 MiB of configuration: GC lists all local containers."""
 REQUEST_DEADLINE_S = 10.0
 ANSWER_DEADLINE_S = 10.0
-_HEAD = re.compile(rb"POST /cni/([a-z-]{1,32}) HTTP/1\.0\r\n(?:[^\r\n]+\r\n)*?Content-Length: ([0-9]{1,7})\r\n"
-                   rb"(?:[^\r\n]+\r\n)*?\r\n")
+_HEAD = re.compile(
+    rb"POST /cni/([a-z-]{1,32}) HTTP/1\.0\r\n(?:[^\r\n]+\r\n)*?Content-Length: ([0-9]{1,7})\r\n"
+    rb"(?:[^\r\n]+\r\n)*?\r\n"
+)
 _TOO_LARGE = b"HTTP/1.0 413 Content Too Large\r\nContent-Length: 0\r\n\r\n"
 _BUSY = b"HTTP/1.0 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n"
 
@@ -37,8 +39,9 @@ def takes_fast_path(begun: bytes) -> bool:
     return _head_of(begun) is not None
 
 
-async def serve_fast_path(stream: trio.SocketStream, begun: bytes, answer: Answerer, *, is_busy: bool,
-                          is_ending: Callable[[], bool]) -> int | None:
+async def serve_fast_path(
+    stream: trio.SocketStream, begun: bytes, answer: Answerer, *, is_busy: bool, is_ending: Callable[[], bool]
+) -> int | None:
     """Read and answer a CNI request; return the HTTP status, or None if no response was sent.
 
     If the request fails while the router is stopping, no response is sent. The CNI executable then waits for the router
@@ -57,8 +60,11 @@ async def serve_fast_path(stream: trio.SocketStream, begun: bytes, answer: Answe
     if result is None or (result[0] != 0 and is_ending()):
         return None
     content = f"{result[0]}\n{result[1]}".encode()
-    await _send(stream, b"HTTP/1.0 200 OK\r\nContent-Type: text/plain; charset=utf-8\r\n"
-                        b"Content-Length: %d\r\n\r\n%b" % (len(content), content))
+    await _send(
+        stream,
+        b"HTTP/1.0 200 OK\r\nContent-Type: text/plain; charset=utf-8\r\n"
+        b"Content-Length: %d\r\n\r\n%b" % (len(content), content),
+    )
     return 200
 
 
@@ -70,7 +76,7 @@ async def _read(stream: trio.SocketStream, begun: bytes) -> tuple[str, bytes | N
     """Read a CNI request; return the plugin name and the body. Return None if the client disconnects."""
     head = _head_of(begun)
     assert head is not None, "the caller has checked `takes_fast_path`"
-    length, body = int(head[2]), bytearray(begun[head.end():])
+    length, body = int(head[2]), bytearray(begun[head.end() :])
     if length > MAX_BODY:
         return head[1].decode(), None
     while len(body) < length:
@@ -81,11 +87,13 @@ async def _read(stream: trio.SocketStream, begun: bytes) -> tuple[str, bytes | N
     return head[1].decode(), bytes(body[:length])
 
 
-async def _until_disconnected(stream: trio.SocketStream, plugin: str, body: bytes,
-                              answer: Answerer) -> tuple[int, str] | None:
+async def _until_disconnected(
+    stream: trio.SocketStream, plugin: str, body: bytes, answer: Answerer
+) -> tuple[int, str] | None:
     """Return the CNI response. If the client disconnects first, cancel the CNI operation and return None."""
     result: tuple[int, str] | None = None
     async with trio.open_nursery() as nursery:
+
         async def watch() -> None:
             while await stream.receive_some(1):
                 pass

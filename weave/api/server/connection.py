@@ -112,10 +112,20 @@ async def _refuse(stream: BoundedStream, wire: h11.Connection, reason: h11.Remot
     if wire.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
         return
     body = f"{reason}\n".encode("ascii", "replace")
-    await stream.send_all(b"".join(wire.send(event) or b"" for event in (
-        h11.Response(status_code=reason.error_status_hint, reason=HTTPStatus(reason.error_status_hint).phrase, headers=[
-            (b"content-type", b"text/plain"), (b"content-length", b"%d" % len(body)), _CLOSE]),
-        h11.Data(data=body), h11.EndOfMessage())))
+    await stream.send_all(
+        b"".join(
+            wire.send(event) or b""
+            for event in (
+                h11.Response(
+                    status_code=reason.error_status_hint,
+                    reason=HTTPStatus(reason.error_status_hint).phrase,
+                    headers=[(b"content-type", b"text/plain"), (b"content-length", b"%d" % len(body)), _CLOSE],
+                ),
+                h11.Data(data=body),
+                h11.EndOfMessage(),
+            )
+        )
+    )
 
 
 class _Exchange:
@@ -153,13 +163,21 @@ class _Exchange:
     def _scope(self) -> Scope:
         target = self._request.target
         if target.startswith(b"http://"):  # absolute form, as for proxies (RFC 9112, 3.2.2)
-            target = b"/" + target[len(b"http://"):].partition(b"/")[2]
+            target = b"/" + target[len(b"http://") :].partition(b"/")[2]
         path, _, query = target.partition(b"?")
         return {
-            "type": "http", "asgi": {"version": "3.0", "spec_version": "2.4"}, "scheme": "http", "root_path": "",
-            "http_version": self._request.http_version.decode(), "method": self._request.method.decode(),
-            "path": unquote_to_bytes(path).decode("utf-8", "replace"), "raw_path": path, "query_string": query,
-            "headers": list(self._request.headers), "client": None, "server": None,
+            "type": "http",
+            "asgi": {"version": "3.0", "spec_version": "2.4"},
+            "scheme": "http",
+            "root_path": "",
+            "http_version": self._request.http_version.decode(),
+            "method": self._request.method.decode(),
+            "path": unquote_to_bytes(path).decode("utf-8", "replace"),
+            "raw_path": path,
+            "query_string": query,
+            "headers": list(self._request.headers),
+            "client": None,
+            "server": None,
             "state": {ENDED: self._shared.ended},
         }
 
@@ -195,8 +213,10 @@ class _Exchange:
         if message["type"] == "http.response.start":
             status = message["status"]
             headers = [*message["headers"], *([_CLOSE] if self._shared.ended.is_set() else [])]
-            self._head = self._wire.send(h11.Response(
-                status_code=status, reason=HTTPStatus(status).phrase, headers=headers)) or b""
+            self._head = (
+                self._wire.send(h11.Response(status_code=status, reason=HTTPStatus(status).phrase, headers=headers))
+                or b""
+            )
             return
         data, self._head = self._head, b""
         has_body = self._request.method != b"HEAD"

@@ -24,15 +24,22 @@ def document(operations: Iterable[Operation]) -> dict[str, object]:
             "of text. The fields of a body may also be given in the query.",
         },
         "paths": paths,
-        "components": {"schemas": {"Error": {
-            "type": "object",
-            "required": ["error", "reason"],
-            "properties": {
-                "error": {"type": "string", "description": "What went wrong and what to do."},
-                "reason": {"type": "string", "description": "refused, not-found, off, conflict, not-ready, "
-                           "environment, peer, deadline, busy, too-large, method or internal."},
-            },
-        }}},
+        "components": {
+            "schemas": {
+                "Error": {
+                    "type": "object",
+                    "required": ["error", "reason"],
+                    "properties": {
+                        "error": {"type": "string", "description": "What went wrong and what to do."},
+                        "reason": {
+                            "type": "string",
+                            "description": "refused, not-found, off, conflict, not-ready, "
+                            "environment, peer, deadline, busy, too-large, method or internal.",
+                        },
+                    },
+                }
+            }
+        },
     }
 
 
@@ -58,13 +65,24 @@ def _identifier(operation: Operation) -> str:
 
 def _path_parameter(name: str) -> dict[str, object]:
     description, example = PATH_PARAMETERS[name]
-    return {"name": name, "in": "path", "required": True, "description": description, "example": example,
-            "schema": {"type": "string"}}
+    return {
+        "name": name,
+        "in": "path",
+        "required": True,
+        "description": description,
+        "example": example,
+        "schema": {"type": "string"},
+    }
 
 
 def _query_parameter(field: Field) -> dict[str, object]:
-    return {"name": field.name, "in": "query", "required": field.required, "description": field.description,
-            "schema": _schema(field)}
+    return {
+        "name": field.name,
+        "in": "query",
+        "required": field.required,
+        "description": field.description,
+        "schema": _schema(field),
+    }
 
 
 def _schema(field: Field) -> dict[str, object]:
@@ -108,6 +126,8 @@ def _responses(operation: Operation) -> dict[str, object]:
     answer = operation.answer[0].upper() + operation.answer[1:] + "."
     return {
         success: {"description": answer},
-        **{code: {"description": words, "content": {"application/json": {"schema": _ERROR}}}
-           for code, words in sorted(refusals.items())},
+        **{
+            code: {"description": words, "content": {"application/json": {"schema": _ERROR}}}
+            for code, words in sorted(refusals.items())
+        },
     }

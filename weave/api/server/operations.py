@@ -139,8 +139,9 @@ class ApiCall:
         return parse_network(f"{self.path['address']}/{self.path['length']}")
 
 
-TIMEOUT = Field("timeout", FieldShape.NUMBER, "Longest time to wait, in seconds; then 504.", 30, minimum=1,
-                maximum=MAX_WAIT_S)
+TIMEOUT = Field(
+    "timeout", FieldShape.NUMBER, "Longest time to wait, in seconds; then 504.", 30, minimum=1, maximum=MAX_WAIT_S
+)
 
 PATH_PARAMETERS = {
     "plugin": ("weave-net or weave-ipam.", "weave-net"),

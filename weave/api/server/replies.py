@@ -65,8 +65,12 @@ def response_to(error: BaseException, deadline_s: float, action: str) -> Respons
     """Return the response for an error during `action` ("attach a container"); log unexpected errors."""
     leaf = _leaf(error)
     if isinstance(leaf, trio.TooSlowError):
-        return refusal(504, "deadline", f"cannot {action}: timed out after {deadline_s:g} s; try again, or run "
-                       "`weave status` to see what the router is waiting for")
+        return refusal(
+            504,
+            "deadline",
+            f"cannot {action}: timed out after {deadline_s:g} s; try again, or run "
+            "`weave status` to see what the router is waiting for",
+        )
     for kind, status, reason in _REFUSALS:
         if isinstance(leaf, kind):
             return refusal(status, reason, str(leaf) or type(leaf).__name__)

@@ -37,8 +37,10 @@ IDLE_DEADLINE_S = 15.0
 GRACE_S = 2.0
 """The grace period for in-flight responses at shutdown."""
 _BUSY_BODY = b'{"error": "too many connections; try again", "reason": "busy"}\n'
-_BUSY = (b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\nConnection: close\r\n"
-         b"Content-Length: %d\r\n\r\n%s" % (len(_BUSY_BODY), _BUSY_BODY))
+_BUSY = (
+    b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\nConnection: close\r\n"
+    b"Content-Length: %d\r\n\r\n%s" % (len(_BUSY_BODY), _BUSY_BODY)
+)
 
 
 async def serve(
@@ -91,8 +93,9 @@ async def serve_public(
     statistics = statistics or Statistics()
     with listen_tcp(host, port) as listener:
         bound: int = listener.getsockname()[1]
-        app = build_app(control, statistics, pages, only_public=True, only=only,
-                        is_loopback=ip_address(host).is_loopback)
+        app = build_app(
+            control, statistics, pages, only_public=True, only=only, is_loopback=ip_address(host).is_loopback
+        )
         shared = Shared(app, log, IDLE_DEADLINE_S)
         server = _Server(shared, statistics, MAX_PUBLIC_CONNECTIONS)
         await server.run(listener, lambda: task_status.started(bound))
@@ -119,8 +122,9 @@ class _Server:
         async with trio.open_nursery() as nursery:
             connections = await nursery.start(self._own_connections)
             try:
-                await nursery.start(partial(trio.serve_listeners, self._serve, [accepting],
-                                            handler_nursery=connections))
+                await nursery.start(
+                    partial(trio.serve_listeners, self._serve, [accepting], handler_nursery=connections)
+                )
                 started()
                 await trio.sleep_forever()
             finally:
@@ -168,8 +172,9 @@ class _Server:
         began = trio.current_time()
         self.active_cni_requests += 1
         try:
-            status = await serve_fast_path(accepted, begun, answerer, is_ending=self.ending.is_set,
-                                           is_busy=self.active_cni_requests > MAX_REQUESTS)
+            status = await serve_fast_path(
+                accepted, begun, answerer, is_ending=self.ending.is_set, is_busy=self.active_cni_requests > MAX_REQUESTS
+            )
         finally:
             self.active_cni_requests -= 1
         if status is not None:

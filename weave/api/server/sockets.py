@@ -87,5 +87,7 @@ def listen_tcp(host: str, port: int) -> socket.socket:
     try:
         return sockets.listen_tcp(host, port, BACKLOG)
     except OSError as exc:
-        raise EnvironmentFailure(f"cannot listen at {host} port {port} for status and metrics: {exc.strerror}; set "
-                                 "--metrics-addr or --prometheus-addr to another address or to off") from exc
+        raise EnvironmentFailure(
+            f"cannot listen at {host} port {port} for status and metrics: {exc.strerror}; set "
+            "--metrics-addr or --prometheus-addr to another address or to off"
+        ) from exc

@@ -17,9 +17,11 @@ def refuse_extra(extras: Iterable[ExtraAttachment], words: Iterable[str]) -> Non
     for word in words:
         if word in found:
             extra = found[word]
-            raise NotFound(f"{word} is the address of the secondary interface {extra.interface} of "
-                           f"{extra.pod or extra.container} in the network {extra.network}. That traffic does not "
-                           "pass through weave; to check the weave interface, specify the container")
+            raise NotFound(
+                f"{word} is the address of the secondary interface {extra.interface} of "
+                f"{extra.pod or extra.container} in the network {extra.network}. That traffic does not "
+                "pass through weave; to check the weave interface, specify the container"
+            )
 
 
 def hosts(report: Report) -> list[str]:
@@ -37,8 +39,13 @@ def names(report: Report) -> list[str]:
 
 def attached(report: Report) -> list[str]:
     """Return the identifiers of this host's attached containers, as `weave ps` lists them."""
-    return sorted({short_id(endpoint["ContainerID"]) for endpoint in report["Endpoints"]
-                   if endpoint["Local"] and endpoint["ContainerID"] != EXPOSE})
+    return sorted(
+        {
+            short_id(endpoint["ContainerID"])
+            for endpoint in report["Endpoints"]
+            if endpoint["Local"] and endpoint["ContainerID"] != EXPOSE
+        }
+    )
 
 
 def services(report: Report) -> list[str]:
@@ -66,9 +73,14 @@ def ends(report: Report) -> list[str]:
 
 def is_known(word: str, report: Report) -> bool:
     """Return whether an argument is an IP address, a subnet, or a name or container ID prefix in the report."""
-    return as_network(word) is not None or word in set(_full_names(report)) or (
-        len(word) >= MIN_PREFIX_CHARACTERS
-        and any(endpoint["ContainerID"].startswith(word) for endpoint in report["Endpoints"]))
+    return (
+        as_network(word) is not None
+        or word in set(_full_names(report))
+        or (
+            len(word) >= MIN_PREFIX_CHARACTERS
+            and any(endpoint["ContainerID"].startswith(word) for endpoint in report["Endpoints"])
+        )
+    )
 
 
 def _full_names(report: Report) -> Iterator[str]:

@@ -50,9 +50,16 @@ def host_rows(report: Report, containers: Counter[str] | None = None) -> list[Ho
 
 
 def _row(report: Report, peer: PeerReport, link: LinkReport | None, containers: int) -> HostRow:
-    row: HostRow = {"Name": peer["NickName"] or peer["Name"], "Address": _address_of(report, peer),
-                    "State": "this host", "Path": "", "RTTms": None, "LossPercent": None, "Reason": "",
-                    "Containers": containers}
+    row: HostRow = {
+        "Name": peer["NickName"] or peer["Name"],
+        "Address": _address_of(report, peer),
+        "State": "this host",
+        "Path": "",
+        "RTTms": None,
+        "LossPercent": None,
+        "Reason": "",
+        "Containers": containers,
+    }
     if peer["Name"] == report["Router"]["Name"]:
         return row
     if link is not None:
@@ -69,8 +76,12 @@ def _row(report: Report, peer: PeerReport, link: LinkReport | None, containers: 
 
 def _address_of(report: Report, peer: PeerReport) -> str:
     """Return a peer's underlay address, taken from the outbound connections that other peers report."""
-    seen = (row["Address"] for other in report["Router"]["Peers"] for row in other["Connections"]
-            if row["Name"] == peer["Name"] and row["Outbound"])
+    seen = (
+        row["Address"]
+        for other in report["Router"]["Peers"]
+        for row in other["Connections"]
+        if row["Name"] == peer["Name"] and row["Outbound"]
+    )
     return next((str(host_of(address) or address) for address in seen), "")
 
 

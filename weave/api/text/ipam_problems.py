@@ -20,11 +20,15 @@ def address_problems(ipam: IpamReport) -> Iterator[str]:
     names = " ".join(owner["Nickname"] or owner["Peer"] for owner in lost)
     waiting = [*ipam["PendingAllocates"], *(claim["Ident"] for claim in ipam["PendingClaims"])]
     if _LOST in status or (waiting and lost):
-        yield (f"the free addresses of {ipam['Range']} belong to unreachable hosts ({names}); start their routers; if "
-               f"the hosts were removed permanently, run: `weave rmpeer {names}`")
+        yield (
+            f"the free addresses of {ipam['Range']} belong to unreachable hosts ({names}); start their routers; if "
+            f"the hosts were removed permanently, run: `weave rmpeer {names}`"
+        )
     elif waiting and (awaited := ", ".join(ipam.get("AwaitedPeers", ()))):
-        yield (f"this host has requested address space from {awaited}, and has no answer yet; if this lasts, run "
-               f"`weave check` on {awaited}")
+        yield (
+            f"this host has requested address space from {awaited}, and has no answer yet; if this lasts, run "
+            f"`weave check` on {awaited}"
+        )
     elif waiting and ipam["Owners"]:
         if ipam["PendingAllocates"] and not status.startswith("conflict: "):
             yield from _full(ipam, len(ipam["PendingAllocates"]))
@@ -37,8 +41,11 @@ def _full(ipam: IpamReport, waiting: int) -> Iterator[str]:
     wait = "1 container is waiting" if waiting == 1 else f"{waiting} containers are waiting"
     subnets = {text.rpartition(" ")[2] for text in ipam["PendingAllocates"] if "/" in text.rpartition(" ")[2]}
     for subnet in sorted(subnets) or [ipam["DefaultSubnet"]]:
-        larger = ("choose a larger --ipalloc-range" if subnet in (ipam["Range"], ipam["DefaultSubnet"])
-                  else "attach new containers to another subnet")
+        larger = (
+            "choose a larger --ipalloc-range"
+            if subnet in (ipam["Range"], ipam["DefaultSubnet"])
+            else "attach new containers to another subnet"
+        )
         yield f"{subnet} is full: {wait} for an address; detach unused containers, or {larger}"
 
 
@@ -46,7 +53,11 @@ def _uninitialised(ipam: IpamReport) -> str:
     """Explain why IPAM is not initialised: its consensus has no quorum, or no reachable router votes (observers)."""
     paxos = ipam["Paxos"]
     if paxos is None:
-        return (f"the range {ipam['Range']} is not initialised, because all reachable routers are observers; start one "
-                "router without `--ipalloc-init observer`")
-    return (f"the range {ipam['Range']} is not initialised, because consensus needs {paxos['Quorum']} routers and has "
-            f"only {paxos['KnownNodes']}; start more routers, or lower `--ipalloc-init consensus=N`")
+        return (
+            f"the range {ipam['Range']} is not initialised, because all reachable routers are observers; start one "
+            "router without `--ipalloc-init observer`"
+        )
+    return (
+        f"the range {ipam['Range']} is not initialised, because consensus needs {paxos['Quorum']} routers and has "
+        f"only {paxos['KnownNodes']}; start more routers, or lower `--ipalloc-init consensus=N`"
+    )

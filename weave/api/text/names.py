@@ -52,13 +52,23 @@ def diagnose_name(report: "Report", word: str, addresses: Sequence[str] = ()) ->
         full = name if name.endswith(f".{dns['Domain']}") else name + dns["Domain"]  # the domain is optional
         return NameDiagnosis(True, (_found(full, addresses), *_servers(dns)))
     if cluster := joined_cluster_of(report, word):
-        return NameDiagnosis(False, (f"No reachable host of the cluster {cluster} has registered {word}; `weave "
-                                     "cluster ls` shows whether that cluster is connected.",))
+        return NameDiagnosis(
+            False,
+            (
+                f"No reachable host of the cluster {cluster} has registered {word}; `weave "
+                "cluster ls` shows whether that cluster is connected.",
+            ),
+        )
     if not f".{name}".endswith(f".{dns['Domain']}"):
         upstream = _join(dns["Upstream"])
-        return NameDiagnosis(bool(upstream), (
-            f"{name} is not in {dns['Domain']}, so this router asks {upstream}." if upstream else
-            f"{name} is not in {dns['Domain']}, and this router has no other DNS server to ask.",))
+        return NameDiagnosis(
+            bool(upstream),
+            (
+                f"{name} is not in {dns['Domain']}, so this router asks {upstream}."
+                if upstream
+                else f"{name} is not in {dns['Domain']}, and this router has no other DNS server to ask.",
+            ),
+        )
     return _diagnose_own(report, dns, name)
 
 
@@ -67,8 +77,10 @@ def why_no_endpoint(report: "Report", dns: "DnsReport", word: str) -> str:
     if is_in_cluster(dns, full_name(dns, word)):
         return f"{word} is a Kubernetes service; specify one of its pods (NAMESPACE/POD) instead"
     if cluster := joined_cluster_of(report, word):
-        return (f"cannot inspect {word}: the name belongs to the cluster {cluster}; run the command on a host of that "
-                "cluster")
+        return (
+            f"cannot inspect {word}: the name belongs to the cluster {cluster}; run the command on a host of that "
+            "cluster"
+        )
     return f"no address is known for {word}. {' '.join(diagnose_name(report, word).sentences[:2])}"
 
 
@@ -83,8 +95,9 @@ def joined_cluster_of(report: "Report", word: str) -> str:
     short = full_name(dns, word).removesuffix(f".{dns['Domain']}").rstrip(".")
     if any(entry["Hostname"] == f"{short}.{dns['Domain']}" for entry in dns["Entries"]):
         return ""
-    return next((row["Name"] for row in joined_clusters(report.get("Clusters", ()))
-                 if short.endswith(f".{row['Name']}")), "")
+    return next(
+        (row["Name"] for row in joined_clusters(report.get("Clusters", ())) if short.endswith(f".{row['Name']}")), ""
+    )
 
 
 def full_name(dns: "DnsReport", word: str) -> str:
@@ -99,8 +112,9 @@ def is_in_cluster(dns: "DnsReport", name: str) -> bool:
 
 
 def _diagnose_address(dns: "DnsReport", address: str) -> NameDiagnosis:
-    names = sorted({entry["Hostname"] for entry in dns["Entries"]
-                    if entry["Address"] == address and entry["Reachable"]})
+    names = sorted(
+        {entry["Hostname"] for entry in dns["Entries"] if entry["Address"] == address and entry["Reachable"]}
+    )
     sentence = f"{address} has the name {_join(names)}." if names else f"No name is registered for {address}."
     return NameDiagnosis(bool(names), (sentence, *_servers(dns)))
 
@@ -109,19 +123,31 @@ def _diagnose_service(dns: "DnsReport", name: str, addresses: Sequence[str]) -> 
     if addresses:
         return NameDiagnosis(True, (_found(name, addresses), *_servers(dns)))
     if not dns["Services"]:
-        return NameDiagnosis(False, (
-            f"This router answers for {dns['ClusterDomain']}, but knows no service yet: check the log of the "
-            "container `agent`.",))
-    return NameDiagnosis(False, (
-        f"This router has no address for {name}. It knows {dns['Services']} services: this one does not exist, has no "
-        "ready pod, or is an alias (ExternalName).", *_servers(dns)))
+        return NameDiagnosis(
+            False,
+            (
+                f"This router answers for {dns['ClusterDomain']}, but knows no service yet: check the log of the "
+                "container `agent`.",
+            ),
+        )
+    return NameDiagnosis(
+        False,
+        (
+            f"This router has no address for {name}. It knows {dns['Services']} services: this one does not exist, "
+            "has no ready pod, or is an alias (ExternalName).",
+            *_servers(dns),
+        ),
+    )
 
 
 def _diagnose_own(report: "Report", dns: "DnsReport", name: str) -> NameDiagnosis:
     entries = [entry for entry in dns["Entries"] if entry["Hostname"] == name]
     live = sorted({entry["Address"] for entry in entries if entry["Reachable"]})
-    sentences = [*([_found(name, live)] if live else ()), *_withheld(report, entries),
-                 *(() if entries else _missing(dns, name))]
+    sentences = [
+        *([_found(name, live)] if live else ()),
+        *_withheld(report, entries),
+        *(() if entries else _missing(dns, name)),
+    ]
     return NameDiagnosis(bool(live), (*sentences, *_servers(dns)))
 
 
@@ -134,8 +160,10 @@ def _withheld(report: "Report", entries: Sequence["NameReport"]) -> Iterator[str
     for entry in entries:
         if not entry["Reachable"]:
             host = nicknames.get(entry["Origin"]) or entry["Origin"]
-            yield (f"{entry['Hostname']} is registered for {entry['Address']}, but its host {host} is unreachable, so "
-                   "the address is withheld; `weave status connections` says why.")
+            yield (
+                f"{entry['Hostname']} is registered for {entry['Address']}, but its host {host} is unreachable, so "
+                "the address is withheld; `weave status connections` says why."
+            )
 
 
 def _missing(dns: "DnsReport", name: str) -> Iterator[str]:
@@ -146,8 +174,10 @@ def _missing(dns: "DnsReport", name: str) -> Iterator[str]:
     similar += get_close_matches(name, known, MAX_SIMILAR)
     if similar:
         yield f"Similar names: {_join(list(dict.fromkeys(similar))[:MAX_SIMILAR])}."
-    yield (f"On Kubernetes a pod is called POD.NAMESPACE.{dns['Domain']} Pods share a name by the annotation "
-           "weave.network/name or by their subdomain; a pod that is not ready is left out of it.")
+    yield (
+        f"On Kubernetes a pod is called POD.NAMESPACE.{dns['Domain']} Pods share a name by the annotation "
+        "weave.network/name or by their subdomain; a pod that is not ready is left out of it."
+    )
 
 
 def _servers(dns: "DnsReport") -> Iterator[str]:
@@ -155,8 +185,10 @@ def _servers(dns: "DnsReport") -> Iterator[str]:
     own = dns["Address"].rpartition(":")[0].strip("[]")
     servers = list(dict.fromkeys(server for server in (own, *dns["SharedAddresses"]) if server))
     if servers:
-        yield (f"Containers get this answer from {_join(servers, 'or')}. If the `nameserver` in their /etc/resolv.conf "
-               f"is another one, that server must forward {dns['Domain'].rstrip('.')} to one of these.")
+        yield (
+            f"Containers get this answer from {_join(servers, 'or')}. If the `nameserver` in their /etc/resolv.conf "
+            f"is another one, that server must forward {dns['Domain'].rstrip('.')} to one of these."
+        )
 
 
 def _join(words: Sequence[str], conjunction: str = "and") -> str:

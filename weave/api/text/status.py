@@ -45,9 +45,14 @@ class Part:
 
 def render_overview(report: Report) -> str:
     """Return the text of `weave status`."""
-    blocks = [[("Version", report["Version"])], _router_block(report), _ipam_block(report["IPAM"]),
-              _ipam_block(report["IPAM6"]), _dns_block(report),
-              _bridge_block(report)]
+    blocks = [
+        [("Version", report["Version"])],
+        _router_block(report),
+        _ipam_block(report["IPAM"]),
+        _ipam_block(report["IPAM6"]),
+        _dns_block(report),
+        _bridge_block(report),
+    ]
     text = "\n".join("".join(f"{key:>15}: {value}\n" for key, value in block) for block in blocks if block)
     return text + "".join(f"\n        WARNING: {warning}\n" for warning in report["Router"]["Warnings"])
 
@@ -57,7 +62,8 @@ def _router_block(report: Report) -> list[tuple[str, str]]:
     connections = Counter(connection["State"] for connection in router["Connections"])
     directed = Counter(
         "established" if connection["Established"] else "pending"
-        for peer in router["Peers"] for connection in peer["Connections"]
+        for peer in router["Peers"]
+        for connection in peer["Connections"]
     )
     encryption = "enabled" if router["Encryption"] else "disabled (no password: everyone who can connect may join)"
     return [
@@ -85,8 +91,12 @@ def _counts(counts: Counter[str], frame: str) -> str:
 def _ipam_block(ipam: IpamReport | None) -> list[tuple[str, str]]:
     if ipam is None:
         return []
-    return [("Service", "ipam"), ("Status", ipam["Status"]), ("Range", ipam["Range"]),
-            ("DefaultSubnet", ipam["DefaultSubnet"])]
+    return [
+        ("Service", "ipam"),
+        ("Status", ipam["Status"]),
+        ("Range", ipam["Range"]),
+        ("DefaultSubnet", ipam["DefaultSubnet"]),
+    ]
 
 
 def _dns_block(report: Report) -> list[tuple[str, str]]:
@@ -94,22 +104,30 @@ def _dns_block(report: Report) -> list[tuple[str, str]]:
     if dns is None:
         return []
     shared = ", ".join(dns["SharedAddresses"])
-    return [("Service", "dns"), ("Domain", dns["Domain"]),
-            *([("On all hosts", f"at {shared}")] if shared else []),
-            *([("Cluster", f"{dns['ClusterDomain']} ({dns['Services']} services)")] if dns["ClusterDomain"] else []),
-            ("Upstream", ", ".join(dns["Upstream"]) or "none"),
-            ("TTL", str(dns["TTL"])), ("Entries", str(len(dns["Entries"])))]
+    return [
+        ("Service", "dns"),
+        ("Domain", dns["Domain"]),
+        *([("On all hosts", f"at {shared}")] if shared else []),
+        *([("Cluster", f"{dns['ClusterDomain']} ({dns['Services']} services)")] if dns["ClusterDomain"] else []),
+        ("Upstream", ", ".join(dns["Upstream"]) or "none"),
+        ("TTL", str(dns["TTL"])),
+        ("Entries", str(len(dns["Entries"]))),
+    ]
 
 
 def _bridge_block(report: Report) -> list[tuple[str, str]]:
     bridge = report["Bridge"]
     modes = Counter(link["Mode"] for link in report["Links"])
     by_mode = ", ".join(f"{count} {mode}" for mode, count in sorted(modes.items()))
-    return [("Service", "bridge"), ("Device", bridge["Name"]), ("MTU", _mtu(bridge)),
-            ("Addresses", ", ".join(bridge["Addresses"]) or "none"),
-            ("Links", f"{len(report['Links'])}" + (f" ({by_mode})" if by_mode else "")),
-            ("Endpoints", str(len(report["Endpoints"]))),
-            *([("FlowCache", flow_cache_state(cache))] if (cache := report.get("FlowCache")) else [])]
+    return [
+        ("Service", "bridge"),
+        ("Device", bridge["Name"]),
+        ("MTU", _mtu(bridge)),
+        ("Addresses", ", ".join(bridge["Addresses"]) or "none"),
+        ("Links", f"{len(report['Links'])}" + (f" ({by_mode})" if by_mode else "")),
+        ("Endpoints", str(len(report["Endpoints"]))),
+        *([("FlowCache", flow_cache_state(cache))] if (cache := report.get("FlowCache")) else []),
+    ]
 
 
 def flow_cache_state(cache: FlowCacheReport) -> str:
@@ -194,8 +212,12 @@ def _dns_lines(report: Report) -> Iterable[str]:
     dns = report["DNS"]
     assert dns is not None
     rows = [
-        (entry["Hostname"].removesuffix("." + dns["Domain"]), entry["Address"],
-         short_id(entry["ContainerID"]), entry["Origin"] + ("" if entry["Reachable"] else " - unreachable!"))
+        (
+            entry["Hostname"].removesuffix("." + dns["Domain"]),
+            entry["Address"],
+            short_id(entry["ContainerID"]),
+            entry["Origin"] + ("" if entry["Reachable"] else " - unreachable!"),
+        )
         for entry in dns["Entries"]
     ]
     rows.sort(key=lambda row: (row[0], _natural(row[1]), row[2:]))
@@ -247,10 +269,15 @@ def _ipam_notes(ipam: IpamReport) -> Iterable[str]:
 
 def _endpoints(report: Report) -> Iterable[str]:
     rows = [
-        (endpoint["MAC"], ",".join(endpoint["Addresses"]) or "-", short_id(endpoint["ContainerID"]) or "-",
-         endpoint["Interface"] or "-",
-         f"{endpoint['Peer']}({endpoint['NickName']})" + (" local" if endpoint["Local"] else "")
-         + "".join(f" {key}={value}" for key, value in endpoint["Labels"].items()))
+        (
+            endpoint["MAC"],
+            ",".join(endpoint["Addresses"]) or "-",
+            short_id(endpoint["ContainerID"]) or "-",
+            endpoint["Interface"] or "-",
+            f"{endpoint['Peer']}({endpoint['NickName']})"
+            + (" local" if endpoint["Local"] else "")
+            + "".join(f" {key}={value}" for key, value in endpoint["Labels"].items()),
+        )
         for endpoint in report["Endpoints"]
     ]
     rows.sort(key=lambda row: (_natural(row[1]), row[0]))
@@ -259,8 +286,13 @@ def _endpoints(report: Report) -> Iterable[str]:
 
 def _links(report: Report) -> Iterable[str]:
     rows = [
-        (f"{link['Peer']}({link['NickName']})", link["Mode"], link["Address"], f"mtu={link['MTU']}",
-         " ".join(filter(None, (_link_quality(link), link["Reason"]))))
+        (
+            f"{link['Peer']}({link['NickName']})",
+            link["Mode"],
+            link["Address"],
+            f"mtu={link['MTU']}",
+            " ".join(filter(None, (_link_quality(link), link["Reason"]))),
+        )
         for link in report["Links"]
     ]
     return _columns(sorted(rows), (PEER_WIDTH, MODE_WIDTH, 15, 8))
@@ -271,15 +303,24 @@ def _link_quality(link: LinkReport) -> str:
     if quality is None:
         return ""
     rtt = "?" if quality["RTTms"] is None else f"{quality['RTTms']:g}"
-    return (f"rtt_ms={rtt} loss={quality['LossPercent']:g}% sent={quality['SentBytes']} "
-            f"received={quality['ReceivedBytes']} datagram={quality['DatagramBytes']}")
+    return (
+        f"rtt_ms={rtt} loss={quality['LossPercent']:g}% sent={quality['SentBytes']} "
+        f"received={quality['ReceivedBytes']} datagram={quality['DatagramBytes']}"
+    )
 
 
 def routes_lines(report: Report) -> Iterable[str]:
     """Yield the BGP peers, each with its advertised routes."""
     for each in sorted(report["BGP"], key=lambda item: _natural(item["Router"])):
-        yield " ".join(filter(None, (f"{each['Router']} AS {each['AS']} {each['State']} for {age(each['Seconds'])}",
-                                     each["Info"] and f"({each['Info']})")))
+        yield " ".join(
+            filter(
+                None,
+                (
+                    f"{each['Router']} AS {each['AS']} {each['State']} for {age(each['Seconds'])}",
+                    each["Info"] and f"({each['Info']})",
+                ),
+            )
+        )
         yield from (f"    {route}" for route in sorted(each["Routes"], key=_natural))
         yield from (f"    {sentence}" for sentence in each["Omitted"])
 
@@ -289,7 +330,7 @@ def _columns(rows: Sequence[tuple[str, ...]], least: tuple[int, ...]) -> Iterabl
     widths = [_width((row[i] for row in rows), width) for i, width in enumerate(least)]
     for row in rows:
         cells = [f"{cell:<{width}}" for cell, width in zip(row, widths, strict=False)]
-        yield " ".join([*cells, *row[len(widths):]]).rstrip()
+        yield " ".join([*cells, *row[len(widths) :]]).rstrip()
 
 
 def _width(texts: Iterable[str], least: int) -> int:
@@ -304,8 +345,12 @@ def _natural(text: str) -> tuple[tuple[int, int, str], ...]:
 def _services(report: Report) -> list[str]:
     """Return the tables of the services, and of the VIPs that belong to no service."""
     shown = {item["Address"] for service in report["Services"] for item in service["Outside"]}
-    others = [row for item in report["Outside"] if item["Address"] not in shown
-              for row in vip_rows(", ".join(item["For"]), [item])]
+    others = [
+        row
+        for item in report["Outside"]
+        if item["Address"] not in shown
+        for row in vip_rows(", ".join(item["For"]), [item])
+    ]
     lines = render_services(report["Services"]).splitlines()
     return [*lines, "", *aligned([("FOR", "OUTSIDE", "HOST", "STATE"), *others])] if others else lines
 

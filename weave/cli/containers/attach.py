@@ -69,26 +69,60 @@ def _without_block(lines: Sequence[str]) -> list[str]:
 
 @click.command(epilog="Example: weave attach net:10.32.2.0/24 --name c1 blue   (after `ip netns add blue`)")
 @click.argument("words", nargs=-1, required=True, metavar="[ADDRESS]... CONTAINER", shell_complete=completion.running)
-@click.option("-h", "--name", "--fqdn", "names", multiple=True, metavar="NAME",
-              help="DNS name to register (the container's name). Repeatable.")
+@click.option(
+    "-h",
+    "--name",
+    "--fqdn",
+    "names",
+    multiple=True,
+    metavar="NAME",
+    help="DNS name to register (the container's name). Repeatable.",
+)
 @click.option("--without-dns", is_flag=True, help="Register no DNS name.")
 @click.option("--interface", metavar="NAME", help="Name of the interface in the container (ethwe).")
 @click.option("--mac", metavar="ADDRESS", help="MAC address of the interface.")
 @click.option("--mtu", type=click.IntRange(576, 65535), metavar="BYTES", help="MTU of the interface.")
 @click.option("--default-route", is_flag=True, help="Add a default route through the host.")
 @click.option("--no-multicast-route", is_flag=True, help="Do not add a route for multicast.")
-@click.option("--label", "labels", multiple=True, metavar="KEY=VALUE",
-              help="Label for network policies, services and egress rules. Repeatable.")
-@click.option("--plugin", "plugin", metavar="FILE", type=click.Path(exists=True, dir_okay=False),
-              help="Create the interface (net1) with another CNI plugin, from this CNI configuration or "
-                   "NetworkAttachmentDefinition.")
+@click.option(
+    "--label",
+    "labels",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Label for network policies, services and egress rules. Repeatable.",
+)
+@click.option(
+    "--plugin",
+    "plugin",
+    metavar="FILE",
+    type=click.Path(exists=True, dir_okay=False),
+    help="Create the interface (net1) with another CNI plugin, from this CNI configuration or "
+    "NetworkAttachmentDefinition.",
+)
 @click.option("--rewrite-hosts", is_flag=True, help="Add the address to the container's /etc/hosts (Docker, Podman).")
-@click.option("--add-host", "extra_hosts", multiple=True, metavar="NAME:ADDRESS",
-              help="Additional entry for the container's /etc/hosts. Repeatable.")
+@click.option(
+    "--add-host",
+    "extra_hosts",
+    multiple=True,
+    metavar="NAME:ADDRESS",
+    help="Additional entry for the container's /etc/hosts. Repeatable.",
+)
 @printing
-def attach(words: Sequence[str], names: Sequence[str], without_dns: bool, interface: str | None, mac: str | None,
-           mtu: int | None, default_route: bool, no_multicast_route: bool, labels: Sequence[str],
-           plugin: str | None, rewrite_hosts: bool, extra_hosts: Sequence[str], as_json: bool) -> None:
+def attach(
+    words: Sequence[str],
+    names: Sequence[str],
+    without_dns: bool,
+    interface: str | None,
+    mac: str | None,
+    mtu: int | None,
+    default_route: bool,
+    no_multicast_route: bool,
+    labels: Sequence[str],
+    plugin: str | None,
+    rewrite_hosts: bool,
+    extra_hosts: Sequence[str],
+    as_json: bool,
+) -> None:
     """Attach a container to the network and print its addresses.
 
     CONTAINER is a network namespace (a path, or a name as in `ip netns`), a process (pid:4711), or a running container
@@ -98,8 +132,9 @@ def attach(words: Sequence[str], names: Sequence[str], without_dns: bool, interf
     if plugin is not None:
         others = [names, without_dns, mtu, default_route, no_multicast_route, labels, rewrite_hosts, extra_hosts]
         if any(others):
-            raise LocalError("with --plugin, only addresses, --interface and --mac are allowed; put other settings in "
-                             f"{plugin}")
+            raise LocalError(
+                f"with --plugin, only addresses, --interface and --mac are allowed; put other settings in {plugin}"
+            )
         print_addresses(_attach_extra(router, target, plugin, words[:-1], interface, mac), as_json=as_json)
         return
     body = {
@@ -120,18 +155,23 @@ def attach(words: Sequence[str], names: Sequence[str], without_dns: bool, interf
         _rewrite(target, done, extra_hosts)
     print_addresses(done, as_json=as_json)
     if is_nameless(target) and not names and not without_dns:
-        click.echo(f"weave: {target.ident} is not a valid DNS name, so no name was registered; give one with -h NAME",
-                   err=True)
+        click.echo(
+            f"weave: {target.ident} is not a valid DNS name, so no name was registered; give one with -h NAME", err=True
+        )
 
 
-def _attach_extra(router: Client, target: Target, plugin: str, addresses: Sequence[str], interface: str | None,
-                  mac: str | None) -> object:
+def _attach_extra(
+    router: Client, target: Target, plugin: str, addresses: Sequence[str], interface: str | None, mac: str | None
+) -> object:
     """Create an interface with the plugins of a CNI configuration file."""
     from weave.cli.containers.plugin_file import read_plugin_file
 
     capabilities = {"ips": list(addresses), "mac": mac}
-    body = {"interface": interface or DEFAULT_EXTRA, "configuration": read_plugin_file(Path(plugin)),
-            "capabilities": {key: value for key, value in capabilities.items() if value}}
+    body = {
+        "interface": interface or DEFAULT_EXTRA,
+        "configuration": read_plugin_file(Path(plugin)),
+        "capabilities": {key: value for key, value in capabilities.items() if value},
+    }
     return router.value("PUT", "extra", target.ident, query={"netns": str(target.netns)}, body=body)
 
 
@@ -158,8 +198,9 @@ def _rewrite(target: Target, done: object, extra_hosts: Sequence[str]) -> None:
 
 
 @click.command(epilog="Example: weave detach blue")
-@click.argument("words", nargs=-1, required=True, metavar="[ADDRESS]... CONTAINER",
-                shell_complete=completion.known("attached"))
+@click.argument(
+    "words", nargs=-1, required=True, metavar="[ADDRESS]... CONTAINER", shell_complete=completion.known("attached")
+)
 @click.option("--interface", metavar="NAME", help="Detach only this interface (all).")
 @printing
 def detach(words: Sequence[str], interface: str | None, as_json: bool) -> None:
@@ -173,8 +214,9 @@ def detach(words: Sequence[str], interface: str | None, as_json: bool) -> None:
         if as_json:
             print_addresses(removed, as_json=True)
         raise LocalError(f"there is no container {words[-1]!r} on this host; `weave ps` lists attached containers")
-    _print_removed(removed, f"{' '.join(words)} was not attached here; `weave ps` lists attached containers",
-                   as_json=as_json)
+    _print_removed(
+        removed, f"{' '.join(words)} was not attached here; `weave ps` lists attached containers", as_json=as_json
+    )
 
 
 def _print_removed(removed: object, nothing: str, *, as_json: bool) -> None:

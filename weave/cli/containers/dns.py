@@ -17,8 +17,9 @@ _LIKE_AN_ADDRESS = re.compile(r"\d+(\.\d+){3}(/.*)?|[0-9a-f]*:[0-9a-f]*:[0-9a-f:
 
 
 @click.command(name="dns-add", epilog="Example: weave dns-add 192.0.2.9 -h printer.weave.local")
-@click.argument("words", nargs=-1, required=True, metavar="[ADDRESS]... [CONTAINER]",
-                shell_complete=completion.known("attached"))
+@click.argument(
+    "words", nargs=-1, required=True, metavar="[ADDRESS]... [CONTAINER]", shell_complete=completion.known("attached")
+)
 @click.option("-h", "--fqdn", metavar="NAME", help="DNS name to register (the container's name).")
 def dns_add(words: Sequence[str], fqdn: str | None) -> None:
     """Register a DNS name for a container, or for arbitrary addresses."""
@@ -32,10 +33,12 @@ def dns_add(words: Sequence[str], fqdn: str | None) -> None:
 
 
 @click.command(name="dns-remove", epilog="Example: weave dns-remove 192.0.2.9 -h printer.weave.local")
-@click.argument("words", nargs=-1, required=True, metavar="[ADDRESS]... [CONTAINER]",
-                shell_complete=completion.known("attached"))
-@click.option("-h", "--fqdn", metavar="NAME", shell_complete=completion.known("names"),
-              help="Remove only this name (all).")
+@click.argument(
+    "words", nargs=-1, required=True, metavar="[ADDRESS]... [CONTAINER]", shell_complete=completion.known("attached")
+)
+@click.option(
+    "-h", "--fqdn", metavar="NAME", shell_complete=completion.known("names"), help="Remove only this name (all)."
+)
 def dns_remove(words: Sequence[str], fqdn: str | None) -> None:
     """Remove the DNS names of a container, or of arbitrary addresses."""
     router = client()

@@ -33,8 +33,15 @@ def _document(path: Path) -> Mapping[str, object]:
             raise LocalError(f"{path} is larger than {MAX_FILE_BYTES} bytes, which is the limit")
         content = decode(data)
         is_json = NETWORK_DEFINITIONS.kind not in content or content.lstrip("{ \t\r\n").startswith('"')
-        documents = [json.loads(content)] if is_json else [one for one in read_documents(content, is_json=False)
-                                                           if mapping(one).get("kind") == NETWORK_DEFINITIONS.kind]
+        documents = (
+            [json.loads(content)]
+            if is_json
+            else [
+                one
+                for one in read_documents(content, is_json=False)
+                if mapping(one).get("kind") == NETWORK_DEFINITIONS.kind
+            ]
+        )
     except OSError as exc:
         raise LocalError(f"cannot read {path}: {exc.strerror}") from exc
     except ManifestError as exc:
@@ -48,8 +55,10 @@ def _document(path: Path) -> Mapping[str, object]:
 
 def _embedded(path: Path, configuration: str) -> Mapping[str, object]:
     if not configuration.strip():
-        raise LocalError(f"the NetworkAttachmentDefinition in {path} has no spec.config; pass the network's CNI "
-                         "configuration file instead")
+        raise LocalError(
+            f"the NetworkAttachmentDefinition in {path} has no spec.config; pass the network's CNI "
+            "configuration file instead"
+        )
     try:
         found = json.loads(configuration)
     except (ValueError, RecursionError) as exc:

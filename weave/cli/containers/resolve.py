@@ -42,9 +42,11 @@ def find(word: str) -> Target:
     found = _resolve(word, stopped)
     if found is None:
         skipped = f"; these runtimes are not running: {', '.join(stopped)}" if stopped else ""
-        raise LocalError(f"there is no container {word!r}: specify a network namespace (a path or an `ip netns` "
-                         "name), a process (pid:4711), or a running container of Docker, Podman, nerdctl or "
-                         f"containerd{skipped}")
+        raise LocalError(
+            f"there is no container {word!r}: specify a network namespace (a path or an `ip netns` "
+            "name), a process (pid:4711), or a running container of Docker, Podman, nerdctl or "
+            f"containerd{skipped}"
+        )
     if found.netns is None or not os.path.exists(found.netns):
         raise LocalError(f"{word} is not running: it has no network namespace{_at(found.netns)}; start it first")
     return found
@@ -95,8 +97,10 @@ def _runtime_sockets() -> dict[str, str]:
     """Map each existing container runtime socket to the runtime's name; the socket in `DOCKER_HOST` comes first."""
     host = os.environ.get("DOCKER_HOST", "")
     chosen = host.removeprefix("unix://") if host.startswith("unix://") else ""
-    sockets = {**({chosen: RUNTIME_SOCKETS.get(chosen, "the runtime of DOCKER_HOST")} if chosen else {}),
-               **RUNTIME_SOCKETS}
+    sockets = {
+        **({chosen: RUNTIME_SOCKETS.get(chosen, "the runtime of DOCKER_HOST")} if chosen else {}),
+        **RUNTIME_SOCKETS,
+    }
     return {path: runtime for path, runtime in sockets.items() if os.path.exists(path)}
 
 
@@ -108,8 +112,9 @@ def _inspect(socket_path: str, runtime: str, word: str) -> Target | None:
     where = f"{runtime} ({socket_path})"
     container = decode_json(response)
     if response.status != 200 or not isinstance(container, dict):
-        raise LocalError(f"{where} cannot inspect container {word}: status {response.status}, "
-                         f"{response.text.strip()[:200]}")
+        raise LocalError(
+            f"{where} cannot inspect container {word}: status {response.status}, {response.text.strip()[:200]}"
+        )
     try:
         return _from_runtime(container)
     except (KeyError, TypeError) as exc:
@@ -147,8 +152,10 @@ def _request(socket_path: str, runtime: str, what: str, version: str, *words: st
         raise
     except Unreachable as exc:
         reason = "no permission" if isinstance(exc.__cause__, PermissionError) else str(exc.__cause__) or "no response"
-        raise LocalError(f"cannot query {runtime} at {socket_path} for {what}: {reason}; specify the "
-                         "container as pid:NUMBER, or run this command as root") from exc
+        raise LocalError(
+            f"cannot query {runtime} at {socket_path} for {what}: {reason}; specify the "
+            "container as pid:NUMBER, or run this command as root"
+        ) from exc
 
 
 def _inspect_with_podman(word: str) -> Target | None:
@@ -156,8 +163,13 @@ def _inspect_with_podman(word: str) -> Target | None:
     if word.startswith("-") or shutil.which("podman") is None or not os.path.isdir(PODMAN_STATE):
         return None
     try:
-        done = subprocess.run(["podman", "container", "inspect", word], capture_output=True, text=True, check=False,
-                              timeout=RUNTIME_TIMEOUT_S)
+        done = subprocess.run(
+            ["podman", "container", "inspect", word],
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=RUNTIME_TIMEOUT_S,
+        )
         described = json.loads(done.stdout) if done.returncode == 0 else []
         return _from_runtime(described[0]) if described else None
     except (subprocess.TimeoutExpired, ValueError, KeyError, TypeError, IndexError) as exc:

@@ -78,13 +78,29 @@ def _run(command: str) -> bool:
 @click.argument("destination", metavar="TO", required=False, shell_complete=completion.known("ends"))
 @click.argument("port", metavar="[PROTOCOL/PORT]]", required=False)
 @click.option("-w", "--watch", "is_watching", is_flag=True, help="Repeat the check every 2 s, until ctrl-c.")
-@click.option("--save", "archive", type=click.Path(dir_okay=False, path_type=Path), metavar="FILE",
-              help="Write diagnostics from all hosts to a .tar.gz archive for a bug report, without secrets.")
-@click.option("--fix", "is_fixing", is_flag=True,
-              help="Offer to run the fix of each finding, if the fix is safe. Then check again.")
+@click.option(
+    "--save",
+    "archive",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Write diagnostics from all hosts to a .tar.gz archive for a bug report, without secrets.",
+)
+@click.option(
+    "--fix",
+    "is_fixing",
+    is_flag=True,
+    help="Offer to run the fix of each finding, if the fix is safe. Then check again.",
+)
 @printing
-def check(source: str | None, destination: str | None, port: str | None, is_watching: bool, archive: Path | None,
-          is_fixing: bool, as_json: bool) -> None:
+def check(
+    source: str | None,
+    destination: str | None,
+    port: str | None,
+    is_watching: bool,
+    archive: Path | None,
+    is_fixing: bool,
+    as_json: bool,
+) -> None:
     """Find the cause of a network problem, on all hosts or between two endpoints.
 
     FROM and TO are endpoints, as for `weave trace`. TO can also be a service or a VIP, and FROM can be `lan` or the

@@ -50,4 +50,4 @@ def finding_lines(item: FindingReport, screen: Screen, headline: str = "") -> It
 
 def _labelled(label: str, state: str, text: str, screen: Screen) -> list[str]:
     first, *others = screen.paragraph(f"{label:<6}  {text}", " " * 8)
-    return [screen.paint(label, COLOURS[state]) + first[len(label):], *others]
+    return [screen.paint(label, COLOURS[state]) + first[len(label) :], *others]

@@ -19,8 +19,9 @@ BUSY_TIMEOUT_S = 10.0
 DEFAULT_STATE_DIR = "/var/lib/weave"
 
 
-def diagnose_router(router: Client, timeout_s: float = RESPONSE_TIMEOUT_S,
-                    busy_timeout_s: float = BUSY_TIMEOUT_S) -> FindingReport | None:
+def diagnose_router(
+    router: Client, timeout_s: float = RESPONSE_TIMEOUT_S, busy_timeout_s: float = BUSY_TIMEOUT_S
+) -> FindingReport | None:
     """Diagnose an unresponsive router; None if the router responds. Raise `LocalError` if socket access is denied."""
     from weave.features.diagnosis.findings.offline import ProcessorUse, router_finding
     from weave.features.diagnosis.gather.log import why_it_ended
@@ -69,8 +70,10 @@ def require_not_suspended(router: Client) -> None:
     except Unreachable:
         return  # the error of the request itself is clearer
     if found.state in ("T", "t"):
-        raise LocalError(f"the router does not respond: its process {found.pid} is stopped (state T), for example by "
-                         f"SIGSTOP; `kill -CONT {found.pid}` resumes it")
+        raise LocalError(
+            f"the router does not respond: its process {found.pid} is stopped (state T), for example by "
+            f"SIGSTOP; `kill -CONT {found.pid}` resumes it"
+        )
 
 
 def check_without_router(why: FindingReport) -> CheckReport:

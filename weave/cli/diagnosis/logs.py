@@ -67,8 +67,10 @@ def command_for_cgroup(cgroup: str, stderr: str) -> list[str]:
         return ["docker" if container[1] == "docker" else "podman", "logs", container[2]]
     if stderr.startswith("socket:") and (unit := _UNIT.search(cgroup)):
         return _journal(unit[1])
-    raise LocalError(f"the router writes its log to {stderr}, which this command cannot read; see the terminal or the "
-                     "program that started the router")
+    raise LocalError(
+        f"the router writes its log to {stderr}, which this command cannot read; see the terminal or the "
+        "program that started the router"
+    )
 
 
 def _log_of_last_run(router: Client) -> list[str]:
@@ -76,8 +78,10 @@ def _log_of_last_run(router: Client) -> list[str]:
     if start_command(router.socket_path) == SERVICE:
         found.append((_last_journal_entry(), _journal("weave.service")))
     if not found:
-        raise LocalError(f"no router is running, and there is no log in {log_files(router)[0].parent}; start the "
-                         f"router with `{start_command(router.socket_path)}`")
+        raise LocalError(
+            f"no router is running, and there is no log in {log_files(router)[0].parent}; start the "
+            f"router with `{start_command(router.socket_path)}`"
+        )
     return max(found)[1]
 
 
@@ -88,7 +92,11 @@ def _journal(unit: str) -> list[str]:
 def _last_journal_entry() -> float:
     """Return the Unix time of the service's last journal entry; 0 if there is none."""
     with suppress(OSError, ValueError, subprocess.TimeoutExpired):
-        done = subprocess.run([*_journal("weave.service"), "--quiet", "--lines=1", "--output=short-unix"],
-                              capture_output=True, timeout=JOURNAL_TIMEOUT_S, check=False)
+        done = subprocess.run(
+            [*_journal("weave.service"), "--quiet", "--lines=1", "--output=short-unix"],
+            capture_output=True,
+            timeout=JOURNAL_TIMEOUT_S,
+            check=False,
+        )
         return float(done.stdout.partition(b" ")[0])
     return 0.0

@@ -38,15 +38,18 @@ def trace(source: str, destination: str, port: str | None, npc_socket: str, as_j
     protocol = parse_port(port or DEFAULT_PORT)
     result = query_path("trace", source, destination, port)
     if not any(step["Step"] == "policy" for path in result[DIRECTIONS] for step in path["Steps"]) and (
-            os.path.exists(npc_socket)):
+        os.path.exists(npc_socket)
+    ):
         result[DIRECTIONS][0]["Steps"].append(_policy(result, port or DEFAULT_PORT, protocol, npc_socket))
     if as_json:
         print_json(result)
     else:
         click.echo(render_trace(result), nl=False)
     if broken(result):
-        raise LocalError(f"{source} and {destination} do not reach each other; see the steps marked "
-                         f"{'broken' if as_json else SYMBOLS['broken']}")
+        raise LocalError(
+            f"{source} and {destination} do not reach each other; see the steps marked "
+            f"{'broken' if as_json else SYMBOLS['broken']}"
+        )
 
 
 def query_path(operation: str, source: str, destination: str, port: str | None = None) -> "TraceReport":
@@ -96,5 +99,8 @@ def _policy(result: "TraceReport", port: str, protocol: "tuple[Protocol | None, 
         return {"Step": "policy", "State": WARNING, "Text": f"cannot query weave-npc on this host: {exc}"}
     [connection] = find_connections(policies, result["From"]["Address"], result["To"]["Address"], protocol)
     reason = denial(policies, connection)
-    return {"Step": "policy", "State": "broken" if reason else "ok",
-            "Text": f"{port}: {reason}" if reason else f"{port} is allowed; `weave policy trace` shows why"}
+    return {
+        "Step": "policy",
+        "State": "broken" if reason else "ok",
+        "Text": f"{port}: {reason}" if reason else f"{port} is allowed; `weave policy trace` shows why",
+    }

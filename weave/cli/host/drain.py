@@ -27,5 +27,8 @@ def drain(undo: bool, as_json: bool) -> None:
         return
     for vip in report["Outside"]:
         click.echo(f"{vip['Address']} moved to {vip['Holder']}" if vip["Holder"] else f"{vip['Address']} has no owner")
-    click.echo("this host is back in service" if undo else
-               "this host is drained; after the maintenance, run `weave drain --undo`")
+    click.echo(
+        "this host is back in service"
+        if undo
+        else "this host is drained; after the maintenance, run `weave drain --undo`"
+    )

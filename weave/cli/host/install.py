@@ -23,11 +23,21 @@ MAX_LINE = 4096
 
 @click.command(epilog="Example: weave install && systemctl enable --now weave   (then: weave install --join HOST)")
 @click.argument("peers", nargs=-1, metavar="[PEER]...")
-@click.option("--join", "host", metavar="HOST", help="Join the network of HOST, and start the service. First run "
-              "`weave invite` on HOST. Enter its token at the prompt, or pipe it to this command.")
+@click.option(
+    "--join",
+    "host",
+    metavar="HOST",
+    help="Join the network of HOST, and start the service. First run "
+    "`weave invite` on HOST. Enter its token at the prompt, or pipe it to this command.",
+)
 @click.option("--undo", is_flag=True, help="Stop the service, and remove the installed files that you have not edited.")
-@click.option("--root", type=click.Path(file_okay=False, exists=True, path_type=Path), default="/", metavar="DIR",
-              help="Install below DIR, to build a machine image (/).")
+@click.option(
+    "--root",
+    type=click.Path(file_okay=False, exists=True, path_type=Path),
+    default="/",
+    metavar="DIR",
+    help="Install below DIR, to build a machine image (/).",
+)
 def install(peers: Sequence[str], host: str | None, undo: bool, root: Path) -> None:
     """Write the systemd units, options and password of the router. The service starts only with --join.
 
@@ -57,9 +67,11 @@ def _install(peers: Sequence[str], root: Path) -> None:
     if root == Path("/") and shutil.which("haproxy") is None:
         click.echo("policies with HTTP rules need haproxy, which is not installed (Debian: apt install haproxy)")
     if files.lacks_password(root):
-        raise LocalError(f"this host has no password yet, and needs the same password as {peers[0]}: run "
-                         f"`weave invite` there and `weave install --join {peers[0]}` here, or copy "
-                         f"/etc/weave/password from {peers[0]}")
+        raise LocalError(
+            f"this host has no password yet, and needs the same password as {peers[0]}: run "
+            f"`weave invite` there and `weave install --join {peers[0]}` here, or copy "
+            f"/etc/weave/password from {peers[0]}"
+        )
     if peers and root == Path("/"):
         _connect_running_router(peers)
     program = _command_name(package, root)
@@ -94,15 +106,20 @@ def _join(host: str, peers: Sequence[str], root: Path) -> None:
     if root == Path("/"):
         files.check_host(package)
     membership = find_membership(Client() if root == Path("/") else None, files.database(root))
-    network = joining.fetch_settings(host, read_token(host),
-                                     {joining.JOINING_PEER: "" if membership is None else membership.me})
+    network = joining.fetch_settings(
+        host, read_token(host), {joining.JOINING_PEER: "" if membership is None else membership.me}
+    )
     if membership is not None:
         membership.require_peer(network.inviter, host)
-    click.echo("\n".join(files.install(package, root, [*all_peers, *network.peers], network,
-                                       keep_peers=membership is not None)))
+    click.echo(
+        "\n".join(
+            files.install(package, root, [*all_peers, *network.peers], network, keep_peers=membership is not None)
+        )
+    )
     if not network.password:
-        click.echo(f"weave: the network of {host} has no password: any machine that can connect to a host can join",
-                   err=True)
+        click.echo(
+            f"weave: the network of {host} has no password: any machine that can connect to a host can join", err=True
+        )
     if files.has_systemd(root):
         files.start()
         click.echo(f"started the service weave, which joins the network of {host}; `weave status` lists the hosts")
@@ -120,8 +137,10 @@ def check_peers(peers: Sequence[str], invite: str = "weave invite") -> None:
 
     for peer in peers:
         if joining.find_token(peer) is not None:
-            raise LocalError("a token on the command line is visible to other users in the process list and the shell "
-                             f"history: run `{invite}` again, and enter the new token at the prompt")
+            raise LocalError(
+                "a token on the command line is visible to other users in the process list and the shell "
+                f"history: run `{invite}` again, and enter the new token at the prompt"
+            )
         joining.check_host(peer)
 
 

@@ -49,9 +49,11 @@ class _WithRouterOptions(click.Command):
         """List the command's own options, then those of the router."""
         super().format_options(ctx, formatter)
         for group in build_parser()._action_groups:
-            rows = [_help_row(action) for action in group._group_actions
-                    if action.option_strings and action.help != argparse.SUPPRESS
-                    and action.dest not in ("help", "version")]
+            rows = [
+                _help_row(action)
+                for action in group._group_actions
+                if action.option_strings and action.help != argparse.SUPPRESS and action.dest not in ("help", "version")
+            ]
             if rows:
                 with formatter.section(f"Router, {group.title}"):
                     formatter.write_dl(rows)
@@ -64,9 +66,13 @@ class _WithRouterOptions(click.Command):
         if not incomplete.startswith("-"):
             return found
         known = {item.value for item in found}
-        return found + [CompletionItem(word, help=action.help) for action in build_parser()._actions
-                        if action.help != argparse.SUPPRESS
-                        for word in action.option_strings if word.startswith(incomplete) and word not in known]
+        return found + [
+            CompletionItem(word, help=action.help)
+            for action in build_parser()._actions
+            if action.help != argparse.SUPPRESS
+            for word in action.option_strings
+            if word.startswith(incomplete) and word not in known
+        ]
 
 
 def _help_row(action: argparse.Action) -> tuple[str, str]:
@@ -81,9 +87,11 @@ def _usage_error(sentence: str) -> int:
     return 2
 
 
-@click.command(cls=_WithRouterOptions,
-               context_settings={**_PASS_THROUGH, "help_option_names": [], "allow_interspersed_args": False},
-               epilog="Example: weave router --password-file /etc/weave/password 192.0.2.1")
+@click.command(
+    cls=_WithRouterOptions,
+    context_settings={**_PASS_THROUGH, "help_option_names": [], "allow_interspersed_args": False},
+    epilog="Example: weave router --password-file /etc/weave/password 192.0.2.1",
+)
 @click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[OPTION|PEER]...")
 def router(words: Sequence[str]) -> None:
     """Run the router of this host in the foreground."""
@@ -92,11 +100,18 @@ def router(words: Sequence[str]) -> None:
     os.execve(command[0], command, _environment(secret))  # noqa: S606 - weave's router
 
 
-@click.command(cls=_WithRouterOptions, context_settings=_PASS_THROUGH,
-               epilog="Example: weave launch --nickname h1 192.0.2.1 192.0.2.2")
+@click.command(
+    cls=_WithRouterOptions,
+    context_settings=_PASS_THROUGH,
+    epilog="Example: weave launch --nickname h1 192.0.2.1 192.0.2.2",
+)
 @click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[OPTION|PEER]...")
-@click.option("--log-file", type=click.Path(dir_okay=False, path_type=Path), metavar="FILE",
-              help="Log file of the router (router.log in the state directory).")
+@click.option(
+    "--log-file",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Log file of the router (router.log in the state directory).",
+)
 @printing
 def launch(words: Sequence[str], log_file: Path | None, as_json: bool) -> None:
     """Start the router of this host in the background, wait until it is ready, and print its peer name.
@@ -123,8 +138,11 @@ def launch(words: Sequence[str], log_file: Path | None, as_json: bool) -> None:
 
         click.echo(manual_rules(settings), err=True)
     if not settings.passwords:
-        click.echo("weave: this network has no password: any machine that can connect to a host can join; "
-                   + _password_advice(settings), err=True)
+        click.echo(
+            "weave: this network has no password: any machine that can connect to a host can join; "
+            + _password_advice(settings),
+            err=True,
+        )
     report = api.report()["Router"]
     if as_json:
         print_json({"name": report["Name"], "nickname": report["NickName"], "pid": process.pid, "log": str(log)})
@@ -172,11 +190,14 @@ def _spawn(command: Sequence[str], environment: dict[str, str], log: Path) -> tu
         log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with log.open("ab") as file:
             start = file.tell()
-            process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file,
-                                       start_new_session=True)
+            process = subprocess.Popen(
+                command, env=environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file, start_new_session=True
+            )
     except OSError as exc:
-        raise LocalError(f"cannot start the router with its log at {log}: {exc.strerror}; run as root, or use another "
-                         "--state-dir or --log-file") from exc
+        raise LocalError(
+            f"cannot start the router with its log at {log}: {exc.strerror}; run as root, or use another "
+            "--state-dir or --log-file"
+        ) from exc
     return process, start
 
 
@@ -188,8 +209,9 @@ def _wait_until_ready(process: "subprocess.Popen[bytes]", api: Client, log: Path
         if _status(api) == 200:
             return
         time.sleep(POLL_S)
-    raise LocalError(f"the router is not ready after {READY_DEADLINE_S:g} s, but still starting; see `weave status` "
-                     f"and {log}")
+    raise LocalError(
+        f"the router is not ready after {READY_DEADLINE_S:g} s, but still starting; see `weave status` and {log}"
+    )
 
 
 def _status(api: Client) -> int | None:
@@ -238,9 +260,12 @@ def _is_running(pid: int) -> bool:
 
 
 @click.command(epilog="Example: weave reset   (only on the host that leaves)")
-@click.option("--force", is_flag=True,
-              help="Clean up even if the router is not running or cannot hand over its address space, and disconnect "
-                   "containers from weave's Docker networks.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Clean up even if the router is not running or cannot hand over its address space, and disconnect "
+    "containers from weave's Docker networks.",
+)
 @click.option("--bridge", metavar="NAME", help="With --force: the bridge that the stopped router used.")
 @click.option("--vxlan-port", metavar="PORT", help="With --force: the VXLAN port that it used.")
 @click.option("--state-dir", metavar="DIR", help="With --force: its state directory.")
@@ -253,8 +278,10 @@ def reset(force: bool, **options: str | None) -> None:
     """
     words = [f"--{name.replace('_', '-')}={value}" for name, value in options.items() if value is not None]
     if words and not force:
-        raise click.UsageError(f"{words[0].partition('=')[0]} requires --force; router options are needed only to "
-                               "reset a router that is not running")
+        raise click.UsageError(
+            f"{words[0].partition('=')[0]} requires --force; router options are needed only to "
+            "reset a router that is not running"
+        )
     try:
         _remove_docker_networks(force=force)
         client().call("DELETE", "peer")
@@ -302,11 +329,19 @@ def _warn_of_docker_networks(settings: Settings) -> None:
         listed = Client(settings.docker).value("GET", "networks", timeout_s=RESPONSE_TIMEOUT_S)
     except WeaveError:  # Docker is not running
         return
-    names = " ".join(sorted(str(item.get("Name")) for item in (listed if isinstance(listed, list) else ())
-                            if isinstance(item, dict) and str(item.get("Driver")).startswith("weave")))
+    names = " ".join(
+        sorted(
+            str(item.get("Name"))
+            for item in (listed if isinstance(listed, list) else ())
+            if isinstance(item, dict) and str(item.get("Driver")).startswith("weave")
+        )
+    )
     if names:
-        click.echo(f"weave: Docker still has the weave networks {names}, and will wait for their driver at each start; "
-                   f"remove their containers, and run `docker network rm {names}` before Docker restarts", err=True)
+        click.echo(
+            f"weave: Docker still has the weave networks {names}, and will wait for their driver at each start; "
+            f"remove their containers, and run `docker network rm {names}` before Docker restarts",
+            err=True,
+        )
 
 
 def _remove_directories(settings: Settings) -> None:
@@ -328,15 +363,21 @@ def _wipe_stopped(words: Sequence[str]) -> None:
     """Run `weave router --wipe` to remove a stopped router's devices, rules and state, and print what was removed."""
     environment = _environment(None)
     settings = parse_settings(words, environment)
-    done = subprocess.run(_command(["--wipe", *words]), env=environment, stdin=subprocess.DEVNULL,
-                          capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        _command(["--wipe", *words]),
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     if done.returncode:
         lines = done.stderr.strip().splitlines() or [f"exit status {done.returncode}"]
         raise LocalError(f"cannot remove weave's devices, rules and state: {lines[-1]}")
     _raise_reset_error()
     _remove_directories(settings)
     _warn_of_docker_networks(settings)
-    click.echo(f"removed the bridge {settings.bridge}, the devices of VXLAN port {settings.vxlan_port} and the state "
-               f"in {settings.state_dir}; to reclaim this host's IP ranges, run `weave rmpeer` on another host")
-
-
+    click.echo(
+        f"removed the bridge {settings.bridge}, the devices of VXLAN port {settings.vxlan_port} and the state "
+        f"in {settings.state_dir}; to reclaim this host's IP ranges, run `weave rmpeer` on another host"
+    )

@@ -38,11 +38,12 @@ def invite(as_json: bool) -> None:
         print_json(found)
     else:
         id_ = f" (ID {found['id']})" if "id" in found else ""  # an older router sends no ID
-        click.echo(f"On the other host, run `weave install --join {found['host']}` and enter this token{id_} within "
-                   f"{found['valid_s'] // 60} minutes: {found['token']}")
+        click.echo(
+            f"On the other host, run `weave install --join {found['host']}` and enter this token{id_} within "
+            f"{found['valid_s'] // 60} minutes: {found['token']}"
+        )
     if not found["has_password"]:
-        click.echo("weave: this network has no password: any machine that can connect to a host can join",
-                   err=True)
+        click.echo("weave: this network has no password: any machine that can connect to a host can join", err=True)
 
 
 @click.command(epilog="Example: weave forget 192.0.2.7")
@@ -53,8 +54,9 @@ def forget(peers: Sequence[str]) -> None:
     before = router.report()["Router"]["Targets"]
     router.call("POST", "forget", body={"peer": list(peers)})
     if router.report()["Router"]["Targets"] == before:
-        raise LocalError(f"{', '.join(peers)} is not a configured peer; `weave status targets` lists all configured "
-                         "peers")
+        raise LocalError(
+            f"{', '.join(peers)} is not a configured peer; `weave status targets` lists all configured peers"
+        )
 
 
 @click.command(epilog="Example: weave rmpeer h2   (only if h2 is permanently dead; prefer `weave reset` on h2)")
@@ -101,7 +103,9 @@ def _wait_for_division(deadline: float | None, timeout: int | None) -> None:
             if exc.reason != "deadline":
                 raise
             if deadline is not None and time.monotonic() >= deadline - 0.5:
-                raise LocalError(f"the peers have not divided the IPAM range within {timeout} s; `weave status ipam` "
-                                 "shows the reason") from exc
+                raise LocalError(
+                    f"the peers have not divided the IPAM range within {timeout} s; `weave status ipam` "
+                    "shows the reason"
+                ) from exc
         else:
             return

@@ -21,13 +21,18 @@ REVOKE_TIMEOUT_S = 40.0
 @click.command(epilog="Example: weave revoke host3")
 @click.argument("peers", nargs=-1, metavar="[PEER]...", shell_complete=completion.known("hosts"))
 @click.option("--cluster", metavar="NAME", help="Revoke all hosts of this cluster, and remove it from the network.")
-@click.option("--keep", multiple=True, metavar="PEER",
-              help="Send the new password only to this host and to these peers. Repeatable.")
+@click.option(
+    "--keep",
+    multiple=True,
+    metavar="PEER",
+    help="Send the new password only to this host and to these peers. Repeatable.",
+)
 @click.option("--dry-run", is_flag=True, help="Only show which hosts would get the new password.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @printing
-def revoke(peers: Sequence[str], cluster: str | None, keep: Sequence[str], dry_run: bool, yes: bool,
-           as_json: bool) -> None:
+def revoke(
+    peers: Sequence[str], cluster: str | None, keep: Sequence[str], dry_run: bool, yes: bool, as_json: bool
+) -> None:
     """Shut hosts out of the network, and replace the password on all other reachable hosts.
 
     PEER is a peer name or a nickname. Check the list of hosts that get the new password: an attacker who has the old
@@ -49,12 +54,16 @@ def revoke(peers: Sequence[str], cluster: str | None, keep: Sequence[str], dry_r
         click.echo(render_revocation(report), nl=False)
     if report["Unconfirmed"]:
         hosts = ", ".join(host["NickName"] or host["Name"] for host in report["Unconfirmed"])
-        raise EnvironmentFailure(f"these hosts have not confirmed the revocation, and may still accept the old "
-                                 f"password: {hosts}; check `weave status` on them. A remaining host that missed "
-                                 "the revocation gets the new password when it reconnects")
+        raise EnvironmentFailure(
+            f"these hosts have not confirmed the revocation, and may still accept the old "
+            f"password: {hosts}; check `weave status` on them. A remaining host that missed "
+            "the revocation gets the new password when it reconnects"
+        )
     if not dry_run and not as_json:
-        click.echo("The password was replaced. `weave password` prints the new password; write it to your password "
-                   "files or to the Kubernetes Secret, for new and offline hosts.")
+        click.echo(
+            "The password was replaced. `weave password` prints the new password; write it to your password "
+            "files or to the Kubernetes Secret, for new and offline hosts."
+        )
         if peers:
             click.echo("To reclaim the addresses of a revoked host, run `weave rmpeer` in that host's cluster.")
 
@@ -65,8 +74,10 @@ def _request(body: Mapping[str, list[str] | str | bool]) -> "RevocationReport":
 
 def _names(hosts: Sequence["RevocationHost"]) -> list[str]:
     """Join the hosts' peer names into comma-separated batches, because the API limits the length of a list."""
-    return [",".join(host["Name"] for host in hosts[start:start + NAMES_PER_ITEM])
-            for start in range(0, len(hosts), NAMES_PER_ITEM)]
+    return [
+        ",".join(host["Name"] for host in hosts[start : start + NAMES_PER_ITEM])
+        for start in range(0, len(hosts), NAMES_PER_ITEM)
+    ]
 
 
 def _confirm(plan: str) -> None:

@@ -35,19 +35,43 @@ RECORDED = "1h"
 
 @click.command(epilog="Example: weave policy apply new-policy.yaml --watch 5m")
 @click.argument("files", nargs=-1, required=True, metavar="FILE...", type=click.Path(path_type=Path))
-@click.option("--watch", metavar="TIME", default="5m", show_default=True,
-              help="How long to watch for denied connections before the policies are kept.")
-@click.option("--deny", multiple=True, metavar="WORD", shell_complete=completion.known("ends"),
-              help="Require that the policies deny this client or server, and do not roll back because of that. "
-                   "Repeatable.")
-@click.option("--policy-dir", type=click.Path(path_type=Path, file_okay=False, exists=True), metavar="DIR",
-              help="Write the policies to DIR (the directory that weave-npc reads).")
-@click.option("--kubeconfig", type=click.Path(path_type=Path, dir_okay=False), metavar="FILE",
-              help="Credentials for changing policies in Kubernetes (KUBECONFIG, ~/.kube/config).")
+@click.option(
+    "--watch",
+    metavar="TIME",
+    default="5m",
+    show_default=True,
+    help="How long to watch for denied connections before the policies are kept.",
+)
+@click.option(
+    "--deny",
+    multiple=True,
+    metavar="WORD",
+    shell_complete=completion.known("ends"),
+    help="Require that the policies deny this client or server, and do not roll back because of that. Repeatable.",
+)
+@click.option(
+    "--policy-dir",
+    type=click.Path(path_type=Path, file_okay=False, exists=True),
+    metavar="DIR",
+    help="Write the policies to DIR (the directory that weave-npc reads).",
+)
+@click.option(
+    "--kubeconfig",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="Credentials for changing policies in Kubernetes (KUBECONFIG, ~/.kube/config).",
+)
 @namespace_option
 @printing
-def apply(files: Sequence[Path], watch: str, deny: Sequence[str], policy_dir: Path | None, kubeconfig: Path | None,
-          namespace: str, as_json: bool) -> None:
+def apply(
+    files: Sequence[Path],
+    watch: str,
+    deny: Sequence[str],
+    policy_dir: Path | None,
+    kubeconfig: Path | None,
+    namespace: str,
+    as_json: bool,
+) -> None:
     """Apply the policies in FILEs, and roll them back if they deny a connection that was used in the last hour.
 
     The command lists the traffic that the policies newly allow. The policies are also rolled back if this command
@@ -94,8 +118,9 @@ def apply(files: Sequence[Path], watch: str, deny: Sequence[str], policy_dir: Pa
     _print_outcome(report, denied_flows, opened, change.age_s, watch, as_json=as_json)
 
 
-def _destinations(policy_dir: Path | None, kubeconfig: Path | None, data: Mapping[Path, bytes],
-            changes: "Mapping[Path, FileContents]") -> tuple[dict[str, bytes], dict[str, str] | None]:
+def _destinations(
+    policy_dir: Path | None, kubeconfig: Path | None, data: Mapping[Path, bytes], changes: "Mapping[Path, FileContents]"
+) -> tuple[dict[str, bytes], dict[str, str] | None]:
     """Return the new policies as `{destination: content}`, and the credentials for the Kubernetes API.
 
     If weave-npc reads its policies from Kubernetes, a destination is an API path. Otherwise a destination is a file
@@ -105,22 +130,26 @@ def _destinations(policy_dir: Path | None, kubeconfig: Path | None, data: Mappin
 
     report = query_controller(controller_socket(), "status")
     if report.get("reports"):
-        raise LocalError(f"cannot check whether the new policies break traffic, because denied connections are "
-                         f"not being reported: {report['reports']}")
+        raise LocalError(
+            f"cannot check whether the new policies break traffic, because denied connections are "
+            f"not being reported: {report['reports']}"
+        )
     if report.get("mode") == "kubernetes":
         if policy_dir is not None:
             raise LocalError("weave-npc on this host reads policies from Kubernetes; omit --policy-dir")
         return in_kubernetes(changes), access_to_kubernetes(kubeconfig, data)
     source = report.get("source")
-    directory = policy_dir or (Path(str(source["directory"])) if isinstance(source, dict) and source.get("directory")
-                               else None)
+    directory = policy_dir or (
+        Path(str(source["directory"])) if isinstance(source, dict) and source.get("directory") else None
+    )
     if directory is None:
         raise LocalError("weave-npc does not report its policy directory; specify the directory with --policy-dir")
     return in_directory(directory.resolve(), data, changes), None
 
 
-def _watch(change: "WatchedChange", before: "Cluster", desired: "Cluster", record: "FlowHistory",
-          watch_s: int) -> "Sequence[FlowReport]":
+def _watch(
+    change: "WatchedChange", before: "Cluster", desired: "Cluster", record: "FlowHistory", watch_s: int
+) -> "Sequence[FlowReport]":
     """Poll for previously used connections that the new policies deny; return the first such flows found.
 
     Return no flows if the router rolls the policies back first, or if no flow is denied within `watch_s` seconds.
@@ -132,8 +161,10 @@ def _watch(change: "WatchedChange", before: "Cluster", desired: "Cluster", recor
         if not is_enforced:
             is_enforced = _is_enforced(before, desired)
             if not is_enforced and change.age_s > ENFORCE_S:
-                raise LocalError(f"rolled back, because weave-npc did not enforce the policies within {ENFORCE_S:g} s; "
-                                 "`weave policy status` may show why")
+                raise LocalError(
+                    f"rolled back, because weave-npc did not enforce the policies within {ENFORCE_S:g} s; "
+                    "`weave policy status` may show why"
+                )
         denied_flows = refused_by_change(before, record.flows, _denied(change.age_s), record.owners)
         if denied_flows or change.age_s >= watch_s:
             return denied_flows
@@ -150,10 +181,13 @@ def _is_enforced(before: "Cluster", desired: "Cluster") -> bool:
         now = running(controller_socket())
     except Unreachable:  # the controller is restarting
         return False
-    return all(now.policies.get(key) == one or now.policies.get(key) != before.policies.get(key)
-               for key, one in desired.policies.items()) and all(
+    return all(
+        now.policies.get(key) == one or now.policies.get(key) != before.policies.get(key)
+        for key, one in desired.policies.items()
+    ) and all(
         now.cluster_policies.get(name) == policy or now.cluster_policies.get(name) != before.cluster_policies.get(name)
-        for name, policy in desired.cluster_policies.items())
+        for name, policy in desired.cluster_policies.items()
+    )
 
 
 def _denied(since_s: float) -> "list[FlowReport]":
@@ -166,20 +200,46 @@ def _denied(since_s: float) -> "list[FlowReport]":
     return [flow for flow in found["Flows"] if flow["SecondsAgo"] <= since_s]
 
 
-def _print_outcome(report: "PolicyChangeReport", denied_flows: "Sequence[FlowReport]",
-                   opened: Sequence[Mapping[str, str]], age_s: float, watch: str, *, as_json: bool) -> None:
+def _print_outcome(
+    report: "PolicyChangeReport",
+    denied_flows: "Sequence[FlowReport]",
+    opened: Sequence[Mapping[str, str]],
+    age_s: float,
+    watch: str,
+    *,
+    as_json: bool,
+) -> None:
     """Print the outcome of a policy change; raise `LocalError` if the change was rolled back."""
     from weave.api.flows import port_words
 
-    lines = [f"{flow['From']['Name']} → {flow['To']['Name']} {port_words(flow['Protocol'], flow['Port'])} was denied "
-             f"by {flow['Policy']}" for flow in denied_flows]
+    lines = [
+        f"{flow['From']['Name']} → {flow['To']['Name']} {port_words(flow['Protocol'], flow['Port'])} was denied "
+        f"by {flow['Policy']}"
+        for flow in denied_flows
+    ]
     if as_json:
         reason = "; ".join(lines) or report["Reason"]
-        print_json({"state": report["State"], "reason": reason, "allows": list(opened), "denied": [
-            {"from": flow["From"]["Name"], "to": flow["To"]["Name"], "protocol": flow["Protocol"], "port": flow["Port"],
-             "policy": flow["Policy"]} for flow in denied_flows]})
+        print_json(
+            {
+                "state": report["State"],
+                "reason": reason,
+                "allows": list(opened),
+                "denied": [
+                    {
+                        "from": flow["From"]["Name"],
+                        "to": flow["To"]["Name"],
+                        "protocol": flow["Protocol"],
+                        "port": flow["Port"],
+                        "policy": flow["Policy"],
+                    }
+                    for flow in denied_flows
+                ],
+            }
+        )
     elif report["State"] == "kept":
-        click.echo(f"kept: in {watch} of watching, the new policies denied none of the connections that were in use "
-                   "in the last hour")
+        click.echo(
+            f"kept: in {watch} of watching, the new policies denied none of the connections that were in use "
+            "in the last hour"
+        )
     if report["State"] != "kept":
         raise LocalError(f"{report['State']} after {age_s:.1f} s: {'; '.join(lines) or report['Reason']}")

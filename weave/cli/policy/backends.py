@@ -56,8 +56,10 @@ def joined_address(word: str, *, prefers_ipv6: bool) -> str:
         return address
     for service in cast("ImportsReport", client().value("GET", "imports"))["Services"]:
         if address in service["Addresses"]:
-            raise LocalError(f"{word} is the imported service {service['Name']}, and policy applies to its backends; "
-                             "specify the name or the IP of a backend")
+            raise LocalError(
+                f"{word} is the imported service {service['Name']}, and policy applies to its backends; "
+                "specify the name or the IP of a backend"
+            )
     return word
 
 

@@ -48,8 +48,16 @@ policy.add_command(suggest)
 @click.argument("request", metavar="[METHOD PATH]", nargs=-1)
 @printing
 @with_cluster
-def trace(source: str, destination: str, port: str | None, request: tuple[str, ...], cluster: "Cluster", kernel: bool,
-          namespace: str, as_json: bool) -> None:
+def trace(
+    source: str,
+    destination: str,
+    port: str | None,
+    request: tuple[str, ...],
+    cluster: "Cluster",
+    kernel: bool,
+    namespace: str,
+    as_json: bool,
+) -> None:
     """Show which policies and rules allow or deny a connection from FROM to TO.
 
     An endpoint is NAMESPACE/POD, a pod in the namespace of -n, an address, or anything that `weave trace` accepts.
@@ -67,8 +75,10 @@ def trace(source: str, destination: str, port: str | None, request: tuple[str, .
     port, http_request = _request((*filter(None, [port]), *request))
     if kernel:
         destination, port = backend_of(destination, port)
-    connections = [dataclasses.replace(connection, request=http_request) for connection in _connections(
-        policies, source, destination, port, namespace, may_query_router=kernel)]
+    connections = [
+        dataclasses.replace(connection, request=http_request)
+        for connection in _connections(policies, source, destination, port, namespace, may_query_router=kernel)
+    ]
     kernel = kernel and http_request is None  # the kernel does not see HTTP requests
     loaded = [_loaded(connection) for connection in connections] if kernel else [None]
     if as_json:
@@ -90,8 +100,10 @@ def _refuse_other_networks(source: str, destination: str) -> None:
     from weave.api.text.completion import refuse_extra
 
     with suppress(Unreachable):
-        refuse_extra([ExtraAttachment(**{**row, "addresses": tuple(row["addresses"])}) for row in extras()],
-                     (source, destination))
+        refuse_extra(
+            [ExtraAttachment(**{**row, "addresses": tuple(row["addresses"])}) for row in extras()],
+            (source, destination),
+        )
 
 
 def _request(words: tuple[str, ...]) -> "tuple[str | None, HttpRequest | TlsConnection | None]":
@@ -104,13 +116,16 @@ def _request(words: tuple[str, ...]) -> "tuple[str | None, HttpRequest | TlsConn
     if len(http_request) == 2 and http_request[0].upper() == "TLS":
         return port, TlsConnection(http_request[1].lower())
     if len(http_request) != 2 or not http_request[1].startswith("/"):
-        raise click.UsageError("invalid request: write METHOD and PATH, such as GET /orders, or TLS and a server name, "
-                               "such as TLS api.example.org")
+        raise click.UsageError(
+            "invalid request: write METHOD and PATH, such as GET /orders, or TLS and a server name, "
+            "such as TLS api.example.org"
+        )
     return port, HttpRequest(http_request[0].upper(), http_request[1])
 
 
-def _connections(policies: "Policies", source: str, destination: str, port: str | None, namespace: str, *,
-                 may_query_router: bool) -> "Sequence[PodConnection]":
+def _connections(
+    policies: "Policies", source: str, destination: str, port: str | None, namespace: str, *, may_query_router: bool
+) -> "Sequence[PodConnection]":
     """Return the connections that the arguments FROM, TO and PORT describe.
 
     With `may_query_router`, the router resolves names that are not in the policy manifests.
@@ -171,14 +186,20 @@ def table(port: str | None, cluster: "Cluster", as_json: bool, **_: object) -> N
     tables = [(family, reachability.table(cluster, family)) for family in reachability.families_of(cluster)]
     requests = {family: allowed_requests.allowed_requests(cluster, family) for family, _ in tables}
     if as_json:
-        print_json([{**reachability.table_json(reaches, family),
-                     "requests": allowed_requests.requests_json(requests[family])} for family, reaches in tables])
+        print_json(
+            [
+                {
+                    **reachability.table_json(reaches, family),
+                    "requests": allowed_requests.requests_json(requests[family]),
+                }
+                for family, reaches in tables
+            ]
+        )
         return
     for family, reaches in tables:
         if len(tables) > 1:
             click.echo(f"IPv{family}")
-        click.echo(reachability.table_text(reaches) if selected is None
-                   else reachability.grid_text(reaches, *selected))
+        click.echo(reachability.table_text(reaches) if selected is None else reachability.grid_text(reaches, *selected))
         limited = allowed_requests.requests_text(requests[family], selected)
         if limited:
             click.echo(f"only these requests\n{limited}")
@@ -203,8 +224,15 @@ def diff(files: Sequence[Path], replace: bool, cluster: "Cluster", namespace: st
     changes = [(family, reachability.diff(before, after, family)) for family in reachability.families_of(before)]
     requests = {family: allowed_requests.request_changes(before, after, family) for family, _ in changes}
     if as_json:
-        print_json([{**reachability.diff_json(found, family),
-                     "requests": allowed_requests.request_changes_json(requests[family])} for family, found in changes])
+        print_json(
+            [
+                {
+                    **reachability.diff_json(found, family),
+                    "requests": allowed_requests.request_changes_json(requests[family]),
+                }
+                for family, found in changes
+            ]
+        )
         return
     for family, found in changes:
         if len(changes) > 1:
@@ -230,6 +258,7 @@ def status(as_json: bool) -> None:
 
 
 # The verdict of the loaded ruleset
+
 
 def _loaded(connection: "PodConnection") -> dict[str, object] | None:
     """Return the verdict of this host's nftables ruleset for a connection; None if an endpoint has no address."""

@@ -14,8 +14,13 @@ from weave.errors import LocalError, RemoteError
 if TYPE_CHECKING:
     from weave.npc.policy.model import Cluster
 
-npc_option = click.option("--npc-socket", metavar="PATH", envvar="WEAVE_NPC_SOCKET", default=DEFAULT_NPC_SOCKET,
-                          help=f"Path of weave-npc's socket (WEAVE_NPC_SOCKET; {DEFAULT_NPC_SOCKET}).")
+npc_option = click.option(
+    "--npc-socket",
+    metavar="PATH",
+    envvar="WEAVE_NPC_SOCKET",
+    default=DEFAULT_NPC_SOCKET,
+    help=f"Path of weave-npc's socket (WEAVE_NPC_SOCKET; {DEFAULT_NPC_SOCKET}).",
+)
 
 
 def require_running(path: str, otherwise: str) -> None:
@@ -29,8 +34,10 @@ def query_controller(path: str, *words: str, **query: str) -> dict[str, object]:
     require_running(path, "give its socket with --npc-socket before the subcommand")
     response = Client(path).value("GET", "policy", *words, query=query)
     if not isinstance(response, dict):
-        raise RemoteError(f"weave-npc at {path} sent an unexpected response; restart weave-npc, so that it runs the "
-                          "same version as this CLI")
+        raise RemoteError(
+            f"weave-npc at {path} sent an unexpected response; restart weave-npc, so that it runs the "
+            "same version as this CLI"
+        )
     return response
 
 
@@ -43,8 +50,13 @@ def running(path: str) -> "Cluster":
     manifests, domains = state.get("manifests"), state.get("domains") or {}
     services = state.get("services", [])
     if not isinstance(manifests, list) or not isinstance(services, list) or not isinstance(domains, dict):
-        raise RemoteError(f"weave-npc at {path} did not return its manifests; restart it, so that it runs the same "
-                          "version as this CLI")
-    return replace(gather([parse(manifest) for manifest in (*manifests, *services)]), domains={
-        name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()},
-        identity=read_identity(state), joined_endpoints=read_joined(state)[1] or ())
+        raise RemoteError(
+            f"weave-npc at {path} did not return its manifests; restart it, so that it runs the same "
+            "version as this CLI"
+        )
+    return replace(
+        gather([parse(manifest) for manifest in (*manifests, *services)]),
+        domains={name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()},
+        identity=read_identity(state),
+        joined_endpoints=read_joined(state)[1] or (),
+    )

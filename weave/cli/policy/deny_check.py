@@ -28,12 +28,16 @@ def require_denied(words: Sequence[str], after: Cluster, change: Cluster, histor
         names = expand_services([word])
         ends = [end for name in names for end in _ends_named(name, after, history, namespace)]
         if not ends and names == [word] and not any(involves(flow, names) for flow in history.flows):
-            raise LocalError(f"nothing was applied: --deny {word} matches no pod, container, host or address; "
-                             "`weave flows` lists the names")
+            raise LocalError(
+                f"nothing was applied: --deny {word} matches no pod, container, host or address; "
+                "`weave flows` lists the names"
+            )
         connection = still_allowed(after, applied, ends, history.flows, history.owners, names)
         if connection is not None:
-            raise LocalError(f"nothing was applied: in spite of --deny {word}, the policies would still allow "
-                             f"{summary(Policies(after), connection)}. Change the policies, or omit --deny")
+            raise LocalError(
+                f"nothing was applied: in spite of --deny {word}, the policies would still allow "
+                f"{summary(Policies(after), connection)}. Change the policies, or omit --deny"
+            )
 
 
 def _ends_named(word: str, cluster: Cluster, history: FlowHistory, namespace: str) -> list[ConnectionEnd]:

@@ -14,33 +14,43 @@ if TYPE_CHECKING:
     from weave.npc.source.files import FileContents
 
 USER_KUBECONFIG = Path("~/.kube/config")
-NO_KUBECONFIG = ("changing policies in Kubernetes needs your credentials: give your kubeconfig with --kubeconfig, or "
-                 "put it before the policies on standard input (docs/policy.md has the command)")
+NO_KUBECONFIG = (
+    "changing policies in Kubernetes needs your credentials: give your kubeconfig with --kubeconfig, or "
+    "put it before the policies on standard input (docs/policy.md has the command)"
+)
 
 
-def in_directory(directory: Path, data: Mapping[Path, bytes],
-                 changes: "Mapping[Path, FileContents]") -> dict[str, bytes]:
+def in_directory(
+    directory: Path, data: Mapping[Path, bytes], changes: "Mapping[Path, FileContents]"
+) -> dict[str, bytes]:
     """Choose the file in the policy directory to which each manifest is copied; return `{absolute path: content}`."""
     from weave.npc.policy.objects import DEFAULT_NAMESPACE
     from weave.npc.source.files import SUFFIXES, place_for
 
-    existing = {str(path.relative_to(directory)): frozenset(parsed(path, content, DEFAULT_NAMESPACE).objects)
-            for path, content in read_data([directory]).items()}
+    existing = {
+        str(path.relative_to(directory)): frozenset(parsed(path, content, DEFAULT_NAMESPACE).objects)
+        for path, content in read_data([directory]).items()
+    }
     found: dict[str, bytes] = {}
     for path, contents in changes.items():
         if not contents.objects:
             continue
         first = next(iter(contents.objects))
         name = first.name if path == STANDARD_INPUT else path.name
-        place = place_for(existing, name if Path(name).suffix.lower() in SUFFIXES else f"{name}.yaml",
-                          contents.objects.keys())
+        place = place_for(
+            existing, name if Path(name).suffix.lower() in SUFFIXES else f"{name}.yaml", contents.objects.keys()
+        )
         where = (directory / place).resolve()
         if parsed(where, data[path], DEFAULT_NAMESPACE).objects != contents.objects:
-            raise LocalError(f"cannot copy {path} to {where}: the copy would be parsed differently from the original; "
-                             "give each object a namespace, and use the destination file's format (YAML or JSON)")
+            raise LocalError(
+                f"cannot copy {path} to {where}: the copy would be parsed differently from the original; "
+                "give each object a namespace, and use the destination file's format (YAML or JSON)"
+            )
         if where.exists() and where.read_bytes() == data[path]:
-            raise LocalError(f"{where} has these policies already, so there is no change to apply; to change "
-                             "them, edit a copy outside the policy directory and apply the copy")
+            raise LocalError(
+                f"{where} has these policies already, so there is no change to apply; to change "
+                "them, edit a copy outside the policy directory and apply the copy"
+            )
         if str(where) in found:
             raise LocalError(f"several input files would overwrite {where}; merge them into one file")
         found[str(where)] = data[path]
@@ -51,18 +61,23 @@ def in_kubernetes(changes: "Mapping[Path, FileContents]") -> dict[str, bytes]:
     """Serialise the policies as Kubernetes objects, keyed by their Kubernetes API paths."""
     from weave.kube.resource import CILIUM_POLICIES, CLUSTER_NETWORK_POLICIES, NETWORK_POLICIES
 
-    kinds = {(f"{kind.group}/{kind.version}", kind.kind): kind
-             for kind in (NETWORK_POLICIES, CLUSTER_NETWORK_POLICIES, *CILIUM_POLICIES)}
+    kinds = {
+        (f"{kind.group}/{kind.version}", kind.kind): kind
+        for kind in (NETWORK_POLICIES, CLUSTER_NETWORK_POLICIES, *CILIUM_POLICIES)
+    }
     found = {}
     for contents in changes.values():
         for key, one in contents.objects.items():
             kind = kinds.get((str(one.original.get("apiVersion")), key.kind))
             if kind is not None:
                 found[kind.path(key.namespace or None, key.name)] = json.dumps(
-                    {**one.original, "metadata": _placed(one.original, key.namespace)}).encode()
+                    {**one.original, "metadata": _placed(one.original, key.namespace)}
+                ).encode()
             elif "Polic" in key.kind:
-                raise LocalError(f"cannot apply {key}: weave-npc does not watch the apiVersion "
-                                 f"{one.original.get('apiVersion')} in Kubernetes, so it would not enforce this policy")
+                raise LocalError(
+                    f"cannot apply {key}: weave-npc does not watch the apiVersion "
+                    f"{one.original.get('apiVersion')} in Kubernetes, so it would not enforce this policy"
+                )
     return found
 
 
@@ -106,6 +121,12 @@ def _fields(config: "ApiConfig") -> dict[str, str]:
         token = config.token if config.token_file is None else config.token_file.read_text(encoding="ascii").strip()
     except (OSError, ValueError) as exc:
         raise LocalError(f"cannot read the kubeconfig's bearer token: {exc}") from exc
-    found = {"server": config.server, "authority": config.authority, "token": token, "key": config.key,
-             "certificate": config.certificate, "server_name": config.server_name}
+    found = {
+        "server": config.server,
+        "authority": config.authority,
+        "token": token,
+        "key": config.key,
+        "certificate": config.certificate,
+        "server_name": config.server_name,
+    }
     return {name: value for name, value in found.items() if value}

@@ -45,8 +45,9 @@ def read_flow_history(since: str) -> FlowHistory:
     return FlowHistory(flows, owners, gaps)
 
 
-def _complete(first: "FlowsReport", since_s: int,
-              owners: "Collection[IPAddress]") -> "tuple[Sequence[FlowReport], int]":
+def _complete(
+    first: "FlowsReport", since_s: int, owners: "Collection[IPAddress]"
+) -> "tuple[Sequence[FlowReport], int]":
     """Fetch the flows that the truncated response `first` omits, by querying ever smaller subnets of client IPs.
 
     Return all fetched flows, and the number of flows that are still missing.
@@ -67,8 +68,15 @@ def _complete(first: "FlowsReport", since_s: int,
 
 
 def _key(flow: "FlowReport") -> tuple[object, ...]:
-    return (*flow["From"].values(), *flow["To"].values(), flow["Protocol"], flow["Port"], flow["Verdict"],
-            flow["Policy"], flow["Host"])
+    return (
+        *flow["From"].values(),
+        *flow["To"].values(),
+        flow["Protocol"],
+        flow["Port"],
+        flow["Verdict"],
+        flow["Policy"],
+        flow["Host"],
+    )
 
 
 def _halves(addresses: "Set[IPAddress]") -> "Iterator[IPNetwork]":

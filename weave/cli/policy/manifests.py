@@ -28,8 +28,10 @@ def read_directory(directory: Path, namespace: str) -> "Cluster":
     if not any(pod.addresses for pod in cluster.pods.values()):
         cluster = _with_containers(cluster)
     if not cluster.identity.name and _selects_clusters(cluster):
-        warn("a policy selects other clusters, but this evaluation covers only the local cluster; to include joined "
-             "clusters, omit --policy-dir and start the router with --cluster-name")
+        warn(
+            "a policy selects other clusters, but this evaluation covers only the local cluster; to include joined "
+            "clusters, omit --policy-dir and start the router with --cluster-name"
+        )
     warn_of_ineffective_peers(cluster)
     return cluster
 
@@ -90,14 +92,23 @@ def _compared(cluster: "Cluster", change: "Cluster", *, replace: bool) -> "tuple
         known = cluster.namespaces.get(name)
         if known is not None and len(one.labels) > 1 and known.labels != one.labels:
             warn(f"the labels of namespace {name} in the files are ignored; only policies are compared")
-    before = dataclasses.replace(cluster, pods={**change.pods, **cluster.pods},
-                                 namespaces={**change.namespaces, **cluster.namespaces},
-                                 services={**change.services, **cluster.services},
-                                 endpoint_slices={**change.endpoint_slices, **cluster.endpoint_slices})
+    before = dataclasses.replace(
+        cluster,
+        pods={**change.pods, **cluster.pods},
+        namespaces={**change.namespaces, **cluster.namespaces},
+        services={**change.services, **cluster.services},
+        endpoint_slices={**change.endpoint_slices, **cluster.endpoint_slices},
+    )
     former = without_objects(cluster, {origin_of(str(name)) for name in (*change.policies, *change.cluster_policies)})
-    kept = change if replace else dataclasses.replace(
-        change, policies={**former.policies, **change.policies},
-        cluster_policies={**former.cluster_policies, **change.cluster_policies})
+    kept = (
+        change
+        if replace
+        else dataclasses.replace(
+            change,
+            policies={**former.policies, **change.policies},
+            cluster_policies={**former.cluster_policies, **change.cluster_policies},
+        )
+    )
     return before, kept
 
 
@@ -113,8 +124,9 @@ def before_and_after(cluster: "Cluster", change: "Cluster", *, replace: bool = F
     return before, with_policies(before, desired)
 
 
-def changed(cluster: "Cluster", files: Sequence[Path], remove: Sequence[str], namespace: str, *,
-            replace: bool) -> "tuple[Cluster, Cluster]":
+def changed(
+    cluster: "Cluster", files: Sequence[Path], remove: Sequence[str], namespace: str, *, replace: bool
+) -> "tuple[Cluster, Cluster]":
     """Return the pods and policies before and after applying `files` and deleting the policies in `remove`.
 
     Only the policies change: both results have the same pods.
@@ -127,8 +139,10 @@ def changed(cluster: "Cluster", files: Sequence[Path], remove: Sequence[str], na
     before, after = before_and_after(cluster, change, replace=replace)
     after = without(after, remove, namespace)
     for name in unresolved(before, after):
-        warn(f"the addresses of {name} are unknown until an applied policy uses that domain; connections to it may "
-             "wrongly be listed as denied")
+        warn(
+            f"the addresses of {name} are unknown until an applied policy uses that domain; connections to it may "
+            "wrongly be listed as denied"
+        )
     return before, after
 
 
@@ -142,8 +156,9 @@ def _expanded(paths: Iterable[Path]) -> Iterable[Path]:
 
     for path in paths:
         if path.is_dir():
-            yield from sorted(inner for inner in path.rglob("*")
-                              if inner.suffix.lower() in SUFFIXES and inner.is_file())
+            yield from sorted(
+                inner for inner in path.rglob("*") if inner.suffix.lower() in SUFFIXES and inner.is_file()
+            )
         else:
             yield path
 
@@ -191,8 +206,9 @@ def _with_containers(cluster: "Cluster") -> "Cluster":
         return cluster
     warn(f"the manifests define no pods with IPs, so the {len(running)} running containers are used as the pods")
     placed = Placement(Mode.CONTAINERS).place(cluster, endpoints, read_hosts(response).hosts).cluster
-    return dataclasses.replace(placed, identity=read_identity(response),
-                               joined_endpoints=read_joined(response)[1] or ())
+    return dataclasses.replace(
+        placed, identity=read_identity(response), joined_endpoints=read_joined(response)[1] or ()
+    )
 
 
 def _endpoints(*, is_needed: bool) -> object:
@@ -207,6 +223,5 @@ def _endpoints(*, is_needed: bool) -> object:
         return client().value("GET", "endpoints")
     except (Refused, Unreachable) as exc:
         if is_needed:
-            raise LocalError("the manifests define no pods, and the router cannot list its containers: "
-                             f"{exc}") from exc
+            raise LocalError(f"the manifests define no pods, and the router cannot list its containers: {exc}") from exc
         return None

@@ -10,17 +10,27 @@ from weave.cli.policy.controller import require_running, running
 from weave.cli.policy.manifests import read_directory
 
 DEFAULT_NAMESPACE = "default"
-namespace_option = click.option("-n", "--namespace", metavar="NAME", default=DEFAULT_NAMESPACE,
-                                help="Default namespace for objects in files, and for pods in arguments.")
-since_option = click.option("--since", metavar="TIME", default="8d", show_default=True,
-                            help="Time range of recorded flows to use, up to 8d.")
+namespace_option = click.option(
+    "-n",
+    "--namespace",
+    metavar="NAME",
+    default=DEFAULT_NAMESPACE,
+    help="Default namespace for objects in files, and for pods in arguments.",
+)
+since_option = click.option(
+    "--since", metavar="TIME", default="8d", show_default=True, help="Time range of recorded flows to use, up to 8d."
+)
 
 
 def with_cluster(function: Callable[..., None]) -> Callable[..., None]:
     """Add the options `--policy-dir` and `--namespace`, and pass the loaded cluster state to the command."""
 
-    @click.option("--policy-dir", type=click.Path(path_type=Path), metavar="DIR",
-                  help="Evaluate the manifests in DIR, instead of the policies of the running weave-npc.")
+    @click.option(
+        "--policy-dir",
+        type=click.Path(path_type=Path),
+        metavar="DIR",
+        help="Evaluate the manifests in DIR, instead of the policies of the running weave-npc.",
+    )
     @namespace_option
     @wraps(function)
     def command(*args: object, policy_dir: Path | None, namespace: str, **options: object) -> None:

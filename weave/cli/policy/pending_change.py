@@ -58,8 +58,10 @@ class WatchedChange:
                 return self._request("POST" if keep else "DELETE")
             except Unreachable as exc:
                 if time.monotonic() > deadline:
-                    raise EnvironmentFailure(f"{exc}. The new policies are still applied; the router rolls them back "
-                                             "when it is running again") from exc
+                    raise EnvironmentFailure(
+                        f"{exc}. The new policies are still applied; the router rolls them back "
+                        "when it is running again"
+                    ) from exc
                 time.sleep(RETRY_S)
 
     def _poll(self) -> None:
@@ -84,8 +86,9 @@ class WatchedChange:
         return cast(PolicyChangeReport, report)
 
 
-def start_change(router: Client, contents: Mapping[str, bytes], access: Mapping[str, str] | None,
-          watch_s: int) -> WatchedChange:
+def start_change(
+    router: Client, contents: Mapping[str, bytes], access: Mapping[str, str] | None, watch_s: int
+) -> WatchedChange:
     """Ask the router to apply new policies; return the object that confirms or rolls back this change."""
     body = encode_change(PolicyChange(contents, watch_s + CONFIRM_S, access))
     response = cast(dict[str, str], router.value("PUT", "policy", "change", body=body, timeout_s=RESPONSE_TIMEOUT_S))

@@ -19,14 +19,26 @@ if TYPE_CHECKING:
 
 @click.command("try", epilog="Example: weave policy try new-policy.yaml")
 @click.argument("files", nargs=-1, metavar="[FILE...]", type=click.Path(path_type=Path))
-@click.option("--remove", multiple=True, metavar="POLICY",
-              help="Try without this policy: [NAMESPACE/]NAME, or the name of a ClusterNetworkPolicy. Repeatable.")
+@click.option(
+    "--remove",
+    multiple=True,
+    metavar="POLICY",
+    help="Try without this policy: [NAMESPACE/]NAME, or the name of a ClusterNetworkPolicy. Repeatable.",
+)
 @click.option("--replace", is_flag=True, help="Treat FILEs as the complete set of policies, without any others.")
 @since_option
 @printing
 @with_cluster
-def try_change(files: Sequence[Path], remove: Sequence[str], replace: bool, since: str, cluster: "Cluster",
-               namespace: str, as_json: bool, **_: object) -> None:
+def try_change(
+    files: Sequence[Path],
+    remove: Sequence[str],
+    replace: bool,
+    since: str,
+    cluster: "Cluster",
+    namespace: str,
+    as_json: bool,
+    **_: object,
+) -> None:
     """Show which recorded connections the policies in FILEs would deny, and which traffic they would newly allow.
 
     The command replays the flows that all reachable hosts have recorded, and changes nothing. The exit status is 1 if
@@ -56,17 +68,41 @@ def try_change(files: Sequence[Path], remove: Sequence[str], replace: bool, sinc
 
 
 @click.command(epilog="Example: weave policy suggest --for shop/db > db.yaml")
-@click.option("--for", "word", metavar="WORD", default="", shell_complete=completion.known("ends"),
-              help="Only for these pods: NAMESPACE/POD, a label such as app=db, or any value of `weave flows --to`.")
-@click.option("--allow", multiple=True, metavar="WORD", shell_complete=completion.known("ends"),
-              help="Also allow the denied connections of this client or server. Repeatable.")
-@click.option("--deny", multiple=True, metavar="WORD", shell_complete=completion.known("ends"),
-              help="Do not allow the connections of this client or server. Repeatable.")
+@click.option(
+    "--for",
+    "word",
+    metavar="WORD",
+    default="",
+    shell_complete=completion.known("ends"),
+    help="Only for these pods: NAMESPACE/POD, a label such as app=db, or any value of `weave flows --to`.",
+)
+@click.option(
+    "--allow",
+    multiple=True,
+    metavar="WORD",
+    shell_complete=completion.known("ends"),
+    help="Also allow the denied connections of this client or server. Repeatable.",
+)
+@click.option(
+    "--deny",
+    multiple=True,
+    metavar="WORD",
+    shell_complete=completion.known("ends"),
+    help="Do not allow the connections of this client or server. Repeatable.",
+)
 @since_option
 @printing
 @with_cluster
-def suggest(word: str, allow: Sequence[str], deny: Sequence[str], since: str, cluster: "Cluster", namespace: str,
-            as_json: bool, **_: object) -> None:
+def suggest(
+    word: str,
+    allow: Sequence[str],
+    deny: Sequence[str],
+    since: str,
+    cluster: "Cluster",
+    namespace: str,
+    as_json: bool,
+    **_: object,
+) -> None:
     """Write policies that allow exactly the connections that were recorded.
 
     Each workload with connections gets one NetworkPolicy. Without --for, kube-system is skipped. Review the policies
@@ -89,10 +125,13 @@ def suggest(word: str, allow: Sequence[str], deny: Sequence[str], since: str, cl
     if found.gone:
         warn(f"{len(found.gone)} recorded flows are skipped, because their client or server no longer exists")
     for source, destination, port in dict.fromkeys(
-            (flow["From"]["Name"], flow["To"]["Name"], port_words(flow["Protocol"], flow["Port"]))
-            for flow in found.restricted):
-        warn(f"no rule is suggested for {source} → {destination} {port}: the current policies already restrict this "
-             "traffic, and suggestions never lift a restriction")
+        (flow["From"]["Name"], flow["To"]["Name"], port_words(flow["Protocol"], flow["Port"]))
+        for flow in found.restricted
+    ):
+        warn(
+            f"no rule is suggested for {source} → {destination} {port}: the current policies already restrict this "
+            "traffic, and suggestions never lift a restriction"
+        )
     if not found.policies:
         whose = f" of {word}" if word else ""
         raise LocalError(f"no connections{whose} were recorded in the last {since}, so nothing can be suggested")

@@ -9,9 +9,11 @@ def sentences(report: Mapping[str, object]) -> Iterator[str]:
     yield "Policy is enforced." if report.get("ready") else "Policy is not enforced as it should be."
     for problem in problems:
         yield f"Problem: {problem}."
-    yield (f"{_count(report.get('policies'), 'NetworkPolicy', 'NetworkPolicies')} and "
-           f"{_count(report.get('cluster_policies'), 'ClusterNetworkPolicy', 'ClusterNetworkPolicies')} apply to "
-           f"{_count(report.get('pods'), 'pod', 'pods')}, {report.get('local_pods', 0)} on this host.")
+    yield (
+        f"{_count(report.get('policies'), 'NetworkPolicy', 'NetworkPolicies')} and "
+        f"{_count(report.get('cluster_policies'), 'ClusterNetworkPolicy', 'ClusterNetworkPolicies')} apply to "
+        f"{_count(report.get('pods'), 'pod', 'pods')}, {report.get('local_pods', 0)} on this host."
+    )
     http_ports = _part(report, "http").get("servers")
     if http_ports:
         yield f"HTTP rules filter the requests to {_count(http_ports, 'port', 'ports')} of pods on this host."
@@ -25,8 +27,10 @@ def sentences(report: Mapping[str, object]) -> Iterator[str]:
         yield f"Refused packets are counted but not logged: {report['reports']}."
     times = _part(report, "times")
     if times:
-        yield f"The last change took {_milliseconds(times, 'compile_s')} to compile and " \
-              f"{_milliseconds(times, 'enforce_s')} to load."
+        yield (
+            f"The last change took {_milliseconds(times, 'compile_s')} to compile and "
+            f"{_milliseconds(times, 'enforce_s')} to load."
+        )
     warnings = report.get("problems")
     for problem in warnings if isinstance(warnings, Sequence) else ():
         yield f"! {problem['object']}: {problem['problem']}"

@@ -39,8 +39,9 @@ def status(part: str | None, name: str | None, is_watching: bool, as_json: bool)
     """
     if name is not None:
         if part != "dns" or is_watching:
-            raise click.UsageError(f"unexpected argument {name!r}; only `weave status dns` takes a name, "
-                                   "and not with --watch")
+            raise click.UsageError(
+                f"unexpected argument {name!r}; only `weave status dns` takes a name, and not with --watch"
+            )
         _explain(name, as_json=as_json)
         return
     words = ["status", part] if part else ["status"]
@@ -52,8 +53,14 @@ def status(part: str | None, name: str | None, is_watching: bool, as_json: bool)
         from weave.cli.watch import watch
 
         router = client()
-        watch(f"weave {' '.join(words)}", lambda: _page(router.request("GET", *words)) if screen is None
-              else _terminal_page(router, part, replace(screen, is_coloured=False)))
+        watch(
+            f"weave {' '.join(words)}",
+            lambda: (
+                _page(router.request("GET", *words))
+                if screen is None
+                else _terminal_page(router, part, replace(screen, is_coloured=False))
+            ),
+        )
         return
     if screen is not None:
         click.echo(_terminal_page(client(), part, screen), nl=False, color=screen.is_coloured)
@@ -100,8 +107,13 @@ def _page(response: "HttpResponse") -> str:
 
 
 @click.command(epilog="Example: weave report -f Router.Name")
-@click.option("-f", "--format", "path", metavar="PATH",
-              help="Print only one value, such as Router.Name, IPAM.Entries.0.Token or {{ .Router.Name }}.")
+@click.option(
+    "-f",
+    "--format",
+    "path",
+    metavar="PATH",
+    help="Print only one value, such as Router.Name, IPAM.Entries.0.Token or {{ .Router.Name }}.",
+)
 def report(path: str | None) -> None:
     """Print the router's full state as JSON."""
     value: object = client().report()
@@ -126,8 +138,9 @@ def select(value: object, path: str) -> object:
             case list() if word.isdecimal() and int(word) < len(value):
                 value = value[int(word)]
             case dict():
-                raise LocalError(f"the report has no field {word!r} at this level; "
-                                 f"the keys are {', '.join(map(str, value))}")
+                raise LocalError(
+                    f"the report has no field {word!r} at this level; the keys are {', '.join(map(str, value))}"
+                )
             case list():
                 raise LocalError(f"invalid field selector: {word!r} should be a list index below {len(value)}")
             case _:
@@ -172,8 +185,9 @@ def ps(containers: Sequence[str], as_json: bool) -> None:
     elif screen is not None:
         from weave.cli.status.containers import render_containers
 
-        click.echo("\n".join(render_containers(selected, state, optional_list("networks"), screen)),
-                   color=screen.is_coloured)
+        click.echo(
+            "\n".join(render_containers(selected, state, optional_list("networks"), screen)), color=screen.is_coloured
+        )
     else:
         for row in selected:
             words = (short_id(row["container"]), row["mac"], *row["addresses"], _interface(row))
@@ -190,8 +204,13 @@ def _interface(row: Mapping[str, object]) -> str:
 
 def _expose_row(report: "Report") -> dict[str, object]:
     bridge = report["Bridge"]
-    return {"container": EXPOSE, "interface": bridge["Name"], "mac": bridge["MAC"], "mtu": bridge["MTU"],
-            "addresses": bridge["Addresses"]}
+    return {
+        "container": EXPOSE,
+        "interface": bridge["Name"],
+        "mac": bridge["MAC"],
+        "mtu": bridge["MTU"],
+        "addresses": bridge["Addresses"],
+    }
 
 
 def _matches(row: Mapping[str, object], word: str) -> bool:

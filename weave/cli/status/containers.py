@@ -14,13 +14,23 @@ if TYPE_CHECKING:
 HEADINGS = ("CONTAINER", "NAMES", "NETWORK", "INTERFACE", "MAC", "ADDRESSES")
 
 
-def render_containers(rows: Sequence[Mapping[str, Any]], report: "Report", networks: Sequence["NetworkReport"],
-                      screen: Screen) -> list[str]:
+def render_containers(
+    rows: Sequence[Mapping[str, Any]], report: "Report", networks: Sequence["NetworkReport"], screen: Screen
+) -> list[str]:
     """Return the lines of the `weave ps` table. `networks` are the Docker networks of all hosts."""
     names = _local_names(report)
     local = [network for network in networks if report["Router"]["NickName"] in network["Hosts"]]
-    cells = [(short_id(row["container"]), " ".join(sorted(names.get(row["container"], ()), key=_shortest_first)),
-              _network(row, local), row["interface"], row["mac"], " ".join(row["addresses"])) for row in rows]
+    cells = [
+        (
+            short_id(row["container"]),
+            " ".join(sorted(names.get(row["container"], ()), key=_shortest_first)),
+            _network(row, local),
+            row["interface"],
+            row["mac"],
+            " ".join(row["addresses"]),
+        )
+        for row in rows
+    ]
     lines = screen.table(HEADINGS, cells)
     if any(CUT in line for line in lines):  # omit the MACs to make room
         return screen.table(HEADINGS, [(*row[:4], "", row[5]) for row in cells])
@@ -49,6 +59,7 @@ def _network(row: Mapping[str, Any], docker_networks: Sequence["NetworkReport"])
     if not name.startswith("docker:"):
         return name.removeprefix("podman/") if "network" not in row else name
     subnets = {str(ip_interface(address).network) for address in row["addresses"]}
-    found = ([network["Name"] for network in docker_networks if subnets & set(network["Subnets"])]
-             or [network["Name"] for network in docker_networks if not network["Subnets"]])
+    found = [network["Name"] for network in docker_networks if subnets & set(network["Subnets"])] or [
+        network["Name"] for network in docker_networks if not network["Subnets"]
+    ]
     return found[0] if len(found) == 1 else "common"

@@ -16,20 +16,42 @@ if TYPE_CHECKING:
 
 
 @click.command(epilog="Example: weave flows --to db --since 1h")
-@click.option("--from", "source", metavar="WORD", shell_complete=completion.known("ends"),
-              help="Only these clients: an address, a subnet, a name, a service, NAMESPACE/POD, a host, or a "
-              "prefix of a container ID.")
-@click.option("--to", "destination", metavar="WORD", shell_complete=completion.known("ends"),
-              help="Only these servers. Takes the same values as --from.")
+@click.option(
+    "--from",
+    "source",
+    metavar="WORD",
+    shell_complete=completion.known("ends"),
+    help="Only these clients: an address, a subnet, a name, a service, NAMESPACE/POD, a host, or a "
+    "prefix of a container ID.",
+)
+@click.option(
+    "--to",
+    "destination",
+    metavar="WORD",
+    shell_complete=completion.known("ends"),
+    help="Only these servers. Takes the same values as --from.",
+)
 @click.option("--port", metavar="[PROTOCOL/]PORT", help="Only this server port.")
 @click.option("--denied", is_flag=True, help="Only connections that network policy denied.")
 @click.option("--since", metavar="TIME", default="5m", show_default=True, help="Time range to show, up to 8d.")
-@click.option("--containers", "by_container", is_flag=True,
-              help="On a terminal, list each container instead of grouping containers by workload.")
+@click.option(
+    "--containers",
+    "by_container",
+    is_flag=True,
+    help="On a terminal, list each container instead of grouping containers by workload.",
+)
 @click.option("-w", "--watch", "is_watching", is_flag=True, help="Refresh every 2 s, until ctrl-c.")
 @printing
-def flows(source: str | None, destination: str | None, port: str | None, denied: bool, since: str,
-          by_container: bool, is_watching: bool, as_json: bool) -> None:
+def flows(
+    source: str | None,
+    destination: str | None,
+    port: str | None,
+    denied: bool,
+    since: str,
+    by_container: bool,
+    is_watching: bool,
+    as_json: bool,
+) -> None:
     """List the recent connections of all hosts, newest first.
 
     On a terminal, containers are grouped by workload: `web (3)` is three containers of the workload web. BYTES is the
@@ -39,8 +61,13 @@ def flows(source: str | None, destination: str | None, port: str | None, denied:
 
     if is_watching and as_json:
         raise click.UsageError("--watch cannot be combined with JSON output")
-    given = {"from": source, "to": destination, "port": port, "since": str(parse_duration(since)),
-             "denied": "true" if denied else None}
+    given = {
+        "from": source,
+        "to": destination,
+        "port": port,
+        "since": str(parse_duration(since)),
+        "denied": "true" if denied else None,
+    }
     query = {name: word for name, word in given.items() if word}
 
     def fetch() -> "FlowsReport":

@@ -36,20 +36,26 @@ def _overview(report: Report, screen: Screen) -> Iterable[str]:
     broken = sum(item["State"] == "broken" for item in findings)
     others = [peer for peer in report["Router"]["Peers"] if peer["Name"] != report["Router"]["Name"]]
     reached = sum(peer["Reachable"] for peer in others)
-    verdict = screen.paint("ok", "ok") if not broken else screen.paint(
-        f"{broken} problem{'' if broken == 1 else 's'}", "bad")
-    yield (f"{screen.paint(report['Router']['NickName'], 'bold')}: {verdict}, {reached} of {len(others)} other "
-           f"host{'' if len(others) == 1 else 's'} connected, weave {report['Version']}")
+    verdict = (
+        screen.paint("ok", "ok") if not broken else screen.paint(f"{broken} problem{'' if broken == 1 else 's'}", "bad")
+    )
+    yield (
+        f"{screen.paint(report['Router']['NickName'], 'bold')}: {verdict}, {reached} of {len(others)} other "
+        f"host{'' if len(others) == 1 else 's'} connected, weave {report['Version']}"
+    )
     yield ""
     headings = ("HOST", "ADDRESS", "STATE", "PATH", "RTT", "LOSS", "CONTAINERS")
     yield from screen.table(headings, [_host(row) for row in host_rows(report)])
     yield ""
     yield from screen.paragraph(_encrypted(report), "  ")
     yield from _reasons(report, screen, omit=_MISSING_MODULE)
-    if modules := sorted({module for link in report["Links"] for clause in _clauses(link)
-                          for module in _MISSING_MODULE.findall(clause)}, reverse=True):
-        yield from screen.paragraph("Faster encryption needs a kernel module that this host lacks: "
-                                    f"{' or '.join(modules)}")
+    if modules := sorted(
+        {module for link in report["Links"] for clause in _clauses(link) for module in _MISSING_MODULE.findall(clause)},
+        reverse=True,
+    ):
+        yield from screen.paragraph(
+            f"Faster encryption needs a kernel module that this host lacks: {' or '.join(modules)}"
+        )
     yield from screen.paragraph(_network(report))
     if clusters := report.get("Clusters"):
         yield from screen.paragraph(f"Clusters: {summarise_clusters(clusters)}.")
@@ -58,8 +64,10 @@ def _overview(report: Report, screen: Screen) -> Iterable[str]:
     if drained := report.get("Drained"):
         yield from screen.paragraph(f"Drained for maintenance: {', '.join(drained)}.")
     if slow := report.get("SlowPaths"):
-        yield from screen.paragraph(f"The slower Python path is in use for: {', '.join(slow)}. Install OpenSSL 3 and a "
-                                    "build of weave with its C libraries (docs/install.md).")
+        yield from screen.paragraph(
+            f"The slower Python path is in use for: {', '.join(slow)}. Install OpenSSL 3 and a "
+            "build of weave with its C libraries (docs/install.md)."
+        )
     for item in findings:
         yield ""
         yield from finding_lines(item, screen)
@@ -71,9 +79,10 @@ def _overview(report: Report, screen: Screen) -> Iterable[str]:
 def finding_lines(item: FindingReport, screen: Screen) -> list[str]:
     """Return the wrapped lines of a finding, with its label in colour."""
     label = LABELS[item["State"]]
-    first, *others = screen.paragraph(f"{label} {item['Subject']}"
-                                      + (f" on {item['Host']}" if item["Host"] else "") + f": {item['Text']}", "  ")
-    return [screen.paint(label, _SEVERITY_COLOURS[item["State"]]) + first[len(label):], *others]
+    first, *others = screen.paragraph(
+        f"{label} {item['Subject']}" + (f" on {item['Host']}" if item["Host"] else "") + f": {item['Text']}", "  "
+    )
+    return [screen.paint(label, _SEVERITY_COLOURS[item["State"]]) + first[len(label) :], *others]
 
 
 def _host(row: HostRow) -> Sequence[Value]:
@@ -122,8 +131,11 @@ def _encrypted(report: Report) -> str:
     """Summarise the encryption of container traffic between hosts; empty if there is no link."""
     reachable = {peer["Name"] for peer in report["Router"]["Peers"] if peer["Reachable"]}
     has_password = report["Router"]["Encryption"]
-    encrypted = {link["NickName"] or link["Peer"]: is_encrypted(link["Mode"], has_password=has_password)
-                 for link in report["Links"] if link["Peer"] in reachable and link["Mode"] != MODE_NONE}
+    encrypted = {
+        link["NickName"] or link["Peer"]: is_encrypted(link["Mode"], has_password=has_password)
+        for link in report["Links"]
+        if link["Peer"] in reachable and link["Mode"] != MODE_NONE
+    }
     plain = [name for name, is_on in encrypted.items() if not is_on]
     if len(plain) == len(encrypted):
         return "encrypted: no" if plain else ""
@@ -144,13 +156,15 @@ def _network(report: Report) -> str:
 
 # -- the parts --------------------------------------------------------------------------------------------------------
 
+
 def _targets(report: Report, screen: Screen) -> Iterable[str]:
     return screen.table(("TARGET",), [(target,) for target in sorted(report["Router"]["Targets"])])
 
 
 def _connections(report: Report, screen: Screen) -> Iterable[str]:
-    rows = sorted(all_connections(report), key=lambda item: (item["NickName"] is None, item["NickName"] or "",
-                                                             item["Address"]))
+    rows = sorted(
+        all_connections(report), key=lambda item: (item["NickName"] is None, item["NickName"] or "", item["Address"])
+    )
     yield from screen.table(("HOST", "ADDRESS", "STATE", "BY", "PATH", "RTT"), [_connection(row) for row in rows])
     yield from _notes(((row["NickName"] or row["Address"], row["Info"]) for row in rows), screen)
 
@@ -158,25 +172,49 @@ def _connections(report: Report, screen: Screen) -> Iterable[str]:
 def _connection(row: ConnectionReport) -> Sequence[Value]:
     rtt, cluster = row["Attrs"].get("rtt_ms"), row["Attrs"].get("cluster")
     host = (row["NickName"] or "?") + ("" if cluster is None else f" ({cluster})")
-    return (host, row["Address"], Cell(row["State"], _STATES.get(row["State"], "bad")),
-            "this host" if row["Outbound"] else "that host", str(row["Attrs"].get("mode", "")),
-            "" if rtt is None else f"{rtt} ms")
+    return (
+        host,
+        row["Address"],
+        Cell(row["State"], _STATES.get(row["State"], "bad")),
+        "this host" if row["Outbound"] else "that host",
+        str(row["Attrs"].get("mode", "")),
+        "" if rtt is None else f"{rtt} ms",
+    )
 
 
 def _peers(report: Report, screen: Screen) -> Iterable[str]:
-    return screen.table(("HOST", "NAME", "STATE", "CONNECTED TO"), [
-        (peer["NickName"], peer["Name"], Cell("reachable", "ok") if peer["Reachable"] else Cell("unreachable", "bad"),
-         ", ".join(sorted({row["NickName"] or row["Name"] for row in peer["Connections"] if row["Established"]})))
-        for peer in sorted(report["Router"]["Peers"], key=lambda peer: (peer["NickName"], peer["Name"]))])
+    return screen.table(
+        ("HOST", "NAME", "STATE", "CONNECTED TO"),
+        [
+            (
+                peer["NickName"],
+                peer["Name"],
+                Cell("reachable", "ok") if peer["Reachable"] else Cell("unreachable", "bad"),
+                ", ".join(
+                    sorted({row["NickName"] or row["Name"] for row in peer["Connections"] if row["Established"]})
+                ),
+            )
+            for peer in sorted(report["Router"]["Peers"], key=lambda peer: (peer["NickName"], peer["Name"]))
+        ],
+    )
 
 
 def _dns(report: Report, screen: Screen) -> Iterable[str]:
     dns, names = report["DNS"], _nicknames(report)
     entries = [] if dns is None else sorted(dns["Entries"], key=lambda row: (row["Hostname"], row["Address"]))
-    return screen.table(("NAME", "ADDRESS", "CONTAINER", "HOST", "STATE"), [
-        (row["Hostname"].rstrip("."), row["Address"], short_id(row["ContainerID"]),
-         names.get(row["Origin"], row["Origin"]), "" if row["Reachable"] else Cell("unreachable", "bad"))
-        for row in entries])
+    return screen.table(
+        ("NAME", "ADDRESS", "CONTAINER", "HOST", "STATE"),
+        [
+            (
+                row["Hostname"].rstrip("."),
+                row["Address"],
+                short_id(row["ContainerID"]),
+                names.get(row["Origin"], row["Origin"]),
+                "" if row["Reachable"] else Cell("unreachable", "bad"),
+            )
+            for row in entries
+        ],
+    )
 
 
 def _ipam(report: Report, screen: Screen) -> Iterable[str]:
@@ -184,27 +222,61 @@ def _ipam(report: Report, screen: Screen) -> Iterable[str]:
         if ipam is None:
             continue
         yield f"{ipam['Range']}: {ipam['Status']}"
-        yield from screen.table(("HOST", "ADDRESSES", "SHARE", "IN USE", "STATE"), [
-            (owner["Nickname"] or owner["Peer"], str(owner["IPs"]), f"{owner['Percent']:.1f}%",
-             "" if owner["Active"] is None else str(owner["Active"]),
-             "" if owner["Reachable"] else Cell("unreachable", "bad")) for owner in ipam["Owners"]])
+        yield from screen.table(
+            ("HOST", "ADDRESSES", "SHARE", "IN USE", "STATE"),
+            [
+                (
+                    owner["Nickname"] or owner["Peer"],
+                    str(owner["IPs"]),
+                    f"{owner['Percent']:.1f}%",
+                    "" if owner["Active"] is None else str(owner["Active"]),
+                    "" if owner["Reachable"] else Cell("unreachable", "bad"),
+                )
+                for owner in ipam["Owners"]
+            ],
+        )
         waiting = [*ipam["PendingAllocates"], *(claim["Ident"] for claim in ipam["PendingClaims"])]
-        yield from _notes([*(("waiting for an address", name) for name in waiting),
-                           *(("conflict", text) for text in ipam["Conflicts"])], screen)
+        yield from _notes(
+            [
+                *(("waiting for an address", name) for name in waiting),
+                *(("conflict", text) for text in ipam["Conflicts"]),
+            ],
+            screen,
+        )
 
 
 def _endpoints(report: Report, screen: Screen) -> Iterable[str]:
     rows = sorted(report["Endpoints"], key=lambda row: (row["NickName"], row["ContainerID"], row["Interface"]))
-    return screen.table(("HOST", "CONTAINER", "ADDRESSES", "INTERFACE", "MAC"), [
-        (row["NickName"] or row["Peer"], "the host" if row["ContainerID"] == EXPOSE else short_id(row["ContainerID"]),
-         ", ".join(row["Addresses"]), row["Interface"], row["MAC"]) for row in rows])
+    return screen.table(
+        ("HOST", "CONTAINER", "ADDRESSES", "INTERFACE", "MAC"),
+        [
+            (
+                row["NickName"] or row["Peer"],
+                "the host" if row["ContainerID"] == EXPOSE else short_id(row["ContainerID"]),
+                ", ".join(row["Addresses"]),
+                row["Interface"],
+                row["MAC"],
+            )
+            for row in rows
+        ],
+    )
 
 
 def _links(report: Report, screen: Screen) -> Iterable[str]:
     rows = sorted(report["Links"], key=lambda link: (link["NickName"], link["Peer"]))
-    yield from screen.table(("HOST", "PATH", "ADDRESS", "MTU", "RTT", "LOSS"), [
-        (link["NickName"] or link["Peer"], Cell(link["Mode"], "bad" if link["Mode"] == MODE_NONE else "ok"),
-         link["Address"], str(link["MTU"]), *_quality(*quality(report, link))) for link in rows])
+    yield from screen.table(
+        ("HOST", "PATH", "ADDRESS", "MTU", "RTT", "LOSS"),
+        [
+            (
+                link["NickName"] or link["Peer"],
+                Cell(link["Mode"], "bad" if link["Mode"] == MODE_NONE else "ok"),
+                link["Address"],
+                str(link["MTU"]),
+                *_quality(*quality(report, link)),
+            )
+            for link in rows
+        ],
+    )
     yield from _reasons(report, screen)
 
 
@@ -223,7 +295,15 @@ def _nicknames(report: Report) -> Mapping[str, str]:
 
 
 PAGES: Mapping[str, Callable[[Report, Screen], Iterable[str]]] = {
-    "targets": _targets, "connections": _connections, "peers": _peers, "dns": _dns, "ipam": _ipam,
-    "endpoints": _endpoints, "links": _links, "services": _services,
+    "targets": _targets,
+    "connections": _connections,
+    "peers": _peers,
+    "dns": _dns,
+    "ipam": _ipam,
+    "endpoints": _endpoints,
+    "links": _links,
+    "services": _services,
     "routes": lambda report, screen: [
-        part for line in routes_lines(report) for part in screen.paragraph(line, " " * 8)]}
+        part for line in routes_lines(report) for part in screen.paragraph(line, " " * 8)
+    ],
+}

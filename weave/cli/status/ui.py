@@ -25,5 +25,7 @@ def ui(no_browser: bool) -> None:
         return
     if host is not None and host.is_loopback:
         port = place.rpartition(":")[2]
-        click.echo(f"From another machine: ssh -L {port}:{place} {socket.gethostname()}, "
-                   "then open the same URL on that machine.")
+        click.echo(
+            f"From another machine: ssh -L {port}:{place} {socket.gethostname()}, "
+            "then open the same URL on that machine."
+        )

@@ -44,8 +44,11 @@ def differences(call: CniCall, result: Result, actual: InsideState | None, *, se
     expected = [item.interface for item in result.addresses if item.index in (None, index)]
     found += [f"interface {call.interface} lacks address {item}" for item in expected if item not in actual.addresses]
     present = {(route.destination, route.gateway) for route in actual.routes}
-    found += [f"interface {call.interface} lacks the route to {route.destination}"
-              for route in _weave_routes(result, expected) if (route.destination, route.gateway) not in present]
+    found += [
+        f"interface {call.interface} lacks the route to {route.destination}"
+        for route in _weave_routes(result, expected)
+        if (route.destination, route.gateway) not in present
+    ]
     return found
 
 
@@ -58,5 +61,8 @@ def _weave_routes(result: Result, addresses: Collection[IPInterface]) -> list[Re
     routes = [route for route in result.routes if route.options.get("table", RT_TABLE_MAIN) == RT_TABLE_MAIN]
     if sum(bool(item.sandbox) for item in result.interfaces) <= 1:
         return [route for route in routes if route.gateway is not None]
-    return [route for route in routes if route.gateway is not None and any(
-        route.gateway in item.network for item in addresses)]
+    return [
+        route
+        for route in routes
+        if route.gateway is not None and any(route.gateway in item.network for item in addresses)
+    ]

@@ -37,40 +37,50 @@ async def delegate(call: CniCall, verb: Verb, plugin: str, mount_namespace: Path
     return read_result(await run_plugin(plugin, call.path, environment, call.request.stdin, mount_namespace))
 
 
-async def run_plugin(plugin: str, path: Sequence[str], environment: Mapping[str, str], stdin: bytes,
-                     mount_namespace: Path | None = None) -> Fields:
+async def run_plugin(
+    plugin: str, path: Sequence[str], environment: Mapping[str, str], stdin: bytes, mount_namespace: Path | None = None
+) -> Fields:
     """Run a CNI plugin; raise `CniError` if the plugin is missing or fails.
 
     Return the plugin's output for ADD, and an empty result for all other verbs.
     """
     for directory in path:
-        done = await _run(Path(directory) / plugin, {**environment, "PATH": os.environ.get("PATH", "")}, stdin,
-                          mount_namespace)
+        done = await _run(
+            Path(directory) / plugin, {**environment, "PATH": os.environ.get("PATH", "")}, stdin, mount_namespace
+        )
         if done is not None:
             break
     else:
-        raise CniError(Code.DELEGATE, f"the plugin {plugin} is not in {':'.join(path)}; install it there"
-                       + (", and make the directory visible to the router" if mount_namespace is None else ""))
+        raise CniError(
+            Code.DELEGATE,
+            f"the plugin {plugin} is not in {':'.join(path)}; install it there"
+            + (", and make the directory visible to the router" if mount_namespace is None else ""),
+        )
     if done.stderr:
-        log.info("a delegated CNI plugin wrote to stderr", extra=fields(
-            plugin=plugin, text=done.stderr[:MAX_LOGGED_CHARACTERS].decode(errors="replace").strip()))
+        log.info(
+            "a delegated CNI plugin wrote to stderr",
+            extra=fields(plugin=plugin, text=done.stderr[:MAX_LOGGED_CHARACTERS].decode(errors="replace").strip()),
+        )
     if done.returncode:
         raise _error_of(plugin, done)
     return _decoded(plugin, done.stdout) if environment["CNI_COMMAND"] == Verb.ADD.value else Fields({})
 
 
-async def _run(program: Path, environment: dict[str, str], stdin: bytes,
-               mount_namespace: Path | None) -> CompletedProcess[bytes] | None:
+async def _run(
+    program: Path, environment: dict[str, str], stdin: bytes, mount_namespace: Path | None
+) -> CompletedProcess[bytes] | None:
     """Run a plugin; return None if there is no executable at this path."""
     if mount_namespace is None and not _is_executable(program):
         return None
     # nsenter resolves the path, because the plugin may be an absolute symlink in the other namespace, as on k3s.
-    command = [str(program)] if mount_namespace is None else [
-        "nsenter", f"--mount={mount_namespace}", str("/" / program)]
+    command = (
+        [str(program)] if mount_namespace is None else ["nsenter", f"--mount={mount_namespace}", str("/" / program)]
+    )
     try:
         with trio.fail_after(DEADLINE_S):
-            done = await trio.run_process(command, stdin=stdin, env=environment, capture_stdout=True,
-                                          capture_stderr=True, check=False)
+            done = await trio.run_process(
+                command, stdin=stdin, env=environment, capture_stdout=True, capture_stderr=True, check=False
+            )
     except trio.TooSlowError as exc:
         raise CniError(Code.TRY_AGAIN, f"the plugin {program.name} timed out after {DEADLINE_S:g} s") from exc
     except OSError as exc:

@@ -34,8 +34,11 @@ class IpamPlugin:
             bridge = await self._addressing.bridge_address()
             if bridge is not None:
                 gateways.setdefault(bridge.version, bridge.ip)
-        return Result(addresses=tuple(ResultAddress(item, gateways.get(item.version)) for item in held),
-                      routes=conf.ipam.routes or (), dns=conf.dns)
+        return Result(
+            addresses=tuple(ResultAddress(item, gateways.get(item.version)) for item in held),
+            routes=conf.ipam.routes or (),
+            dns=conf.dns,
+        )
 
     async def delete(self, call: CniCall) -> None:
         """Handle CNI DEL: release the addresses of the container interface, if it has any."""
@@ -48,8 +51,10 @@ class IpamPlugin:
         held = set(self._addressing.lookup(ident_of(call.container, call.interface), None))
         expected = {item.interface for item in call.conf.previous.addresses}
         if not self._leases.has(call.container, call.interface) or not held & expected:
-            raise CniError(Code.DIFFERENT, f"none of the addresses in prevResult is allocated to {call.interface} of "
-                           f"container {call.container}")
+            raise CniError(
+                Code.DIFFERENT,
+                f"none of the addresses in prevResult is allocated to {call.interface} of container {call.container}",
+            )
 
     async def collect(self, call: CniCall) -> None:
         """Handle CNI GC: release the addresses of this network's stale attachments."""

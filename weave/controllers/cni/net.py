@@ -42,8 +42,17 @@ BITS = 8
 class NetPlugin:
     """Handles the CNI requests for `weave-net`."""
 
-    def __init__(self, *, host: CniSettings, datapath: Datapath, addressing: Addressing, exposure: HostExposure,
-                 containers: Containers, readiness: Readiness, mount_namespace: Path | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        host: CniSettings,
+        datapath: Datapath,
+        addressing: Addressing,
+        exposure: HostExposure,
+        containers: Containers,
+        readiness: Readiness,
+        mount_namespace: Path | None = None,
+    ) -> None:
         """Delegated IPAM plugins run in `mount_namespace`, if it is set."""
         self._delegate = partial(delegate, mount_namespace=mount_namespace)
         self._host = host
@@ -64,8 +73,12 @@ class NetPlugin:
             delegated = await self._delegated(call, undo)
             requests = plan.address_requests_of(call, self._host) if delegated is None else _as_requests(delegated)
             gateways = await self._gateways(call, requests, delegated)
-            routes = plan.beyond_the_link(plan.routes_of(conf, gateways, conf.previous) if delegated is None
-                                          else plan.completed(delegated.routes, gateways), requests)
+            routes = plan.beyond_the_link(
+                plan.routes_of(conf, gateways, conf.previous)
+                if delegated is None
+                else plan.completed(delegated.routes, gateways),
+                requests,
+            )
             attachment = await self._containers.attach(self._spec(call, requests, routes))
             undo.push_async_callback(self._containers.detach, DetachSpec(call.container, call.interface))
             await self._shape(call)
@@ -134,8 +147,10 @@ class NetPlugin:
         if call.conf.ipam.is_weave:
             return None
         if call.conf.is_gateway:
-            raise invalid("isGateway cannot be used with a third-party IPAM plugin: bridge addresses must be "
-                          "unique across hosts; remove isGateway")
+            raise invalid(
+                "isGateway cannot be used with a third-party IPAM plugin: bridge addresses must be "
+                "unique across hosts; remove isGateway"
+            )
         # Registered first: by the rules of delegation, DEL must follow a failed ADD too.
         undo.push_async_callback(self._delegate, call, Verb.DEL, call.conf.ipam.type)
         delegated = await self._delegate(call, Verb.ADD, call.conf.ipam.type)
@@ -143,8 +158,9 @@ class NetPlugin:
             raise CniError(Code.DELEGATE, f"the IPAM plugin {call.conf.ipam.type} returned no address")
         return delegated
 
-    async def _gateways(self, call: CniCall, requests: Sequence[AddressRequest],
-                        delegated: Result | None) -> dict[int, IPAddress]:
+    async def _gateways(
+        self, call: CniCall, requests: Sequence[AddressRequest], delegated: Result | None
+    ) -> dict[int, IPAddress]:
         """Return the container's gateway for each address family.
 
         If the host is the gateway of a container subnet, give the host an address in that subnet.
@@ -163,19 +179,41 @@ class NetPlugin:
         is_explicit = conf.ipam.routes is not None or not conf.ipam.is_weave
         spec_routes = tuple((route.destination, route.gateway, tuple(route.options.items())) for route in routes)
         return AttachSpec(
-            container=call.container, netns=Path(call.netns), interface=call.interface, requests=tuple(requests),
-            fqdns=names_of(call, self._host), mac=plan.mac_of(call), mtu=conf.mtu, hairpin=conf.hairpin,
-            routes=spec_routes if is_explicit else (), optional_routes=() if is_explicit else spec_routes,
-            multicast_route=False, labels=plan.labels_of(call), network=conf.name, must_be_new=True)
+            container=call.container,
+            netns=Path(call.netns),
+            interface=call.interface,
+            requests=tuple(requests),
+            fqdns=names_of(call, self._host),
+            mac=plan.mac_of(call),
+            mtu=conf.mtu,
+            hairpin=conf.hairpin,
+            routes=spec_routes if is_explicit else (),
+            optional_routes=() if is_explicit else spec_routes,
+            multicast_route=False,
+            labels=plan.labels_of(call),
+            network=conf.name,
+            must_be_new=True,
+        )
 
     async def _shape(self, call: CniCall) -> None:
         limits = call.conf.bandwidth
         if limits:
-            await self._datapath.shape(call.container, call.interface, Path(call.netns),
-                                       to_container=_limit(limits.ingress), from_container=_limit(limits.egress))
+            await self._datapath.shape(
+                call.container,
+                call.interface,
+                Path(call.netns),
+                to_container=_limit(limits.ingress),
+                from_container=_limit(limits.egress),
+            )
 
-    def _result(self, call: CniCall, attachment: ContainerAttachment, gateways: dict[int, IPAddress],
-                routes: Sequence[ResultRoute], delegated: Dns) -> Result:
+    def _result(
+        self,
+        call: CniCall,
+        attachment: ContainerAttachment,
+        gateways: dict[int, IPAddress],
+        routes: Sequence[ResultRoute],
+        delegated: Dns,
+    ) -> Result:
         host_end, host_mac = self._datapath.host_end(call.container, call.interface)
         interfaces = (
             Interface(self._host.bridge, self._datapath.bridge_mac, self._datapath.mtu),
@@ -194,8 +232,10 @@ class NetPlugin:
         return call.conf.dns.over(Dns((str(bridge.ip),), domain, (domain,))).over(delegated)
 
     def _is_recorded(self, call: CniCall) -> bool:
-        recorded = any((item.container, item.interface) == (call.container, call.interface)
-                       for item in self._containers.attachments())
+        recorded = any(
+            (item.container, item.interface) == (call.container, call.interface)
+            for item in self._containers.attachments()
+        )
         held = self._addressing.lookup(ident_of(call.container, call.interface), None)
         return recorded and (bool(held) or not call.conf.ipam.is_weave or not self._host.ranges)
 

@@ -14,8 +14,9 @@ PRIME_DEADLINE_S = 2.0
 class Readiness:
     """Checks the preconditions of CNI ADD."""
 
-    def __init__(self, addressing: Addressing, problem: Callable[[], str | None],
-                 is_guarded: Callable[[], bool]) -> None:
+    def __init__(
+        self, addressing: Addressing, problem: Callable[[], str | None], is_guarded: Callable[[], bool]
+    ) -> None:
         """Create the readiness check from two callbacks.
 
         `problem` returns the current datapath error, if any. `is_guarded` returns False while network policy is
@@ -32,8 +33,11 @@ class Readiness:
         file already exists, so the runtime calls weave immediately.
         """
         if not self._is_guarded():
-            raise CniError(code, "the router runs with --expect-npc, but the policy controller has no rules in the "
-                           "kernel yet; check that weave-npc runs")
+            raise CniError(
+                code,
+                "the router runs with --expect-npc, but the policy controller has no rules in the "
+                "kernel yet; check that weave-npc runs",
+            )
 
     async def check(self, *, allocates: bool) -> None:
         """Raise `CniError` with the reason if the router is not ready for CNI ADD."""
@@ -45,5 +49,8 @@ class Readiness:
         with trio.move_on_after(PRIME_DEADLINE_S):
             await self._addressing.ipam.prime()
             return
-        raise CniError(Code.UNAVAILABLE, "cannot allocate IPs yet: too few of the initial peers are connected to "
-                       "agree how to divide the IPAM range; see `weave status ipam`")
+        raise CniError(
+            Code.UNAVAILABLE,
+            "cannot allocate IPs yet: too few of the initial peers are connected to "
+            "agree how to divide the IPAM range; see `weave status ipam`",
+        )

@@ -93,14 +93,19 @@ class CniServer:
             return json.dumps({"cniVersion": version, "supportedVersions": list(VERSIONS)})
         plugin = self.plugins.get(name)
         if plugin is None:
-            raise CniError(Code.INVALID_ENVIRONMENT, f"there is no plugin {name!r}; use "
-                           f"{' or '.join(sorted(self.plugins))}")
+            raise CniError(
+                Code.INVALID_ENVIRONMENT, f"there is no plugin {name!r}; use {' or '.join(sorted(self.plugins))}"
+            )
         if call.verb is Verb.ADD:
             self._report_unused(call)
             self.forget_spooled(name, call.container, call.interface)
             return json.dumps(result_value(await plugin.add(call), call.conf.version))
         verbs: Mapping[Verb, Callable[[CniCall], Awaitable[None]]] = {
-            Verb.DEL: plugin.delete, Verb.CHECK: plugin.check, Verb.GC: plugin.collect, Verb.STATUS: plugin.status}
+            Verb.DEL: plugin.delete,
+            Verb.CHECK: plugin.check,
+            Verb.GC: plugin.collect,
+            Verb.STATUS: plugin.status,
+        }
         await verbs[call.verb](call)
         return ""
 
@@ -108,8 +113,10 @@ class CniServer:
         keys = ", ".join(call.conf.ipam.unused)
         if keys and keys not in self.logged_keys and len(self.logged_keys) < MAX_LOGGED_KEYS:
             self.logged_keys.add(keys)
-            log.warning("ignoring unknown weave-ipam keys in the CNI configuration",
-                        extra=fields(network=call.conf.name, keys=keys))
+            log.warning(
+                "ignoring unknown weave-ipam keys in the CNI configuration",
+                extra=fields(network=call.conf.name, keys=keys),
+            )
 
 
 def _version_of(request: Request) -> str:
@@ -123,10 +130,17 @@ def to_cni_error(error: Exception) -> CniError:
     if isinstance(error, CniError):
         return error
     if isinstance(error, trio.TooSlowError):
-        return CniError(Code.TRY_AGAIN, f"the request took longer than {DEADLINE_S:g} s; `weave status` shows what "
-                        "the router waits for")
-    for kind, code in ((NotReady, Code.TRY_AGAIN), (Conflict, Code.REFUSED), (LocalError, Code.INVALID_CONFIG),
-                       (EnvironmentFailure, Code.IO_FAILURE), (WeaveError, Code.IO_FAILURE)):
+        return CniError(
+            Code.TRY_AGAIN,
+            f"the request took longer than {DEADLINE_S:g} s; `weave status` shows what the router waits for",
+        )
+    for kind, code in (
+        (NotReady, Code.TRY_AGAIN),
+        (Conflict, Code.REFUSED),
+        (LocalError, Code.INVALID_CONFIG),
+        (EnvironmentFailure, Code.IO_FAILURE),
+        (WeaveError, Code.IO_FAILURE),
+    ):
         if isinstance(error, kind):
             return CniError(code, str(error))
     log.error("CNI request failed with an internal router error", exc_info=error)

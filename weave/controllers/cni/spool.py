@@ -88,8 +88,10 @@ class Spool:
             self._alive.parent.mkdir(parents=True, exist_ok=True)
             self._alive.touch(mode=0o644)
         except OSError as exc:
-            log.warning("cannot update the heartbeat file; CNI plugins will not wait for this router during a restart",
-                        extra=fields(file=self._alive, reason=exc.strerror))
+            log.warning(
+                "cannot update the heartbeat file; CNI plugins will not wait for this router during a restart",
+                extra=fields(file=self._alive, reason=exc.strerror),
+            )
 
     def _waiting(self) -> Iterator[tuple[Path, str]]:
         try:

@@ -28,8 +28,14 @@ EXTERN_IDENT = "weave:extern"
 class Addressing:
     """Allocates, claims and releases the IP addresses of containers and of the bridge."""
 
-    def __init__(self, ipam: Allocators | None, datapath: Datapath, default_subnets: Sequence[IPNetwork],
-                 remote_endpoints: RemoteEndpoints, network_ranges: Sequence[IPNetwork] = ()) -> None:
+    def __init__(
+        self,
+        ipam: Allocators | None,
+        datapath: Datapath,
+        default_subnets: Sequence[IPNetwork],
+        remote_endpoints: RemoteEndpoints,
+        network_ranges: Sequence[IPNetwork] = (),
+    ) -> None:
         self._network_ranges = network_ranges
         self.default_subnets = tuple(default_subnets)
         self.default_subnet = default_subnets[0] if default_subnets else None
@@ -56,8 +62,9 @@ class Addressing:
     def ipam(self) -> Allocators:
         """Return the allocator; raise `FeatureOff` if IPAM is disabled on this router."""
         if self._ipam is None:
-            raise FeatureOff("IPAM is disabled on this router (--ipalloc-range none); specify an address, such as "
-                             "10.32.0.5/12")
+            raise FeatureOff(
+                "IPAM is disabled on this router (--ipalloc-range none); specify an address, such as 10.32.0.5/12"
+            )
         return self._ipam
 
     def refuse_reserved(self, ident: str) -> None:
@@ -125,8 +132,10 @@ class Addressing:
         if interface not in self.lookup(ident, None):
             _refuse_broadcast(interface)
             if any(interface.ip in network for network in self._network_ranges) and not self.is_in_range(interface.ip):
-                raise Conflict(f"{interface.ip} is in the part of --network-range that is reserved for other clusters; "
-                               "choose an address in --ipalloc-range")
+                raise Conflict(
+                    f"{interface.ip} is in the part of --network-range that is reserved for other clusters; "
+                    "choose an address in --ipalloc-range"
+                )
             container = "" if ident == EXPOSE_IDENT else ident.partition("/")[0]
             self._remote_endpoints.refuse_address(container, interface.ip)
 
@@ -158,8 +167,10 @@ class Addressing:
 
     def is_held_by_another(self, ident: str, address: IPAddress) -> bool:
         """Return whether the allocator of this host has assigned an address to another owner."""
-        return any(other != ident and any(address == held.ip for held in addresses)
-                   for other, addresses in self.owned().items())
+        return any(
+            other != ident and any(address == held.ip for held in addresses)
+            for other, addresses in self.owned().items()
+        )
 
     async def bridge_address(self) -> IPInterface | None:
         """Return the bridge's IP address, allocating it on first use; None if IPAM is disabled.
@@ -182,9 +193,11 @@ class Addressing:
         The route is returned only if the bridge has an address in the container's subnet of that second IP version.
         """
         subnets = {address.network for address in request.addresses}
-        return [Route(EVERYWHERE[held.version], held.ip)
-                for held in self.lookup(EXPOSE_IDENT, None)
-                if request.gateway is not None and held.version != request.gateway.version and held.network in subnets]
+        return [
+            Route(EVERYWHERE[held.version], held.ip)
+            for held in self.lookup(EXPOSE_IDENT, None)
+            if request.gateway is not None and held.version != request.gateway.version and held.network in subnets
+        ]
 
 
 async def _known(interface: IPInterface) -> IPInterface:
@@ -202,8 +215,10 @@ def _refuse_broadcast(interface: IPInterface) -> None:
     """Raise `LocalError` for the network address or the broadcast address of an IPv4 subnet."""
     subnet = interface.network
     if interface.version == 4 and subnet.prefixlen < 31 and interface.ip in (subnet[0], subnet[-1]):
-        raise LocalError(f"{interface.ip} is a broadcast address of {subnet}, which a container cannot use; choose "
-                         f"another address, or let weave choose with net:{subnet}")
+        raise LocalError(
+            f"{interface.ip} is a broadcast address of {subnet}, which a container cannot use; choose "
+            f"another address, or let weave choose with net:{subnet}"
+        )
 
 
 def refuse_other_lengths(requests: Iterable[AddressRequest], held: Iterable[IPInterface]) -> None:
@@ -213,12 +228,15 @@ def refuse_other_lengths(requests: Iterable[AddressRequest], held: Iterable[IPIn
         if isinstance(request, SpecificAddress):
             known = lengths.setdefault(request.interface.ip, request.interface)
             if known != request.interface:
-                raise Conflict(f"cannot assign {request.interface}: {known} is the same address with another prefix "
-                               f"length; remove {known} first")
+                raise Conflict(
+                    f"cannot assign {request.interface}: {known} is the same address with another prefix "
+                    f"length; remove {known} first"
+                )
 
 
-def is_requested(address: IPInterface, requests: Sequence[AddressRequest],
-                 default_subnets: Sequence[IPNetwork]) -> bool:
+def is_requested(
+    address: IPInterface, requests: Sequence[AddressRequest], default_subnets: Sequence[IPNetwork]
+) -> bool:
     """Return whether a request asks for this IP, or for any IP in its subnet."""
     for request in requests:
         match request:

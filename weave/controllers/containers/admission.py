@@ -34,11 +34,14 @@ class Admission:
         try:
             while not self._datapath.are_admitted(addresses):
                 if trio.current_time() > started + DEADLINE_S:
-                    log.warning("network policy for a container is not ready yet; its traffic is dropped until then",
-                                extra=fields(container=container, addresses=",".join(map(str, addresses)),
-                                             waited_s=DEADLINE_S))
+                    log.warning(
+                        "network policy for a container is not ready yet; its traffic is dropped until then",
+                        extra=fields(container=container, addresses=",".join(map(str, addresses)), waited_s=DEADLINE_S),
+                    )
                     return
                 await trio.sleep(POLL_INTERVAL_S)
         except EnvironmentFailure as exc:
-            log.warning("cannot check whether network policy for a container is ready", extra=fields(
-                container=container, reason=exc))
+            log.warning(
+                "cannot check whether network policy for a container is ready",
+                extra=fields(container=container, reason=exc),
+            )

@@ -34,8 +34,9 @@ class Announcer:
         """The number of local endpoints with each label."""
         self._pending: dict[bytes, bytes | None] = {}
         """Entries to publish, by key; None deletes an entry."""
-        self.reconciler = Reconciler("endpoints", self._publish, impact="endpoints are not announced",
-                                     debounce_s=DEBOUNCE_S)
+        self.reconciler = Reconciler(
+            "endpoints", self._publish, impact="endpoints are not announced", debounce_s=DEBOUNCE_S
+        )
         self.on_changed: Callable[[], None] = lambda: None
 
     def local(self) -> list[Endpoint]:
@@ -87,7 +88,8 @@ class Announcer:
             try:
                 self._mesh.publish(CHANNEL, key, value)
             except LocalError as exc:  # other entries have filled the channel since the check
-                log.warning("cannot gossip a container's MAC and IPs to other hosts",
-                            extra=fields(mac=key.hex(":"), reason=exc))
+                log.warning(
+                    "cannot gossip a container's MAC and IPs to other hosts", extra=fields(mac=key.hex(":"), reason=exc)
+                )
         if pending:
             self.on_changed()

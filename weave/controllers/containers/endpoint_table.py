@@ -110,8 +110,9 @@ class EndpointTable:
                 self._best.pop(mac, None)
             else:
                 self._best[mac] = min(claims, key=self._rank)
-        sharing = {owner for address in touched | self._addresses(macs)
-                   for owner in self._macs_by_address.get(address, ())}
+        sharing = {
+            owner for address in touched | self._addresses(macs) for owner in self._macs_by_address.get(address, ())
+        }
         for mac in sharing.union(macs):
             best = self._best.get(mac)
             if best is None:
@@ -132,5 +133,7 @@ class EndpointTable:
 
     def _is_taken(self, address: bytes, besides: str) -> bool:
         competitors = (self._best[mac] for mac in self._macs_by_address.get(address, ()) if mac != besides)
-        return any(competitor.peer in self._reachable and any(address == item.packed for item in competitor.addresses)
-                   for competitor in competitors)
+        return any(
+            competitor.peer in self._reachable and any(address == item.packed for item in competitor.addresses)
+            for competitor in competitors
+        )

@@ -78,6 +78,13 @@ def _address(item: object) -> IPInterface:
 
 def endpoint_report(endpoint: Endpoint, peer: PeerName, nickname: str, *, is_local: bool) -> EndpointReport:
     """Return the status report's row for an endpoint on the host `peer`."""
-    return {"MAC": endpoint.mac, "Addresses": [str(address) for address in endpoint.addresses],
-            "ContainerID": endpoint.container, "Interface": endpoint.interface, "Peer": peer,
-            "NickName": nickname, "Local": is_local, "Labels": dict(endpoint.labels)}
+    return {
+        "MAC": endpoint.mac,
+        "Addresses": [str(address) for address in endpoint.addresses],
+        "ContainerID": endpoint.container,
+        "Interface": endpoint.interface,
+        "Peer": peer,
+        "NickName": nickname,
+        "Local": is_local,
+        "Labels": dict(endpoint.labels),
+    }

@@ -42,8 +42,16 @@ class _Exposed:
 class HostExposure:
     """Manages this host's IP addresses in the overlay network."""
 
-    def __init__(self, *, store: Store, datapath: Datapath, addressing: Addressing, naming: Naming,
-                 announcer: Announcer, remote_endpoints: RemoteEndpoints) -> None:
+    def __init__(
+        self,
+        *,
+        store: Store,
+        datapath: Datapath,
+        addressing: Addressing,
+        naming: Naming,
+        announcer: Announcer,
+        remote_endpoints: RemoteEndpoints,
+    ) -> None:
         self._store = store
         self._datapath = datapath
         self._addressing = addressing
@@ -99,8 +107,9 @@ class HostExposure:
         desired = {*self._exposed, *self._addressing.lookup(EXPOSE_IDENT, None)}
         masqueraded = {address for address, exposed in self._exposed.items() if exposed.masquerade}
         if not desired:
-            self._unrecorded = [address for address in self._datapath.bridge_addresses()
-                            if self._addressing.is_in_range(address.ip)]
+            self._unrecorded = [
+                address for address in self._datapath.bridge_addresses() if self._addressing.is_in_range(address.ip)
+            ]
         await self._datapath.restore_exposed([*desired, *self._unrecorded], masqueraded, self._exposed)
         self._addressing.bridge = self._bridge_address()
         self.announce()
@@ -117,8 +126,10 @@ class HostExposure:
                 await self._addressing.fulfil(EXPOSE_IDENT, SpecificAddress(address))
                 self._remote_endpoints.refuse_address("", address.ip)
             except LocalError as exc:
-                log.warning("address conflict with another host; removed the address from the bridge", extra=fields(
-                    address=address, reason=exc))
+                log.warning(
+                    "address conflict with another host; removed the address from the bridge",
+                    extra=fields(address=address, reason=exc),
+                )
                 await self._remove_from_bridge(address)
         if self._addressing.bridge is None:
             self._addressing.bridge = self._bridge_address()
@@ -138,23 +149,28 @@ class HostExposure:
         held = self._addressing.lookup(EXPOSE_IDENT, self._addressing.default_subnet)
         return min(held, key=lambda address: (address in self._exposed, int(address)), default=None)
 
-    async def expose(self, requests: Sequence[AddressRequest], fqdn: str | None, *,
-                     masquerade: bool) -> list[IPInterface]:
+    async def expose(
+        self, requests: Sequence[AddressRequest], fqdn: str | None, *, masquerade: bool
+    ) -> list[IPInterface]:
         """Assign all requested addresses to the host, and roll back on failure. The request is idempotent."""
         if fqdn is not None:
             self._naming.check(fqdn)
         async with self._lock:
             return await self._expose(requests, fqdn, masquerade=masquerade)
 
-    async def _expose(self, requests: Sequence[AddressRequest], fqdn: str | None, *,
-                     masquerade: bool) -> list[IPInterface]:
+    async def _expose(
+        self, requests: Sequence[AddressRequest], fqdn: str | None, *, masquerade: bool
+    ) -> list[IPInterface]:
         async with rollback_on_error() as undo:
             undo.callback(self.announce)
             held = frozenset(self._addressing.lookup(EXPOSE_IDENT, None))
             refuse_other_lengths(requests, {*held, *self._exposed})
             addresses = [await self._reserved(request, held, undo) for request in requests]
-            names = [] if fqdn is None else self._naming.registration(
-                EXPOSE_IDENT, [fqdn], [address.ip for address in addresses])
+            names = (
+                []
+                if fqdn is None
+                else self._naming.registration(EXPOSE_IDENT, [fqdn], [address.ip for address in addresses])
+            )
             for address in addresses:
                 undo.push_async_callback(self._restore, address, self._exposed.get(address), held)
                 await self._remember(_Exposed(address, masquerade))
@@ -166,8 +182,9 @@ class HostExposure:
             self.announce()
         return addresses
 
-    async def _reserved(self, request: AddressRequest, held: frozenset[IPInterface],
-                        undo: AsyncExitStack) -> IPInterface:
+    async def _reserved(
+        self, request: AddressRequest, held: frozenset[IPInterface], undo: AsyncExitStack
+    ) -> IPInterface:
         reservation = self._addressing.reserve(EXPOSE_IDENT, request)
         undo.push_async_callback(self._release_unused, reservation, held)
         return await reservation.settled()
@@ -240,8 +257,14 @@ class HostExposure:
         held = {*self._exposed, *self._addressing.lookup(EXPOSE_IDENT, None)}
         if kept is not None and kept not in self._exposed and self._naming.enabled:
             held.discard(kept)
-        hidden = sorted((address for address in held
-                         if not requests or is_requested(address, requests, self._addressing.default_subnets)), key=int)
+        hidden = sorted(
+            (
+                address
+                for address in held
+                if not requests or is_requested(address, requests, self._addressing.default_subnets)
+            ),
+            key=int,
+        )
         for address in hidden:
             await self._forget(address)
             await self._naming.remove(EXPOSE_IDENT, None, address.ip)
@@ -257,8 +280,11 @@ class HostExposure:
         """Announce the addresses of the bridge to the other peers and to the DNS server."""
         addresses = tuple(self._datapath.bridge_addresses())
         if addresses:
-            self._announcer.announce(Endpoint(mac=self._datapath.bridge_mac, addresses=addresses,
-                                              container=EXPOSE_IDENT, interface="", peer=None))
+            self._announcer.announce(
+                Endpoint(
+                    mac=self._datapath.bridge_mac, addresses=addresses, container=EXPOSE_IDENT, interface="", peer=None
+                )
+            )
         else:
             self._announcer.withdraw(self._datapath.bridge_mac, EXPOSE_IDENT, "")
         for notify in self.on_addresses:

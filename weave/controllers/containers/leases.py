@@ -74,8 +74,12 @@ class Leases:
         self._addressing = addressing
         self._leases: dict[Key, Lease] = {}
         self._dead_since: dict[Key, float] = {}
-        self.collector = Reconciler("leases", self._collect_garbage, resync_s=GC_INTERVAL_S,
-                                    impact="expired leases of weave-ipam are not released")
+        self.collector = Reconciler(
+            "leases",
+            self._collect_garbage,
+            resync_s=GC_INTERVAL_S,
+            impact="expired leases of weave-ipam are not released",
+        )
 
     def of_network(self, network: str) -> list[Lease]:
         """Return the leases of one network, sorted."""
@@ -89,17 +93,32 @@ class Leases:
         """Load the stored leases after a restart."""
         for value in (await self._store.read(TABLE)).values():
             row = expect_map(unpack(value), "a lease")
-            lease = Lease(*(expect_str(row.get(key), key) for key in
-                            ("container", "interface", "network", "netns", "namespace")))
+            lease = Lease(
+                *(expect_str(row.get(key), key) for key in ("container", "interface", "network", "netns", "namespace"))
+            )
             self._leases[lease.key] = lease
 
     async def acquire(self, lease: Lease, requests: Sequence[AddressRequest]) -> list[IPInterface]:
         """Allocate the requested IPs for a lease, and roll back on failure. The call is idempotent."""
         is_new = lease.key not in self._leases
         ident = ident_of(lease.container, lease.interface)
-        await self._store.commit([Put(TABLE, _row_key(lease.key), pack({
-            "container": lease.container, "interface": lease.interface, "network": lease.network,
-            "netns": lease.netns, "namespace": lease.namespace}))])
+        await self._store.commit(
+            [
+                Put(
+                    TABLE,
+                    _row_key(lease.key),
+                    pack(
+                        {
+                            "container": lease.container,
+                            "interface": lease.interface,
+                            "network": lease.network,
+                            "netns": lease.netns,
+                            "namespace": lease.namespace,
+                        }
+                    ),
+                )
+            ]
+        )
         self._leases[lease.key] = lease
         try:
             return [await self._addressing.fulfil(ident, request) for request in requests]

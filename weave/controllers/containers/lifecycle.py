@@ -53,8 +53,17 @@ GC_DEBOUNCE_S = 2.0
 class Containers:
     """Attaches and detaches the containers of this host."""
 
-    def __init__(self, *, store: Store, datapath: Datapath, addressing: Addressing, naming: Naming,
-                 announcer: Announcer, admission: Admission, remote_endpoints: RemoteEndpoints) -> None:
+    def __init__(
+        self,
+        *,
+        store: Store,
+        datapath: Datapath,
+        addressing: Addressing,
+        naming: Naming,
+        announcer: Announcer,
+        admission: Admission,
+        remote_endpoints: RemoteEndpoints,
+    ) -> None:
         self._store = store
         self._datapath = datapath
         self._addressing = addressing
@@ -65,12 +74,23 @@ class Containers:
         self._records = Records(store, announcer)
         self._attached = self._records.attached
         self._container_locks = ContainerLocks()
-        self.recovery = Recovery(records=self._records, datapath=datapath, addressing=addressing, announcer=announcer,
-                                 remote_endpoints=remote_endpoints, container_locks=self._container_locks,
-                                 drop=self._drop)
+        self.recovery = Recovery(
+            records=self._records,
+            datapath=datapath,
+            addressing=addressing,
+            announcer=announcer,
+            remote_endpoints=remote_endpoints,
+            container_locks=self._container_locks,
+            drop=self._drop,
+        )
         self.collector = Reconciler(
-            "containers", self._collect_garbage, impact="addresses of removed containers are not released",
-            watch=datapath.links_changed, debounce_s=GC_DEBOUNCE_S, resync_s=GC_RESYNC_S)
+            "containers",
+            self._collect_garbage,
+            impact="addresses of removed containers are not released",
+            watch=datapath.links_changed,
+            debounce_s=GC_DEBOUNCE_S,
+            resync_s=GC_RESYNC_S,
+        )
         self.lost = LostInterfaces()
         self.on_attaching: Callable[[ContainerAttachment], Awaitable[None]] = _no_hook
         """Awaited before a container is connected, or gets more addresses."""
@@ -80,8 +100,10 @@ class Containers:
     def findings(self) -> Iterable[FindingReport]:
         """Return a finding of `weave check` for each running container that has lost its weave interface."""
         has_interface = {item: self._datapath.has_host_end(*key) for key, item in self._attached.items()}
-        return self.lost.findings([item for item in has_interface if has_interface[item]],
-                                  [item for item in has_interface if not has_interface[item]])
+        return self.lost.findings(
+            [item for item in has_interface if has_interface[item]],
+            [item for item in has_interface if not has_interface[item]],
+        )
 
     def attachments(self) -> list[ContainerAttachment]:
         """Return all attachments, sorted by container and interface."""
@@ -123,8 +145,10 @@ class Containers:
             gateway = await self._addressing.bridge_address() if spec.default_route or self._naming.enabled else None
             request = _request(spec, before, addresses, gateway)
             if request.gateway is not None:
-                request = replace(request, optional_routes=(
-                    *request.optional_routes, *self._addressing.further_default_routes(request)))
+                request = replace(
+                    request,
+                    optional_routes=(*request.optional_routes, *self._addressing.further_default_routes(request)),
+                )
             planned = self._planned(spec, before, request, gateway)
             if before is None:
                 self._refuse_mac_of_another(spec, planned.mac)
@@ -132,12 +156,19 @@ class Containers:
             await self.on_attaching(planned)
             veth_pair: list[KernelAttachment] = []
             undo.push_async_callback(self._delete_record, planned, before, names)
-            await run_all(partial(self._save_record, planned, names),
-                          partial(self._attach_interface, request, before, veth_pair, undo))
+            await run_all(
+                partial(self._save_record, planned, names),
+                partial(self._attach_interface, request, before, veth_pair, undo),
+            )
             for each in reserved:
                 await each.settled()
-            attachment = replace(planned, mac=veth_pair[0].mac, mtu=veth_pair[0].mtu, addresses=veth_pair[0].addresses,
-                                 left_out=tuple(route.destination for route in veth_pair[0].left_out))
+            attachment = replace(
+                planned,
+                mac=veth_pair[0].mac,
+                mtu=veth_pair[0].mtu,
+                addresses=veth_pair[0].addresses,
+                left_out=tuple(route.destination for route in veth_pair[0].left_out),
+            )
             if (attachment.mac, attachment.mtu, attachment.addresses) != (planned.mac, planned.mtu, planned.addresses):
                 await self._save_record(attachment, names)
             if before is None:  # another container may have taken the same MAC in the meantime
@@ -149,8 +180,15 @@ class Containers:
             await self._admission.wait(attachment.container, [address.ip for address in addresses])
             await self.on_attached(attachment)
         if before is None or before.addresses != attachment.addresses:
-            log.info("attached", extra=fields(container=spec.container, interface=spec.interface, mac=attachment.mac,
-                                              addresses=",".join(map(str, attachment.addresses))))
+            log.info(
+                "attached",
+                extra=fields(
+                    container=spec.container,
+                    interface=spec.interface,
+                    mac=attachment.mac,
+                    addresses=",".join(map(str, attachment.addresses)),
+                ),
+            )
         return replace(attachment, addresses=tuple(addresses))
 
     async def _existing(self, spec: AttachSpec) -> ContainerAttachment | None:
@@ -169,8 +207,9 @@ class Containers:
     async def refuse_attached(self, container: str, interface: str) -> None:
         """Raise `Conflict` if this interface is already attached and still exists in the kernel."""
         key = (container, interface)
-        if key in self._attached and any(key == (found.container, found.interface)
-                                         for found in await self._datapath.attachments()):
+        if key in self._attached and any(
+            key == (found.container, found.interface) for found in await self._datapath.attachments()
+        ):
             raise Conflict(f"{interface} of container {short_id(container)} is already attached; detach it first")
 
     def _reserve(self, spec: AttachSpec, before: ContainerAttachment | None, undo: AsyncExitStack) -> list[Reservation]:
@@ -185,8 +224,9 @@ class Containers:
             undo.push_async_callback(self._addressing.release_unused, ident, reserved[-1], frozenset(known))
         return reserved
 
-    def _planned(self, spec: AttachSpec, before: ContainerAttachment | None, request: AttachRequest,
-                 gateway: IPInterface | None) -> ContainerAttachment:
+    def _planned(
+        self, spec: AttachSpec, before: ContainerAttachment | None, request: AttachRequest, gateway: IPInterface | None
+    ) -> ContainerAttachment:
         """Build the attachment record for a request.
 
         If the interface is already attached, its record `before` supplies the existing DNS names, labels and network.
@@ -196,10 +236,17 @@ class Containers:
         own = () if spec.fqdns or spec.own_fqdn is None else (spec.own_fqdn,)
         names, labels, network = (own, {}, None) if before is None else (before.fqdns, before.labels, before.network)
         return ContainerAttachment(
-            container=spec.container, interface=spec.interface, mac=mac, addresses=request.addresses, mtu=mtu,
-            netns=spec.netns, gateway=gateway.ip if gateway is not None else None,
-            fqdns=tuple(sorted({*spec.fqdns, *names})), labels=check_labels({**labels, **spec.labels}),
-            network=spec.network or network)
+            container=spec.container,
+            interface=spec.interface,
+            mac=mac,
+            addresses=request.addresses,
+            mtu=mtu,
+            netns=spec.netns,
+            gateway=gateway.ip if gateway is not None else None,
+            fqdns=tuple(sorted({*spec.fqdns, *names})),
+            labels=check_labels({**labels, **spec.labels}),
+            network=spec.network or network,
+        )
 
     def _refuse_mac_of_another(self, spec: AttachSpec, mac: str) -> None:
         """Raise `Conflict` if another interface already has this MAC.
@@ -211,38 +258,52 @@ class Containers:
             raise Conflict(f"{mac} is the MAC of this host's bridge; choose another with --mac")
         other = self._announcer.owner_of(mac)
         if other is not None and other != (spec.container, spec.interface):
-            raise Conflict(f"{mac} is the MAC of {other[1]} of container {short_id(other[0])}; "
-                           "choose another with --mac")
+            raise Conflict(
+                f"{mac} is the MAC of {other[1]} of container {short_id(other[0])}; choose another with --mac"
+            )
         if spec.mac is not None:
             self._remote_endpoints.refuse_mac(mac)
 
     def _names(self, attachment: ContainerAttachment) -> list[Change]:
-        return [] if not attachment.fqdns else self._naming.registration(
-            attachment.container, attachment.fqdns, [address.ip for address in attachment.addresses])
+        return (
+            []
+            if not attachment.fqdns
+            else self._naming.registration(
+                attachment.container, attachment.fqdns, [address.ip for address in attachment.addresses]
+            )
+        )
 
     async def _save_record(self, attachment: ContainerAttachment, names: Sequence[Change]) -> None:
         """Store the attachment record and its DNS names in one transaction."""
         await self._store.commit([row_of(attachment), *names])
 
-    async def _delete_record(self, planned: ContainerAttachment, before: ContainerAttachment | None,
-                             names: Sequence[Change]) -> None:
+    async def _delete_record(
+        self, planned: ContainerAttachment, before: ContainerAttachment | None, names: Sequence[Change]
+    ) -> None:
         """Roll back a failed attach in the state file: restore or delete the attachment; delete its new DNS names."""
         record = removal_of(planned) if before is None else row_of(before)
         await self._store.commit([record, *self._naming.withdrawal(names)])
 
-    async def _attach_interface(self, request: AttachRequest, before: ContainerAttachment | None,
-                                veth_pair: list[KernelAttachment], undo: AsyncExitStack) -> None:
+    async def _attach_interface(
+        self,
+        request: AttachRequest,
+        before: ContainerAttachment | None,
+        veth_pair: list[KernelAttachment],
+        undo: AsyncExitStack,
+    ) -> None:
         """Create the container's interface, or add addresses to the existing interface. Register the rollback."""
         veth_pair.append(await self._datapath.attach(request))
         if before is None:
             undo.push_async_callback(self._datapath.detach, request.container, request.interface)
             return
         new = [address for address in request.addresses if address not in before.addresses]
-        undo.push_async_callback(self._datapath.remove_addresses, request.container, request.interface, request.netns,
-                                 new)
+        undo.push_async_callback(
+            self._datapath.remove_addresses, request.container, request.interface, request.netns, new
+        )
 
-    def _withdraw(self, attachment: ContainerAttachment, before: ContainerAttachment | None,
-                  names: Sequence[Change]) -> None:
+    def _withdraw(
+        self, attachment: ContainerAttachment, before: ContainerAttachment | None, names: Sequence[Change]
+    ) -> None:
         """Withdraw a failed attachment's endpoint and DNS names from gossip; restore the earlier attachment, if any."""
         self._naming.publish(self._naming.withdrawal(names))
         if before is None:
@@ -298,10 +359,14 @@ class Containers:
                 if kept != attachment.fqdns:
                     await self._records.save(replace(attachment, fqdns=kept))
 
-    async def _detach_one(self, attachment: ContainerAttachment,
-                          requests: Sequence[AddressRequest]) -> list[IPInterface]:
-        removed = [address for address in attachment.addresses
-                   if not requests or is_requested(address, requests, self._addressing.default_subnets)]
+    async def _detach_one(
+        self, attachment: ContainerAttachment, requests: Sequence[AddressRequest]
+    ) -> list[IPInterface]:
+        removed = [
+            address
+            for address in attachment.addresses
+            if not requests or is_requested(address, requests, self._addressing.default_subnets)
+        ]
         kept = tuple(address for address in attachment.addresses if address not in removed)
         if kept:
             await self._remove_addresses(attachment, kept, removed)
@@ -309,8 +374,9 @@ class Containers:
             await self._drop(attachment)
         return removed
 
-    async def _remove_addresses(self, attachment: ContainerAttachment, kept: tuple[IPInterface, ...],
-                      removed: Sequence[IPInterface]) -> None:
+    async def _remove_addresses(
+        self, attachment: ContainerAttachment, kept: tuple[IPInterface, ...], removed: Sequence[IPInterface]
+    ) -> None:
         """Remove some IPs from an attachment. The removal is shielded from cancellation."""
         container, interface = attachment_key(attachment)
         with shielded(f"the removal of addresses from {interface} of container {short_id(container)}"):
@@ -334,7 +400,8 @@ class Containers:
             await self._release(container, interface)
             is_last = not any(other != (container, interface) for other in self._attached if other[0] == container)
             names = self._naming.removal(
-                container, None if is_last else [address.ip for address in attachment.addresses])
+                container, None if is_last else [address.ip for address in attachment.addresses]
+            )
             await self._store.commit([removal_of(attachment), *names])
             self._naming.publish(names)
             self._attached.pop((container, interface), None)
@@ -344,8 +411,11 @@ class Containers:
         with shielded(f"the removal of container {short_id(container)}"):
             # runtimes repeat DEL, and listing all devices takes long
             may_exist = interface is None or self._datapath.has_host_end(container, interface)
-            left = {found.interface for found in (await self._datapath.attachments() if may_exist else ())
-                    if found.container == container and interface in (None, found.interface)}
+            left = {
+                found.interface
+                for found in (await self._datapath.attachments() if may_exist else ())
+                if found.container == container and interface in (None, found.interface)
+            }
             for each in sorted(left):
                 await self._datapath.detach(container, each)
             for each in sorted({*left, interface or DEFAULT_INTERFACE}):
@@ -363,22 +433,33 @@ async def _no_hook(_attachment: ContainerAttachment) -> None:
 def _refuse_changes(spec: AttachSpec, before: ContainerAttachment) -> None:
     """Raise `Conflict` if the request asks for a different MAC or MTU than the attached interface has."""
     if spec.mac is not None and spec.mac.lower() != before.mac:
-        raise Conflict(f"{spec.interface} of container {short_id(spec.container)} is attached with the MAC "
-                       f"{before.mac}; detach it first to change the MAC")
+        raise Conflict(
+            f"{spec.interface} of container {short_id(spec.container)} is attached with the MAC "
+            f"{before.mac}; detach it first to change the MAC"
+        )
     if spec.mtu is not None and spec.mtu != before.mtu:
-        raise Conflict(f"{spec.interface} of container {short_id(spec.container)} is attached with an MTU of "
-                       f"{before.mtu}; detach it first to change the MTU")
+        raise Conflict(
+            f"{spec.interface} of container {short_id(spec.container)} is attached with an MTU of "
+            f"{before.mtu}; detach it first to change the MTU"
+        )
 
 
-def _request(spec: AttachSpec, before: ContainerAttachment | None, addresses: Sequence[IPInterface],
-             gateway: IPInterface | None) -> AttachRequest:
+def _request(
+    spec: AttachSpec, before: ContainerAttachment | None, addresses: Sequence[IPInterface], gateway: IPInterface | None
+) -> AttachRequest:
     """Build the datapath's attach request, with the container's current and new addresses."""
     held = () if before is None else before.addresses
     return AttachRequest(
-        container=spec.container, netns=spec.netns, interface=spec.interface,
+        container=spec.container,
+        netns=spec.netns,
+        interface=spec.interface,
         addresses=in_order([*held, *addresses]),
-        mac=spec.mac if before is None else before.mac, mtu=spec.mtu,
-        multicast_route=spec.multicast_route, hairpin=spec.hairpin, waits_as=spec.waits_as,
+        mac=spec.mac if before is None else before.mac,
+        mtu=spec.mtu,
+        multicast_route=spec.multicast_route,
+        hairpin=spec.hairpin,
+        waits_as=spec.waits_as,
         gateway=gateway.ip if gateway is not None and spec.default_route else None,
         routes=tuple(Route(*route) for route in spec.routes),
-        optional_routes=tuple(Route(*route) for route in spec.optional_routes))
+        optional_routes=tuple(Route(*route) for route in spec.optional_routes),
+    )

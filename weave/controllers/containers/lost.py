@@ -27,11 +27,15 @@ class LostInterfaces:
 
     def forget(self, *, container: str = "", network: str = "") -> None:
         """Stop reporting the missing interfaces of a container or network, after a request to detach them."""
-        self._lost = {item: identity for item, identity in self._lost.items()
-                      if item.container != container and item.network != network}
+        self._lost = {
+            item: identity
+            for item, identity in self._lost.items()
+            if item.container != container and item.network != network
+        }
 
-    def findings(self, attached: Sequence[ContainerAttachment],
-                 vanished: Sequence[ContainerAttachment]) -> Iterator[FindingReport]:
+    def findings(
+        self, attached: Sequence[ContainerAttachment], vanished: Sequence[ContainerAttachment]
+    ) -> Iterator[FindingReport]:
         """Yield a `weave check` finding for each weave interface that a running container has lost.
 
         `attached` lists the attachments whose interface exists. `vanished` lists the attachments whose interface is
@@ -63,9 +67,16 @@ def _is_running(item: ContainerAttachment, identity: str) -> bool:
 def _finding(item: ContainerAttachment) -> FindingReport:
     labels = (fqdn.partition(".")[0] for fqdn in item.fqdns)  # Podman also registers the short id as a name
     name = next((label for label in labels if label != short_id(item.container)), short_id(item.container))
-    cause = (f"{name} has lost its interface {item.interface} and is no longer attached (it had "
-             f"{', '.join(str(address.ip) for address in item.addresses)})")
-    fix = (("", f"weave attach {quote(item.container)}") if item.network is None
-           else ("restart the container, so that its runtime attaches it again", ""))
-    return {**finding(BROKEN, "container", THIS_HOST, cause, *fix, safe=item.network is None),
-            "Container": {"ID": item.container, "Name": name}}
+    cause = (
+        f"{name} has lost its interface {item.interface} and is no longer attached (it had "
+        f"{', '.join(str(address.ip) for address in item.addresses)})"
+    )
+    fix = (
+        ("", f"weave attach {quote(item.container)}")
+        if item.network is None
+        else ("restart the container, so that its runtime attaches it again", "")
+    )
+    return {
+        **finding(BROKEN, "container", THIS_HOST, cause, *fix, safe=item.network is None),
+        "Container": {"ID": item.container, "Name": name},
+    }

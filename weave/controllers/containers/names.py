@@ -93,8 +93,11 @@ class Naming:
         """
         if self._catalogue is None:
             return []
-        found = [self._catalogue.remove(owner, None, address) for owner in (container, container + SHARED_SUFFIX)
-                 for address in ((None,) if addresses is None else addresses)]
+        found = [
+            self._catalogue.remove(owner, None, address)
+            for owner in (container, container + SHARED_SUFFIX)
+            for address in ((None,) if addresses is None else addresses)
+        ]
         return [Delete(TABLE, key) for keys in found for key in keys]
 
     def withdrawal(self, registered: Sequence[Change]) -> list[Change]:

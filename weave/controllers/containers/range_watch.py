@@ -19,20 +19,29 @@ INTERVAL_S = 30.0
 class RangeWatch:
     """Polls the routing table and keeps one warning for each route that overlaps a container range."""
 
-    def __init__(self, datapath: Datapath, ranges: Sequence[IPNetwork],
-                 held: Callable[[], Collection[IPAddress]]) -> None:
+    def __init__(
+        self, datapath: Datapath, ranges: Sequence[IPNetwork], held: Callable[[], Collection[IPAddress]]
+    ) -> None:
         """Watch for routes that overlap the container ranges; `held` returns the locally allocated addresses."""
         self.warnings: list[str] = []
         self._datapath = datapath
         self._ranges = ranges
         self._held = held
-        self.reconciler = Reconciler("route-overlaps", self._poll, resync_s=INTERVAL_S,
-                                     impact="host routes are not checked for overlaps with --ipalloc-range")
+        self.reconciler = Reconciler(
+            "route-overlaps",
+            self._poll,
+            resync_s=INTERVAL_S,
+            impact="host routes are not checked for overlaps with --ipalloc-range",
+        )
 
     async def _poll(self) -> None:
         held = frozenset(self._held())
-        found = [warning(route, range_) for range_ in self._ranges for route in self._datapath.routes_into(range_)
-                 if is_harmful(route, range_, held)]
+        found = [
+            warning(route, range_)
+            for range_ in self._ranges
+            for route in self._datapath.routes_into(range_)
+            if is_harmful(route, range_, held)
+        ]
         for text in found:
             if text not in self.warnings:
                 log.warning(text)
@@ -55,5 +64,7 @@ def is_harmful(route: ForeignRoute, range_: IPNetwork, held: Collection[IPAddres
 
 def warning(route: ForeignRoute, range_: IPNetwork) -> str:
     """Return the warning about a host route that overlaps the container range."""
-    return (f"this host sends packets for {route.destination} to {route.device}, not to containers: the route overlaps "
-            f"--ipalloc-range {range_}; remove the route, or move that device to another subnet")
+    return (
+        f"this host sends packets for {route.destination} to {route.device}, not to containers: the route overlaps "
+        f"--ipalloc-range {range_}; remove the route, or move that device to another subnet"
+    )

@@ -82,8 +82,14 @@ async def read_attachments(store: Store) -> list[ContainerAttachment]:
 
 def endpoint_of(attachment: ContainerAttachment) -> Endpoint:
     """Convert a local attachment to the endpoint record that is gossiped to other hosts."""
-    return Endpoint(mac=attachment.mac, addresses=attachment.addresses, container=attachment.container,
-                    interface=attachment.interface, peer=None, labels=attachment.labels)
+    return Endpoint(
+        mac=attachment.mac,
+        addresses=attachment.addresses,
+        container=attachment.container,
+        interface=attachment.interface,
+        peer=None,
+        labels=attachment.labels,
+    )
 
 
 def row_of(attachment: ContainerAttachment) -> Put:
@@ -101,12 +107,19 @@ def _row_key(attachment: ContainerAttachment) -> bytes:
 
 
 def _encode(attachment: ContainerAttachment) -> bytes:
-    return pack({
-        "container": attachment.container, "interface": attachment.interface, "mac": attachment.mac,
-        "addresses": [str(address) for address in attachment.addresses], "mtu": attachment.mtu,
-        "netns": None if attachment.netns is None else str(attachment.netns), "fqdns": list(attachment.fqdns),
-        "labels": dict(attachment.labels), "network": attachment.network,
-    })
+    return pack(
+        {
+            "container": attachment.container,
+            "interface": attachment.interface,
+            "mac": attachment.mac,
+            "addresses": [str(address) for address in attachment.addresses],
+            "mtu": attachment.mtu,
+            "netns": None if attachment.netns is None else str(attachment.netns),
+            "fqdns": list(attachment.fqdns),
+            "labels": dict(attachment.labels),
+            "network": attachment.network,
+        }
+    )
 
 
 def _decode(row: bytes) -> ContainerAttachment:
@@ -117,15 +130,23 @@ def _decode(row: bytes) -> ContainerAttachment:
             container=expect_str(body.get("container"), "container"),
             interface=expect_str(body.get("interface"), "interface"),
             mac=expect_str(body.get("mac"), "mac"),
-            addresses=tuple(parse_interface(without_zone(expect_str(item, "address")))
-                            for item in expect_list(body.get("addresses"), "addresses")),
+            addresses=tuple(
+                parse_interface(without_zone(expect_str(item, "address")))
+                for item in expect_list(body.get("addresses"), "addresses")
+            ),
             mtu=mtu if isinstance(mtu, int) else 0,
             netns=Path(netns) if isinstance(netns, str) else None,
             fqdns=tuple(expect_str(item, "name") for item in expect_list(body.get("fqdns"), "names")),
-            labels=check_labels({expect_str(key, "label"): expect_str(value, "label")
-                                 for key, value in expect_map(body.get("labels", {}), "labels").items()}),
+            labels=check_labels(
+                {
+                    expect_str(key, "label"): expect_str(value, "label")
+                    for key, value in expect_map(body.get("labels", {}), "labels").items()
+                }
+            ),
             network=network if isinstance(network, str) else None,
         )
     except WeaveError as exc:
-        raise LocalError(f"a container's record in the state file is damaged ({exc}); "
-                         "restore the file from a backup or run `weave reset`") from exc
+        raise LocalError(
+            f"a container's record in the state file is damaged ({exc}); "
+            "restore the file from a backup or run `weave reset`"
+        ) from exc

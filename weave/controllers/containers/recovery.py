@@ -29,9 +29,17 @@ log = logging.getLogger("weave.containers")
 class Recovery:
     """Reconciles the stored attachment records with the kernel's interfaces when the router starts."""
 
-    def __init__(self, *, records: Records, datapath: Datapath, addressing: Addressing, announcer: Announcer,
-                 remote_endpoints: RemoteEndpoints, container_locks: ContainerLocks,
-                 drop: Callable[[ContainerAttachment], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        *,
+        records: Records,
+        datapath: Datapath,
+        addressing: Addressing,
+        announcer: Announcer,
+        remote_endpoints: RemoteEndpoints,
+        container_locks: ContainerLocks,
+        drop: Callable[[ContainerAttachment], Awaitable[None]],
+    ) -> None:
         """`drop` is the callback that detaches a container interface and releases its addresses and names."""
         self._records = records
         self._datapath = datapath
@@ -54,9 +62,15 @@ class Recovery:
             if key in remembered:
                 self._announcer.announce(endpoint_of(remembered[key]))
             else:
-                await self._adopt(ContainerAttachment(
-                    container=found.container, interface=found.interface, mac=found.mac, addresses=found.addresses,
-                    mtu=found.mtu))
+                await self._adopt(
+                    ContainerAttachment(
+                        container=found.container,
+                        interface=found.interface,
+                        mac=found.mac,
+                        addresses=found.addresses,
+                        mtu=found.mtu,
+                    )
+                )
         for key in sorted(remembered.keys() - alive.keys()):
             await self._drop_stale(remembered[key])
 
@@ -65,8 +79,10 @@ class Recovery:
         try:
             await self._drop(row)
         except EnvironmentFailure as exc:
-            log.warning("cannot release the resources of a removed container; retrying", extra=fields(
-                container=row.container, interface=row.interface, reason=exc))
+            log.warning(
+                "cannot release the resources of a removed container; retrying",
+                extra=fields(container=row.container, interface=row.interface, reason=exc),
+            )
 
     async def _adopt(self, found: ContainerAttachment) -> None:
         """Add a running container to the state file. The container is missing because the file was lost or replaced."""
@@ -74,8 +90,12 @@ class Recovery:
         if stolen:
             await self._remove_addresses(found, stolen, "the address is in use by this host or a local container")
             found = replace(found, addresses=tuple(item for item in found.addresses if item not in stolen))
-        log.warning("found an attached container that the state file lacks; claiming its IPs in IPAM", extra=fields(
-            container=found.container, interface=found.interface, addresses=",".join(map(str, found.addresses))))
+        log.warning(
+            "found an attached container that the state file lacks; claiming its IPs in IPAM",
+            extra=fields(
+                container=found.container, interface=found.interface, addresses=",".join(map(str, found.addresses))
+            ),
+        )
         await self._records.save(found)
         self._orphans.append(found)
 
@@ -84,19 +104,30 @@ class Recovery:
         key = attachment_key(found)
         return self._addressing.is_held_by_another(ident_of(*key), address.ip) or any(
             address.ip == held.ip
-            for other, attachment in self._records.attached.items() if other != key for held in attachment.addresses)
+            for other, attachment in self._records.attached.items()
+            if other != key
+            for held in attachment.addresses
+        )
 
-    async def _remove_addresses(self, found: ContainerAttachment, addresses: Sequence[IPInterface],
-                                reason: object) -> None:
+    async def _remove_addresses(
+        self, found: ContainerAttachment, addresses: Sequence[IPInterface], reason: object
+    ) -> None:
         """Remove conflicting IP addresses from a container that has no record in the state file."""
-        log.warning("address conflict: removing the IP from a container that is not recorded in the state file",
-                    extra=fields(container=found.container, interface=found.interface,
-                                 addresses=",".join(map(str, addresses)), reason=reason))
+        log.warning(
+            "address conflict: removing the IP from a container that is not recorded in the state file",
+            extra=fields(
+                container=found.container,
+                interface=found.interface,
+                addresses=",".join(map(str, addresses)),
+                reason=reason,
+            ),
+        )
         try:
             await self._datapath.remove_addresses(found.container, found.interface, None, addresses)
         except EnvironmentFailure as exc:
-            log.warning("cannot remove an address from a container", extra=fields(
-                container=found.container, reason=exc))
+            log.warning(
+                "cannot remove an address from a container", extra=fields(container=found.container, reason=exc)
+            )
 
     async def claim_orphans(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Claim in IPAM the IPs of running containers that the state file lacked. May wait for IPAM to initialise.
@@ -108,8 +139,13 @@ class Recovery:
         claims: list[tuple[ContainerAttachment, IPInterface, Reservation]] = []
         for orphan, address in [(each, address) for each in self._orphans for address in each.addresses]:
             try:  # all at once, before another request can get one of them
-                claims.append((orphan, address, self._addressing.reserve(
-                    ident_of(*attachment_key(orphan)), SpecificAddress(address))))
+                claims.append(
+                    (
+                        orphan,
+                        address,
+                        self._addressing.reserve(ident_of(*attachment_key(orphan)), SpecificAddress(address)),
+                    )
+                )
             except WeaveError as exc:
                 await self._handle_failed_claim(orphan, address, exc)
         for orphan, address, claim in claims:
@@ -124,8 +160,10 @@ class Recovery:
         if isinstance(reason, Conflict):
             await self._release_conflicting(orphan, address, reason)
             return
-        log.error("a container uses an address that this host cannot claim in IPAM", extra=fields(
-            container=orphan.container, address=address, reason=reason))
+        log.error(
+            "a container uses an address that this host cannot claim in IPAM",
+            extra=fields(container=orphan.container, address=address, reason=reason),
+        )
 
     async def _release_conflicting(self, orphan: ContainerAttachment, address: IPInterface, reason: Conflict) -> None:
         """Remove a conflicting IP address from a recovered container's interface and from its record."""

@@ -23,8 +23,9 @@ Announced = list[tuple[IPAddress, frozenset[PeerName]]]
 class RemoteEndpoints:
     """Checks a requested IP or MAC for conflicts with the endpoints of other hosts."""
 
-    def __init__(self, endpoints: Callable[[], Iterable[Endpoint]],
-                 nicknames: Callable[[], Mapping[PeerName, str]] = dict) -> None:
+    def __init__(
+        self, endpoints: Callable[[], Iterable[Endpoint]], nicknames: Callable[[], Mapping[PeerName, str]] = dict
+    ) -> None:
         """The callback `endpoints` returns the reachable peers' endpoints, whose MACs and IPs count as in use."""
         self._endpoints = endpoints
         self._nicknames = nicknames
@@ -39,8 +40,10 @@ class RemoteEndpoints:
         """Raise `Conflict` if an interface on another host has the MAC."""
         for endpoint in self._endpoints():
             if endpoint.mac == mac:
-                raise Conflict(f"{mac} is the MAC of {endpoint.interface or 'the bridge'} of "
-                               f"{self._describe(endpoint)}; choose another with --mac")
+                raise Conflict(
+                    f"{mac} is the MAC of {endpoint.interface or 'the bridge'} of "
+                    f"{self._describe(endpoint)}; choose another with --mac"
+                )
 
     def _describe(self, endpoint: Endpoint) -> str:
         host = None if endpoint.peer is None else self._nicknames().get(endpoint.peer)

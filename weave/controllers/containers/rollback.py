@@ -51,8 +51,10 @@ async def rollback_on_error() -> AsyncIterator[AsyncExitStack]:
             except WeaveError as exc:
                 log.warning("a rollback step failed; the periodic clean-up will retry", extra=fields(reason=exc))
         if scope.cancelled_caught:
-            log.warning("the rollback did not finish in time; `weave detach` removes the remaining resources",
-                        extra=fields(waited_s=UNDO_DEADLINE_S))
+            log.warning(
+                "the rollback did not finish in time; `weave detach` removes the remaining resources",
+                extra=fields(waited_s=UNDO_DEADLINE_S),
+            )
         raise
 
 

@@ -26,11 +26,16 @@ EXPIRY_S = 1800.0
 class AdoptedEntries:
     """Stores the forwarding entries inherited from the previous router process, until they expire."""
 
-    def __init__(self, found: Mapping[IPAddress, Sequence[Endpoint]], now: float,
-                 sleeve: Mapping[PeerName, Sequence[Endpoint]] = MappingProxyType({})) -> None:
+    def __init__(
+        self,
+        found: Mapping[IPAddress, Sequence[Endpoint]],
+        now: float,
+        sleeve: Mapping[PeerName, Sequence[Endpoint]] = MappingProxyType({}),
+    ) -> None:
         self._entries: dict[Destination, tuple[Endpoint, ...]] = {
             **{vtep: tuple(endpoints) for vtep, endpoints in found.items()},
-            **{peer: tuple(endpoints) for peer, endpoints in sleeve.items()}}
+            **{peer: tuple(endpoints) for peer, endpoints in sleeve.items()},
+        }
         self._until = dict.fromkeys(self._entries, now + EXPIRY_S)
         self._known: set[Destination] = set()
 
@@ -70,8 +75,11 @@ class AdoptedEntries:
         result = list(named)
         known_vteps = {remote.vtep for remote in result}
         peers = {remote.peer for remote in result}
-        return (result + [Remote(_placeholder(vtep), vtep) for vtep in self.vteps() if vtep not in known_vteps]
-                + [Remote(peer, None) for peer in self.sleeve_peers() if peer not in peers])
+        return (
+            result
+            + [Remote(_placeholder(vtep), vtep) for vtep in self.vteps() if vtep not in known_vteps]
+            + [Remote(peer, None) for peer in self.sleeve_peers() if peer not in peers]
+        )
 
     def endpoints(self, named: Iterable[Remote], is_announced: Callable[[Endpoint], bool]) -> list[Endpoint]:
         """Return the previous router process's FDB entries as endpoints; drop those whose MAC or IP a peer announces.
@@ -80,17 +88,23 @@ class AdoptedEntries:
         """
         owners = {remote.vtep: remote.peer for remote in named if remote.vtep is not None}
         destinations: list[tuple[Destination, PeerName]] = [
-            (vtep, owners.get(vtep, _placeholder(vtep))) for vtep in self.vteps()]
+            (vtep, owners.get(vtep, _placeholder(vtep))) for vtep in self.vteps()
+        ]
         destinations += [(peer, peer) for peer in self.sleeve_peers()]
         for destination, owner in destinations:
-            self._entries[destination] = tuple(endpoint if endpoint.peer == owner else replace(endpoint, peer=owner)
-                                      for endpoint in self._entries[destination] if not is_announced(endpoint))
+            self._entries[destination] = tuple(
+                endpoint if endpoint.peer == owner else replace(endpoint, peer=owner)
+                for endpoint in self._entries[destination]
+                if not is_announced(endpoint)
+            )
         return [endpoint for destination, _ in destinations for endpoint in self._entries[destination]]
 
     def vteps(self) -> list[IPAddress]:
         """Return the VTEP addresses in the previous router process's FDB entries, sorted numerically, IPv4 first."""
-        return sorted((destination for destination in self._entries if not isinstance(destination, str)),
-                      key=lambda vtep: (vtep.version, int(vtep)))
+        return sorted(
+            (destination for destination in self._entries if not isinstance(destination, str)),
+            key=lambda vtep: (vtep.version, int(vtep)),
+        )
 
     def sleeve_peers(self) -> list[PeerName]:
         """Return the peers that the previous router process's sleeve forwarding entries point to, sorted."""

@@ -27,13 +27,17 @@ def offer(subnets: Sequence[IPNetwork], ranges: Sequence[IPNetwork]) -> Plain:
     return {_SUBNETS: [str(subnet) for subnet in subnets], _RANGES: [str(range_) for range_ in ranges]}
 
 
-def candidate(peer: PeerView, link: LinkDecision, subnets: Sequence[IPNetwork],
-              ranges: Sequence[IPNetwork]) -> DirectPeer | str:
+def candidate(
+    peer: PeerView, link: LinkDecision, subnets: Sequence[IPNetwork], ranges: Sequence[IPNetwork]
+) -> DirectPeer | str:
     """Return a peer's settings for unencapsulated forwarding (`--direct-subnets`), or why the peer is ineligible."""
     offered = peer.features.get(DIRECT)
     if link.mode != MODE_VXLAN or link.vtep is None:
-        return "that needs plain VXLAN" if VXLAN_FAILED in link.reason else (
-            "direct packets are not encrypted, and this link is; name the LAN in --trusted-subnets too")
+        return (
+            "that needs plain VXLAN"
+            if VXLAN_FAILED in link.reason
+            else ("direct packets are not encrypted, and this link is; name the LAN in --trusted-subnets too")
+        )
     if not isinstance(offered, Mapping):
         return "that host has no --direct-subnets"
     if set(_networks(offered.get(_RANGES))) != set(ranges):
@@ -65,16 +69,24 @@ class DirectPaths:
     @property
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(name="direct links", tasks=(self.links.run,),
-                    leave=self.links.leave, features={DIRECT: offer(self._subnets, self._ranges)},
-                    warnings=lambda: [] if self.links.failure is None else [self.links.failure])
+        return Part(
+            name="direct links",
+            tasks=(self.links.run,),
+            leave=self.links.leave,
+            features={DIRECT: offer(self._subnets, self._ranges)},
+            warnings=lambda: [] if self.links.failure is None else [self.links.failure],
+        )
 
-    def decide(self, peers: Sequence[PeerView], links: Sequence[LinkDecision], endpoints: Sequence[Endpoint],
-               mtu: int) -> None:
+    def decide(
+        self, peers: Sequence[PeerView], links: Sequence[LinkDecision], endpoints: Sequence[Endpoint], mtu: int
+    ) -> None:
         """Choose again the peers to reach without encapsulation, after a change of peers, links or containers."""
         views = {peer.name: peer for peer in peers}
-        found = {link.peer: candidate(views[link.peer], link, self._subnets, self._ranges)
-                 for link in links if link.peer in views}
+        found = {
+            link.peer: candidate(views[link.peer], link, self._subnets, self._ranges)
+            for link in links
+            if link.peer in views
+        }
         self._refused = {name: item for name, item in found.items() if isinstance(item, str)}
         # After a restart, the inherited endpoints of a host that is not known yet have a placeholder for a peer name.
         known = [endpoint for endpoint in endpoints if endpoint.peer in views]

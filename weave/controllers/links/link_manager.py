@@ -86,9 +86,18 @@ DRIFT_RESYNC_S = 30.0
 class LinkManager:
     """Reconciles the kernel's forwarding entries and devices with the remote endpoints and the links to peers."""
 
-    def __init__(self, settings: Settings, mesh: LinkedPeers, datapath: Datapath, sleeve: SleeveClient,
-                 ability: Ability, multicast: Multicast, prover: VxlanProver,
-                 secure: "SecureLinks | None" = None, direct: "DirectPaths | None" = None) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        mesh: LinkedPeers,
+        datapath: Datapath,
+        sleeve: SleeveClient,
+        ability: Ability,
+        multicast: Multicast,
+        prover: VxlanProver,
+        secure: "SecureLinks | None" = None,
+        direct: "DirectPaths | None" = None,
+    ) -> None:
         self.refused: Counter[str] = Counter()
         self.links: list[LinkDecision] = []
         self._since: dict[PeerName, tuple[str, float]] = {}
@@ -123,10 +132,20 @@ class LinkManager:
         self.table = EndpointTable()
         self.joined_table = EndpointTable()
         """The endpoints of joined clusters. They are only programmed into the kernel, and `endpoints` omits them."""
-        self._reconciler = Reconciler("links", self._program, impact="cannot program the links to other hosts",
-                                      debounce_s=DEBOUNCE_S, max_backoff_s=MAX_BACKOFF_S)
-        self._drift_reconciler = Reconciler("datapath", self._repair_drift, impact="cannot repair the datapath",
-                                            watch=self._watch_drift, resync_s=DRIFT_RESYNC_S)
+        self._reconciler = Reconciler(
+            "links",
+            self._program,
+            impact="cannot program the links to other hosts",
+            debounce_s=DEBOUNCE_S,
+            max_backoff_s=MAX_BACKOFF_S,
+        )
+        self._drift_reconciler = Reconciler(
+            "datapath",
+            self._repair_drift,
+            impact="cannot repair the datapath",
+            watch=self._watch_drift,
+            resync_s=DRIFT_RESYNC_S,
+        )
         self._has_drifted = False
         self._adopted = AdoptedEntries({}, now=0.0)
         self._underlay: tuple[IPAddress, ...] = ()
@@ -147,9 +166,13 @@ class LinkManager:
     @property
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(name="links", tasks=(self.run, self._drift_reconciler.run),
-                    channels={CHANNEL: self.endpoints_changed}, peers_changed=lambda _: self.peers_changed(),
-                    messages={STANDBY_KIND: lambda peer, _: self.stand_by(peer)})
+        return Part(
+            name="links",
+            tasks=(self.run, self._drift_reconciler.run),
+            channels={CHANNEL: self.endpoints_changed},
+            peers_changed=lambda _: self.peers_changed(),
+            messages={STANDBY_KIND: lambda peer, _: self.stand_by(peer)},
+        )
 
     def endpoints(self) -> Sequence[Endpoint]:
         """Return the remote endpoints, one for each MAC, sorted by MAC.
@@ -208,8 +231,9 @@ class LinkManager:
 
     def _deadline(self) -> float:
         """Return the time of the next timer-driven reconciliation of the kernel state."""
-        return min(self._adopted.deadline(), self.mtu.deadline(), self._multicast.groups.deadline(),
-                   self._standby.deadline())
+        return min(
+            self._adopted.deadline(), self.mtu.deadline(), self._multicast.groups.deadline(), self._standby.deadline()
+        )
 
     async def _watch_drift(self) -> None:
         await self._datapath.wait_for_drift()
@@ -249,8 +273,11 @@ class LinkManager:
         try:
             accepted = await self._apply_gate(remotes) | frozenset(self._degraded.values())
             await self._update_mtu()
-            await self._datapath.set_receivers(self._multicast.receivers(
-                [remote.peer for remote in remotes if remote.vtep is not None], self._mesh.peers()))
+            await self._datapath.set_receivers(
+                self._multicast.receivers(
+                    [remote.peer for remote in remotes if remote.vtep is not None], self._mesh.peers()
+                )
+            )
             await self._datapath.set_remotes(remotes, accepted)
             await self._datapath.set_endpoints(endpoints)
             self._configure_sleeve(remotes, endpoints)
@@ -278,12 +305,17 @@ class LinkManager:
 
     async def _update_mtu(self) -> None:
         """Set the overlay network's MTU to the largest value that every reachable host supports."""
-        claims = {peer.name: read_claim(peer.features.get(CARRIES)) for peer in self._mesh.peers()
-                if peer.reachable and not peer.is_self}
+        claims = {
+            peer.name: read_claim(peer.features.get(CARRIES))
+            for peer in self._mesh.peers()
+            if peer.reachable and not peer.is_self
+        }
         mtu = self.mtu.update({peer: claim for peer, claim in claims.items() if claim is not None}, trio.current_time())
         if mtu != self._datapath.mtu:
-            log.info("MTU of the overlay network changed",
-                     extra=fields(mtu=mtu, before=self._datapath.mtu, weakest=self.mtu.weakest))
+            log.info(
+                "MTU of the overlay network changed",
+                extra=fields(mtu=mtu, before=self._datapath.mtu, weakest=self.mtu.weakest),
+            )
             await self._datapath.set_mtu(mtu)
             if self._secure is not None:
                 self._secure.resize(mtu)
@@ -303,9 +335,16 @@ class LinkManager:
         macs = {mac_bytes(endpoint.mac): str(endpoint.peer) for endpoint in endpoints if endpoint.peer in peers}
         standby = self._standby_peers() & self._sleeve_peers.keys()
         on_demand = self._mesh.on_demand - standby
-        desired = [replace(self._sleeve_peers[peer], standby=peer not in peers, on_demand=peer in on_demand,
-                           other_cluster=peer in self._mesh.joined, rendezvous=peer in self._mesh.rendezvous)
-                   for peer in sorted(peers | standby)]
+        desired = [
+            replace(
+                self._sleeve_peers[peer],
+                standby=peer not in peers,
+                on_demand=peer in on_demand,
+                other_cluster=peer in self._mesh.joined,
+                rendezvous=peer in self._mesh.rendezvous,
+            )
+            for peer in sorted(peers | standby)
+        ]
         self._sleeve.configure(desired, macs)
 
     def _standby_peers(self) -> frozenset[PeerName]:
@@ -314,16 +353,23 @@ class LinkManager:
         Return those relay hosts, and the peers that have asked the same of this host.
         """
         now = trio.current_time()
-        by_sleeve = {link.peer for link in self.links
-                     if link.mode == MODE_SLEEVE and self._mesh.is_reachable(link.peer)}
+        by_sleeve = {
+            link.peer for link in self.links if link.mode == MODE_SLEEVE and self._mesh.is_reachable(link.peer)
+        }
         lost = unreached(by_sleeve, self._sleeve.statuses)
-        able = {peer for peer in self._sleeve_capable
-                if self._mesh.is_reachable(peer) and peer not in lost and peer not in self._degraded}
+        able = {
+            peer
+            for peer in self._sleeve_capable
+            if self._mesh.is_reachable(peer) and peer not in lost and peer not in self._degraded
+        }
         # If all peers use the sleeve, sessions with all possible relays exist already.
         needing_relay = lost if able <= by_sleeve else by_sleeve
         connected = {view.peer for view in self._mesh.connections() if view.established}
-        cut_off = {peer.name: frozenset(link.peer for link in peer.links if link.established and link.peer in connected)
-                   for peer in self._mesh.peers() if peer.name in needing_relay}
+        cut_off = {
+            peer.name: frozenset(link.peer for link in peer.links if link.established and link.peer in connected)
+            for peer in self._mesh.peers()
+            if peer.name in needing_relay
+        }
         for helper in self._standby.choose(cut_off, able, now):
             self._mesh.send(helper, STANDBY_KIND, b"")
         return self._standby.peers(now)
@@ -344,26 +390,43 @@ class LinkManager:
         if self._settings.passwords:
             trusted = self._settings.trusted_subnets
             sealed = frozenset() if self._secure is None else self._secure.adopted()
-            self._adopted.drop(vtep for vtep in self._adopted.vteps()
-                                   if vtep not in sealed and not within(vtep, trusted))
+            self._adopted.drop(
+                vtep for vtep in self._adopted.vteps() if vtep not in sealed and not within(vtep, trusted)
+            )
 
     def _decide(self) -> None:
         self._underlay, self._connected = self._own_addresses(), self._connected_peers()
         self._advertise()
         peers = self._peers()
-        links = self._with_tunnels(peers, [
-            decide_link(peer, encrypts=bool(self._settings.passwords), own_addresses=self._underlay,
-                        trusted_subnets=self._settings.trusted_subnets, ability=self._ability)
-            for peer in peers
-        ])
+        links = self._with_tunnels(
+            peers,
+            [
+                decide_link(
+                    peer,
+                    encrypts=bool(self._settings.passwords),
+                    own_addresses=self._underlay,
+                    trusted_subnets=self._settings.trusted_subnets,
+                    ability=self._ability,
+                )
+                for peer in peers
+            ],
+        )
         links = self._without_broken_vxlan(peers, links)
         self._record_starts(links)
         if links != self.links:
             before = {link.peer: link for link in self.links}
             for link in links:
                 if before.get(link.peer) != link:
-                    log.info("link mode changed", extra=fields(peer=link.peer, nickname=link.nickname, mode=link.mode,
-                                                  address=link.address, reason=link.reason))
+                    log.info(
+                        "link mode changed",
+                        extra=fields(
+                            peer=link.peer,
+                            nickname=link.nickname,
+                            mode=link.mode,
+                            address=link.address,
+                            reason=link.reason,
+                        ),
+                    )
             self.links = links
             self.on_links()
 
@@ -378,9 +441,7 @@ class LinkManager:
         """Return this host's underlay addresses, from `--advertise-address` or else from auto-detection."""
         if self._settings.advertise_address:
             return self._settings.advertise_address
-        reported = (
-            _seen(view.features.get(OBSERVED_ADDRESS)) for view in self._mesh.connections() if view.established
-        )
+        reported = (_seen(view.features.get(OBSERVED_ADDRESS)) for view in self._mesh.connections() if view.established)
         seen = self._confirmed.union(address for address in reported if address is not None)
         found = self._datapath.underlay_addresses(seen)
         self._confirmed = seen & frozenset(found)
@@ -397,31 +458,43 @@ class LinkManager:
             log.info("underlay addresses", extra=fields(addresses=",".join(addresses)))
             self._mesh.advertise(addresses)
 
-    def _without_broken_vxlan(self, peers: Sequence[PeerUnderlay],
-                              links: Sequence[LinkDecision]) -> list[LinkDecision]:
+    def _without_broken_vxlan(self, peers: Sequence[PeerUnderlay], links: Sequence[LinkDecision]) -> list[LinkDecision]:
         """Select a fallback mode for links whose plain VXLAN probes fail, and record which paths to probe."""
         self._sleeve_capable = {peer.name for peer in peers if peer.sleeve and self._ability.sleeve}
         provers = {peer.name for peer in peers if peer.proves}
         rtts = {view.peer: view.rtt_s for view in self._mesh.connections() if view.established}
         # Expect answers no faster than this: a peer answers only after it has programmed its kernel for this host.
         slow_s = max(self._programming_s, min((rtt_s for rtt_s in rtts.values() if rtt_s is not None), default=0.0))
-        to_prove = {link.peer: VxlanWay(link.address, self._mesh.is_reachable(link.peer), link.peer in rtts,
-                                    max(slow_s, rtts.get(link.peer) or 0.0))
-                for link in links if link.mode == MODE_VXLAN and link.address is not None
-                and link.peer in self._sleeve_capable & provers}
+        to_prove = {
+            link.peer: VxlanWay(
+                link.address,
+                self._mesh.is_reachable(link.peer),
+                link.peer in rtts,
+                max(slow_s, rtts.get(link.peer) or 0.0),
+            )
+            for link in links
+            if link.mode == MODE_VXLAN and link.address is not None and link.peer in self._sleeve_capable & provers
+        }
         self._to_prove = to_prove
         broken = self._prover.broken()
         self._degraded = {peer: way.address for peer, way in to_prove.items() if peer in broken}
         translated = {peer.name for peer in peers if is_translated(peer, self._underlay)}
-        return [degrade(link, BEHIND_NAT if link.peer in translated else broken[link.peer])
-                if link.peer in self._degraded else link for link in links]
+        return [
+            degrade(link, BEHIND_NAT if link.peer in translated else broken[link.peer])
+            if link.peer in self._degraded
+            else link
+            for link in links
+        ]
 
     def _with_tunnels(self, peers: Sequence[PeerUnderlay], links: Sequence[LinkDecision]) -> list[LinkDecision]:
         """Request encrypted kernel tunnels for eligible peers, and switch each link to its tunnel once that is up."""
         if self._secure is None:
             return list(links)
-        desired = [(peer, link) for peer, link in zip(peers, links, strict=True)
-                  if wants_tunnel(peer, link, encrypts=bool(self._settings.passwords), ability=self._ability)]
+        desired = [
+            (peer, link)
+            for peer, link in zip(peers, links, strict=True)
+            if wants_tunnel(peer, link, encrypts=bool(self._settings.passwords), ability=self._ability)
+        ]
         found = (self._counterpart(peer, link) for peer, link in desired)
         self._secure.set_peers([counterpart for counterpart in found if counterpart is not None])
         tunnels = self._secure.links()
@@ -435,8 +508,14 @@ class LinkManager:
         way = None if link.address is None or self._secure is None else self._secure.address_pair(link.address)
         if identity is None or way is None:
             return None
-        return Counterpart(peer.name, static_key_of(identity), self._claims.get(peer.name, Claim()), way,
-                           is_translated(peer, self._underlay), self._mesh.is_reachable(peer.name))
+        return Counterpart(
+            peer.name,
+            static_key_of(identity),
+            self._claims.get(peer.name, Claim()),
+            way,
+            is_translated(peer, self._underlay),
+            self._mesh.is_reachable(peer.name),
+        )
 
     def _record_claim(self, peer: PeerView) -> None:
         """Record which kinds of encrypted tunnel a peer advertises support for."""
@@ -459,14 +538,21 @@ class LinkManager:
             advertised = _valid(peer.addresses, ip_address)
             self._record_sleeve_peer(peer, host, advertised)
             self._record_claim(peer)
-            result.append(PeerUnderlay(
-                name=peer.name, nickname=peer.nickname, connected_from=host,
-                advertised=advertised, encrypts=bool(peer.features.get(ENCRYPTED)),
-                sleeve=bool(peer.features.get(CAN_SLEEVE)), vxlan=peer.features.get(CAN_VXLAN) is not False,
-                proves=peer.features.get(PROVES) is True,
-                trusts_us=trusts if isinstance(trusts, bool) else None,
-                trusted_subnets=_valid(peer.trusted_subnets, ip_network), sees_us=_seen(reported.get(OBSERVED_ADDRESS)),
-            ))
+            result.append(
+                PeerUnderlay(
+                    name=peer.name,
+                    nickname=peer.nickname,
+                    connected_from=host,
+                    advertised=advertised,
+                    encrypts=bool(peer.features.get(ENCRYPTED)),
+                    sleeve=bool(peer.features.get(CAN_SLEEVE)),
+                    vxlan=peer.features.get(CAN_VXLAN) is not False,
+                    proves=peer.features.get(PROVES) is True,
+                    trusts_us=trusts if isinstance(trusts, bool) else None,
+                    trusted_subnets=_valid(peer.trusted_subnets, ip_network),
+                    sees_us=_seen(reported.get(OBSERVED_ADDRESS)),
+                )
+            )
         return result
 
     def _record_sleeve_peer(self, peer: PeerView, host: IPAddress | None, advertised: Sequence[IPAddress]) -> None:
@@ -475,8 +561,9 @@ class LinkManager:
         if identity is None:
             return
         hosts = dict.fromkeys([*([] if host is None else [host]), *advertised])
-        self._sleeve_peers[peer.name] = PeerConfig(peer.name, Key(static_key_of(identity)),
-                                             tuple((str(item), peer.control_port) for item in hosts))
+        self._sleeve_peers[peer.name] = PeerConfig(
+            peer.name, Key(static_key_of(identity)), tuple((str(item), peer.control_port) for item in hosts)
+        )
 
 
 def _valid(texts: Sequence[str], parse: Callable[[str], T]) -> tuple[T, ...]:

@@ -28,8 +28,9 @@ class LinkedPeers:
         own, inter = self._mesh.core.peers(), self._inter_cluster()
         if inter is None:
             return own
-        return sorted([*own, *(peer for peer in inter.core.peers() if peer.name in self.joined)],
-                      key=lambda peer: peer.name)
+        return sorted(
+            [*own, *(peer for peer in inter.core.peers() if peer.name in self.joined)], key=lambda peer: peer.name
+        )
 
     def reachable(self) -> frozenset[PeerName]:
         """Return the reachable peers, including this one."""
@@ -39,8 +40,9 @@ class LinkedPeers:
     def connections(self) -> list[ConnectionView]:
         """Return the control connections of this peer."""
         own, inter = self._mesh.core.connections(), self._inter_cluster()
-        return own if inter is None else [*own, *(view for view in inter.core.connections()
-                                                  if view.peer in self.joined)]
+        return (
+            own if inter is None else [*own, *(view for view in inter.core.connections() if view.peer in self.joined)]
+        )
 
     def is_reachable(self, peer: PeerName) -> bool:
         """Return whether a peer is reachable over the mesh's control connections, directly or through other peers."""

@@ -86,8 +86,11 @@ class GroupDirectory:
         self._known_since = {mac: self._known_since.get(mac, now) for mac in sorted(claimed | self.local.macs)}
         waits = [since + SETTLE_S for since in (*self._known_since.values(), *self._reporting_since.values())]
         self._deadline = min((until for until in waits if until > now), default=inf)
-        found = {mac: frozenset(unfiltered | {peer for peer in reporting if mac in self._claims.get(peer, ())})
-                 for mac, since in self._known_since.items() if since + SETTLE_S <= now}
+        found = {
+            mac: frozenset(unfiltered | {peer for peer in reporting if mac in self._claims.get(peer, ())})
+            for mac, since in self._known_since.items()
+            if since + SETTLE_S <= now
+        }
         return {mac: chosen for mac, chosen in found.items() if chosen != peers}
 
     def deadline(self) -> float:
@@ -106,14 +109,23 @@ class Multicast:
         self._mesh = mesh
         self._datapath = datapath
         self._published: set[bytes] = set()
-        self._reconciler = Reconciler("multicast", self._publish_changes, impact="multicast memberships are outdated",
-                                      watch=datapath.members_changed, resync_s=RESYNC_S)
+        self._reconciler = Reconciler(
+            "multicast",
+            self._publish_changes,
+            impact="multicast memberships are outdated",
+            watch=datapath.members_changed,
+            resync_s=RESYNC_S,
+        )
 
     @property
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(name="multicast groups", tasks=(self.run,), channels={CHANNEL: self.entries_changed},
-                    features={PUBLISHES_GROUPS: True})
+        return Part(
+            name="multicast groups",
+            tasks=(self.run,),
+            channels={CHANNEL: self.entries_changed},
+            features={PUBLISHES_GROUPS: True},
+        )
 
     def entries_changed(self, changes: Sequence[ChannelChange]) -> None:
         """Apply gossiped changes to the multicast group memberships of other peers."""
@@ -124,8 +136,9 @@ class Multicast:
     def receivers(self, remotes: Collection[PeerName], peers: Sequence[PeerView]) -> Receivers:
         """Map multicast groups to the peers that must receive their traffic. Omit groups that are flooded."""
         now = trio.current_time()
-        self.groups.set_reporting([peer.name for peer in peers
-                                   if peer.reachable and peer.features.get(PUBLISHES_GROUPS) is True], now)
+        self.groups.set_reporting(
+            [peer.name for peer in peers if peer.reachable and peer.features.get(PUBLISHES_GROUPS) is True], now
+        )
         return self.groups.receivers(remotes, now)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

@@ -34,8 +34,9 @@ class Standby:
         """Record a peer's request to keep a sleeve session open, so that this host can act as the peer's relay."""
         self._clients[client] = now + REQUEST_TTL_S
 
-    def choose(self, cut_off: Mapping[PeerName, frozenset[PeerName]], able: Collection[PeerName],
-               now: float) -> list[PeerName]:
+    def choose(
+        self, cut_off: Mapping[PeerName, frozenset[PeerName]], able: Collection[PeerName], now: float
+    ) -> list[PeerName]:
         """Choose relays for the peers in `cut_off`; return the relays to ask now to keep a sleeve session open.
 
         `cut_off` maps each peer that may need a relay to the hosts that are connected to both that peer and this host.
@@ -64,8 +65,11 @@ class Standby:
 
 def unreached(by_sleeve: Iterable[PeerName], statuses: Mapping[str, PeerStatus]) -> frozenset[PeerName]:
     """Return the peers whose sleeve session is down or relayed. Omit idle links and peers without a status."""
-    return frozenset(peer for peer in by_sleeve if peer in statuses and not statuses[peer].idle
-                     and (not statuses[peer].established or statuses[peer].helper))
+    return frozenset(
+        peer
+        for peer in by_sleeve
+        if peer in statuses and not statuses[peer].idle and (not statuses[peer].established or statuses[peer].helper)
+    )
 
 
 def _best(able: Collection[PeerName], between: frozenset[PeerName]) -> list[PeerName]:

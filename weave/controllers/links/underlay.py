@@ -62,8 +62,14 @@ class LinkDecision:
     """The destination address of VXLAN; None if VXLAN is not used."""
 
 
-def decide_link(peer: PeerUnderlay, *, encrypts: bool, trusted_subnets: Sequence[IPNetwork],
-                own_addresses: Sequence[IPAddress], ability: Ability) -> LinkDecision:
+def decide_link(
+    peer: PeerUnderlay,
+    *,
+    encrypts: bool,
+    trusted_subnets: Sequence[IPNetwork],
+    own_addresses: Sequence[IPAddress],
+    ability: Ability,
+) -> LinkDecision:
     """Choose the link mode for `peer`: VXLAN, the sleeve or none.
 
     The choice depends on the passwords, trusted subnets and capabilities of both hosts.
@@ -73,7 +79,8 @@ def decide_link(peer: PeerUnderlay, *, encrypts: bool, trusted_subnets: Sequence
     if encrypts or peer.encrypts:
         plain = "both ends trust this underlay"
     reason = _against_vxlan(peer, address, ability) or (
-        _distrust(peer, address, trusted_subnets, own_addresses) if encrypts or peer.encrypts else None)
+        _distrust(peer, address, trusted_subnets, own_addresses) if encrypts or peer.encrypts else None
+    )
     if reason is None:
         return LinkDecision(peer.name, peer.nickname, MODE_VXLAN, address, plain, address)
     if ability.sleeve and peer.sleeve:
@@ -89,8 +96,14 @@ def degrade(decision: LinkDecision, reason: str) -> LinkDecision:
 
 def wants_tunnel(peer: PeerUnderlay, decision: LinkDecision, *, encrypts: bool, ability: Ability) -> bool:
     """Return whether to upgrade a link from its selected mode to an encrypted kernel tunnel."""
-    return (decision.mode != MODE_VXLAN and decision.address is not None and encrypts and peer.encrypts
-            and ability.vxlan and peer.vxlan)
+    return (
+        decision.mode != MODE_VXLAN
+        and decision.address is not None
+        and encrypts
+        and peer.encrypts
+        and ability.vxlan
+        and peer.vxlan
+    )
 
 
 def is_translated(peer: PeerUnderlay, own_addresses: Sequence[IPAddress]) -> bool:
@@ -121,8 +134,12 @@ def _against_vxlan(peer: PeerUnderlay, address: IPAddress | None, ability: Abili
     return None
 
 
-def _distrust(peer: PeerUnderlay, address: IPAddress | None, trusted_subnets: Sequence[IPNetwork],
-              own_addresses: Sequence[IPAddress]) -> str | None:
+def _distrust(
+    peer: PeerUnderlay,
+    address: IPAddress | None,
+    trusted_subnets: Sequence[IPNetwork],
+    own_addresses: Sequence[IPAddress],
+) -> str | None:
     """Return why the link to a peer needs encryption; None if each host has the other in `--trusted-subnets`."""
     if address is None or not within(address, trusted_subnets):
         return f"a password is set and {address} is not in --trusted-subnets of this host"

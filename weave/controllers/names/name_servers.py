@@ -57,8 +57,9 @@ class RecentPeers:
         """Set the reachable peers; return the peers that became unreachable within the last `RESTART_S`."""
         self._lost.update(dict.fromkeys(self.reachable - reachable, now))
         self._returned.update(dict.fromkeys(reachable & self._lost.keys(), now))
-        self._lost = {peer: since for peer, since in self._lost.items()
-                      if peer not in reachable and now < since + RESTART_S}
+        self._lost = {
+            peer: since for peer, since in self._lost.items() if peer not in reachable and now < since + RESTART_S
+        }
         self.reachable = reachable
         return frozenset(self._lost)
 
@@ -75,12 +76,24 @@ class RecentPeers:
 class NameServers:
     """Manages the addresses of this host's DNS server."""
 
-    def __init__(self, settings: Settings, catalogue: Catalogue, mesh: MeshService, me: PeerName,
-                 endpoints: Callable[[], Iterable[Endpoint]], synced: Synced) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        catalogue: Catalogue,
+        mesh: MeshService,
+        me: PeerName,
+        endpoints: Callable[[], Iterable[Endpoint]],
+        synced: Synced,
+    ) -> None:
         """`endpoints` returns the endpoints of all reachable hosts."""
-        self.server = DnsServer(catalogue, DnsConfig(
-            clients=(*settings.ipalloc_range, *map(ip_network, settings.dns_addresses)),
-            resolv_conf=settings.resolv_conf, listen_port=LISTEN_PORT))
+        self.server = DnsServer(
+            catalogue,
+            DnsConfig(
+                clients=(*settings.ipalloc_range, *map(ip_network, settings.dns_addresses)),
+                resolv_conf=settings.resolv_conf,
+                listen_port=LISTEN_PORT,
+            ),
+        )
         self._port = DnsPort()
         self._port.table.on_applied = lambda: self.server.set_rewritten(True)
         self._port.table.on_diverged = lambda: self.server.set_rewritten(False)
@@ -98,8 +111,13 @@ class NameServers:
     @property
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(name="name servers", tasks=(self.run,), peers_changed=self.reachable,
-                    channels={CHANNEL: lambda _: self.endpoints_changed()}, warnings=lambda: self.server.problems)
+        return Part(
+            name="name servers",
+            tasks=(self.run,),
+            peers_changed=self.reachable,
+            channels={CHANNEL: lambda _: self.endpoints_changed()},
+            warnings=lambda: self.server.problems,
+        )
 
     def bridge_has(self, addresses: Sequence[IPInterface]) -> None:
         """Serve DNS on these bridge addresses, and on the shared DNS addresses (`--dns-address`)."""

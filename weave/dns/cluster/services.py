@@ -103,10 +103,13 @@ def read_service(document: object) -> ClusterService:
     what = f"the service {str(fields.get('namespace'))[:64]}/{str(fields.get('name'))[:64]}"
     external = str(fields.get("external_name") or "").lower().rstrip(".")
     service = ClusterService(
-        namespace=_label(fields.get("namespace"), what), name=_label(fields.get("name"), what),
-        addresses=_addresses(fields.get("addresses"), what), ports=_ports(fields.get("ports"), what),
+        namespace=_label(fields.get("namespace"), what),
+        name=_label(fields.get("name"), what),
+        addresses=_addresses(fields.get("addresses"), what),
+        ports=_ports(fields.get("ports"), what),
         external_name=_name(f"{external}.", what) if external else "",
-        endpoints=tuple(map(partial(_endpoint, what=what), _list(fields.get("endpoints"), what))))
+        endpoints=tuple(map(partial(_endpoint, what=what), _list(fields.get("endpoints"), what))),
+    )
     records = sum(len(endpoint.addresses) + len(endpoint.ports) for endpoint in service.endpoints)
     if records > MAX_SERVICE_RECORDS:
         raise BadService(f"{what} has {records} DNS records; the limit is {MAX_SERVICE_RECORDS}")
@@ -115,8 +118,11 @@ def read_service(document: object) -> ClusterService:
 
 def _endpoint(document: object, what: str) -> ServiceEndpoint:
     fields = _map(document, what)
-    return ServiceEndpoint(_label(fields.get("hostname"), what), _addresses(fields.get("addresses"), what),
-                           _ports(fields.get("ports"), what))
+    return ServiceEndpoint(
+        _label(fields.get("hostname"), what),
+        _addresses(fields.get("addresses"), what),
+        _ports(fields.get("ports"), what),
+    )
 
 
 def _ports(value: object, what: str) -> tuple[PublishedPort, ...]:

@@ -51,8 +51,12 @@ class ClusterZone:
         self._sets: defaultdict[tuple[Labels, int], Counter[bytes]] = defaultdict(Counter)
         self._below: Counter[Labels] = Counter()
         """The number of records at or below each name."""
-        for record in ((self.apex, 0, b""), ((b"svc", *self.apex), 0, b""), ((b"pod", *self.apex), 0, b""),
-                       ((b"dns-version", *self.apex), rtypes.TXT, bytes((len(version),)) + version)):
+        for record in (
+            (self.apex, 0, b""),
+            ((b"svc", *self.apex), 0, b""),
+            ((b"pod", *self.apex), 0, b""),
+            ((b"dns-version", *self.apex), rtypes.TXT, bytes((len(version),)) + version),
+        ):
             self._add(record)
 
     @property
@@ -75,8 +79,11 @@ class ClusterZone:
             names = self._sets.get((name, rtypes.PTR))
             if not names:
                 return FOREIGN
-            return LookupResult(LookupOutcome.RECORDS, name, rtypes.PTR, tuple(sorted(names))) if qtype in (
-                rtypes.PTR, rtypes.ANY) else LookupResult(LookupOutcome.NODATA, name)
+            return (
+                LookupResult(LookupOutcome.RECORDS, name, rtypes.PTR, tuple(sorted(names)))
+                if qtype in (rtypes.PTR, rtypes.ANY)
+                else LookupResult(LookupOutcome.NODATA, name)
+            )
         if name[-len(self.apex) :] != self.apex:
             return FOREIGN
         for rtype in (qtype, rtypes.CNAME, *((rtypes.A, rtypes.AAAA, rtypes.SRV) if qtype == rtypes.ANY else ())):
@@ -143,8 +150,9 @@ def _records_of(service: ClusterService, apex: Labels, *, is_clusterset: bool) -
         yield from _endpoint_records(endpoint, owner, is_headless=not service.addresses, is_clusterset=is_clusterset)
 
 
-def _endpoint_records(endpoint: ServiceEndpoint, service: Labels, *, is_headless: bool,
-                      is_clusterset: bool) -> Iterator[Record]:
+def _endpoint_records(
+    endpoint: ServiceEndpoint, service: Labels, *, is_headless: bool, is_clusterset: bool
+) -> Iterator[Record]:
     owner = (*endpoint.hostname.encode().split(b"."), *service)
     for address in endpoint.addresses:
         yield owner, _TYPE_OF[address.version], address.packed

@@ -51,8 +51,13 @@ class Destinations:
     def must_reset(self, entry: Translated) -> bool:
         """Return whether this is an established TCP connection to a container that no longer exists."""
         pool, target = self._find(entry)
-        return (pool is not None and _is_established(entry) and entry.server not in self.containers
-                and (self.is_complete or entry.server in self.removed) and target not in pool.members)
+        return (
+            pool is not None
+            and _is_established(entry)
+            and entry.server not in self.containers
+            and (self.is_complete or entry.server in self.removed)
+            and target not in pool.members
+        )
 
     def _find(self, entry: Translated) -> tuple[Pool | None, Target]:
         """Return the pool and backend of a conntrack entry. The pool is None if another program did the DNAT."""
@@ -61,8 +66,10 @@ class Destinations:
             if item.port <= entry.port <= item.last and (item.address, item.protocol) == (entry.address, protocol):
                 return self.pools[item], Target(entry.server, item.port)
         default = NO_POOL if entry.address in self.removed_vips else None
-        return (self.pools.get(Frontend(entry.address, protocol, entry.port), default),
-                Target(entry.server, entry.server_port))
+        return (
+            self.pools.get(Frontend(entry.address, protocol, entry.port), default),
+            Target(entry.server, entry.server_port),
+        )
 
 
 def _is_established(entry: Translated) -> bool:
@@ -113,8 +120,18 @@ class BackendTracker:
 
         Return None if no frontend exists and none has just been removed.
         """
-        found = Destinations(
-            dict(self._pools), [frontend for frontend in self._pools if frontend.last], containers(), self._departed,
-            self._removed, is_complete, self._removed_vips) if self._pools or self._removed_vips else None
+        found = (
+            Destinations(
+                dict(self._pools),
+                [frontend for frontend in self._pools if frontend.last],
+                containers(),
+                self._departed,
+                self._removed,
+                is_complete,
+                self._removed_vips,
+            )
+            if self._pools or self._removed_vips
+            else None
+        )
         self._departed, self._removed, self._removed_vips, self.must_scan = set(), set(), set(), False
         return found

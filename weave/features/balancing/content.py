@@ -48,6 +48,7 @@ class Content:
 
     def changes_rules(self, changes: Changes) -> bool:
         """Return whether the changes alter the table's rules, so that `nft` has to reload the whole table."""
+
         def rules(frontend: Frontend, item: Assignment | None) -> object:
             return (item.allowed,) if item is not None and has_rules(frontend, item) else None
 
@@ -75,8 +76,12 @@ class Content:
         """Return the netlink transactions that add the elements of all frontends to an empty nftables table."""
         return _transactions(self._steps([(key, EMPTY, new) for key, new in self.frontends.items()], [*self._vips], []))
 
-    def _steps(self, updates: Iterable[tuple[Frontend, Assignment, Assignment]], added: Iterable[IPAddress],
-               removed: Iterable[IPAddress]) -> Iterator[Step]:
+    def _steps(
+        self,
+        updates: Iterable[tuple[Frontend, Assignment, Assignment]],
+        added: Iterable[IPAddress],
+        removed: Iterable[IPAddress],
+    ) -> Iterator[Step]:
         for update in updates:
             yield from _update_steps(self._table, *update)
         for change, vips in ((additions, added), (removals, removed)):
@@ -104,10 +109,14 @@ def _update_steps(table: str, frontend: Frontend, old: Assignment, new: Assignme
     """
     before, after = _elements(frontend, old), _elements(frontend, new)
     keys = [key for key in after if after[key] != before.get(key)] + [key for key in before if key not in after]
-    chunks = (keys[start:start + ELEMENTS_PER_STEP] for start in range(0, len(keys), ELEMENTS_PER_STEP))
-    return [[*removals([Element(NFPROTO_INET, table, *key) for key in chunk if key in before]),
-             *additions([Element(NFPROTO_INET, table, *key, value=after[key]) for key in chunk if key in after])]
-            for chunk in chunks]
+    chunks = (keys[start : start + ELEMENTS_PER_STEP] for start in range(0, len(keys), ELEMENTS_PER_STEP))
+    return [
+        [
+            *removals([Element(NFPROTO_INET, table, *key) for key in chunk if key in before]),
+            *additions([Element(NFPROTO_INET, table, *key, value=after[key]) for key in chunk if key in after]),
+        ]
+        for chunk in chunks
+    ]
 
 
 def _elements(frontend: Frontend, assignment: Assignment) -> dict[tuple[str, bytes], bytes]:
@@ -118,8 +127,11 @@ def _elements(frontend: Frontend, assignment: Assignment) -> dict[tuple[str, byt
         return {(name, number): slot[:-2] for number, slot in slots.items()}
     version, ports = frontend.address.version, {slot[-2:] for slot in assignment.slots}
     key = frontend.address.packed + _PROTOCOL_AND_PORT.pack(PROTOCOL_NUMBERS[frontend.protocol], frontend.port)
-    found = ({(f"ports{version}", key): ports.pop()} if len(ports) == 1 else
-             {(f"slot_ports{version}", key + number): slot[-2:] for number, slot in slots.items()})
+    found = (
+        {(f"ports{version}", key): ports.pop()}
+        if len(ports) == 1
+        else {(f"slot_ports{version}", key + number): slot[-2:] for number, slot in slots.items()}
+    )
     return found | {(f"slots{version}", key + number): slot[:-2] for number, slot in slots.items()}
 
 
@@ -134,8 +146,10 @@ def decode(sets: Collection[str], read: ReadSet) -> Assignments | None:
         return None
     if any(slots and max(slots) - min(slots) >= len(slots) for slots in by_frontend.values()):
         return None
-    found = {frontend: Assignment(tuple(slots[number] for number in sorted(slots)), min(slots, default=0))
-             for frontend, slots in by_frontend.items()}
+    found = {
+        frontend: Assignment(tuple(slots[number] for number in sorted(slots)), min(slots, default=0))
+        for frontend, slots in by_frontend.items()
+    }
     vips = {ip_address(key) for version in IP for key, _ in read(f"vips{version}")}
     return found | {Frontend(vip, "tcp", 0): EMPTY for vip in vips - {frontend.address for frontend in found}}
 
@@ -146,13 +160,16 @@ def _decode_slots(sets: Collection[str], read: ReadSet) -> dict[Frontend, dict[i
         ports = dict([*read(f"ports{version}"), *read(f"slot_ports{version}")])
         for key, value in read(f"slots{version}"):
             size = len(key) - 12
-            port = value[size:size + 2] or ports.get(key) or ports[key[:-4]]  # older releases have it in the value
+            port = value[size : size + 2] or ports.get(key) or ports[key[:-4]]  # older releases have it in the value
             by_key.setdefault(key[:-4], {})[int.from_bytes(key[-4:], sys.byteorder)] = value[:size] + port
-    found = {Frontend(ip_address(key[:-8]), PROTOCOLS[key[-8]], int.from_bytes(key[-4:-2])): slots
-             for key, slots in by_key.items()}
+    found = {
+        Frontend(ip_address(key[:-8]), PROTOCOLS[key[-8]], int.from_bytes(key[-4:-2])): slots
+        for key, slots in by_key.items()
+    }
     for name in sets:
         if name.startswith(RANGE_PREFIX):
             address, protocol, first, last = name.removeprefix(RANGE_PREFIX).split("_")
             found[Frontend(ip_address(bytes.fromhex(address)), protocol, int(first), int(last))] = {
-                int.from_bytes(key, sys.byteorder): value + int(first).to_bytes(2) for key, value in read(name)}
+                int.from_bytes(key, sys.byteorder): value + int(first).to_bytes(2) for key, value in read(name)
+            }
     return found

@@ -50,8 +50,11 @@ class HostTable:
     def vips_with_backend(self, addresses: Iterable[IPAddress]) -> frozenset[IPAddress]:
         """Return the frontend IPs that are DNATed to any of these backends; empty if the table is not loaded."""
         packed = {address.packed for address in addresses} if self.reconciler.error is None else set()
-        return frozenset(frontend.address for frontend, assignment in self.frontends.items()
-                         if any(slot[:-2] in packed for slot in {*assignment.slots}))
+        return frozenset(
+            frontend.address
+            for frontend, assignment in self.frontends.items()
+            if any(slot[:-2] in packed for slot in {*assignment.slots})
+        )
 
     def exists(self) -> bool:
         """Return whether this load balancer table exists in the kernel."""
@@ -88,9 +91,14 @@ class HostTable:
             await self._managed.apply()
 
     def _needs_load(self) -> bool:
-        return (self._managed.loaded(self._name) is None or self._content.changes_rules(self._pending)
-                or (len(self._pending) >= len(self.frontends) and not any(
-                    self._pending.get(frontend, True) for frontend in (*self.frontends, *self._pending))))
+        return (
+            self._managed.loaded(self._name) is None
+            or self._content.changes_rules(self._pending)
+            or (
+                len(self._pending) >= len(self.frontends)
+                and not any(self._pending.get(frontend, True) for frontend in (*self.frontends, *self._pending))
+            )
+        )
 
     def _write_pending(self) -> None:
         if not self._pending:

@@ -68,19 +68,31 @@ def describe(name: TableName, content: Assignments, *, is_filled: bool = True, i
     for frontend, assignment in content.items() if is_filled else ():
         for set_name, text in _element_texts(frontend, assignment):
             elements.setdefault(set_name, []).append(text)
-    sets = [NftSet(set_name, f"type {kind};", frozenset(elements.get(set_name, ())), Updates.NETLINK)
-            for set_name, kind in _set_types(special)]
+    sets = [
+        NftSet(set_name, f"type {kind};", frozenset(elements.get(set_name, ())), Updates.NETLINK)
+        for set_name, kind in _set_types(special)
+    ]
     for version in IP:
         client = f"ipv{version}_addr . inet_service"
-        sets += [NftSet(f"{set_name}{version}", f"type {kind}; flags dynamic,timeout; timeout {timeout}; "
-                        "gc-interval 1m;", updates=Updates.DYNAMIC) for set_name, kind, timeout in (
-            ("retrying", client, RETRY_TIMEOUT), ("refused", client, REFUSED_TIMEOUT),
-            ("refused_by", f"{client} . ipv{version}_addr", RETRY_TIMEOUT))]
-    chains = [Chain("translate", [*_translate(special)]),
-              Chain("translate_unless_refused", [*([] if is_rootless else _SKIP_REFUSED), "goto translate"]),
-              *_RETRY_CHAINS,
-              Chain("balance", [_SKIP_PROBE, *_restrictions(special), *_balance(is_local=name == SERVICES)]),
-              Chain("no_backend", [_SKIP_PROBE, *_NO_BACKEND[name]])]
+        sets += [
+            NftSet(
+                f"{set_name}{version}",
+                f"type {kind}; flags dynamic,timeout; timeout {timeout}; gc-interval 1m;",
+                updates=Updates.DYNAMIC,
+            )
+            for set_name, kind, timeout in (
+                ("retrying", client, RETRY_TIMEOUT),
+                ("refused", client, REFUSED_TIMEOUT),
+                ("refused_by", f"{client} . ipv{version}_addr", RETRY_TIMEOUT),
+            )
+        ]
+    chains = [
+        Chain("translate", [*_translate(special)]),
+        Chain("translate_unless_refused", [*([] if is_rootless else _SKIP_REFUSED), "goto translate"]),
+        *_RETRY_CHAINS,
+        Chain("balance", [_SKIP_PROBE, *_restrictions(special), *_balance(is_local=name == SERVICES)]),
+        Chain("no_backend", [_SKIP_PROBE, *_NO_BACKEND[name]]),
+    ]
     return Table(name, sets, [*chains, *(base_chain(name, *chain) for chain in _BASE_CHAINS[name].items())])
 
 
@@ -97,34 +109,63 @@ _REJECT = _per_family("{ip} daddr @vips{v} goto no_backend")
 _SKIP_REFUSED = _per_family(
     "{ip} daddr set {ip} daddr . meta l4proto . th dport . meta priority map @slots{v} "
     "{ip} saddr . th sport . {ip} daddr @refused_by{v} {ip} daddr set ct original {ip} daddr return",
-    "{ip} daddr set ct original {ip} daddr")
+    "{ip} daddr set ct original {ip} daddr",
+)
 _RETRY_CHAINS = [
-    Chain("retry_refused", [f"ct mark & {MAY_RETRY} == 0 return", *_per_family(
-        _IS_BALANCED + " {ip} daddr . th dport != @refused{v} add @refused{v} {{ {ip} daddr . th dport }} "
-                       "add @retrying{v} {{ {ip} daddr . th dport }}",
-        _IS_BALANCED + " {ip} daddr . th dport @retrying{v} "
-                       "add @refused_by{v} {{ {ip} daddr . th dport . ct reply {ip} saddr }} drop")]),
-    Chain("retry_slot", [f"meta priority set numgen random mod {size} offset {SPREAD[size]} "
-                         "jump translate_unless_refused" for size in SIZES]),
+    Chain(
+        "retry_refused",
+        [
+            f"ct mark & {MAY_RETRY} == 0 return",
+            *_per_family(
+                _IS_BALANCED + " {ip} daddr . th dport != @refused{v} add @refused{v} {{ {ip} daddr . th dport }} "
+                "add @retrying{v} {{ {ip} daddr . th dport }}",
+                _IS_BALANCED + " {ip} daddr . th dport @retrying{v} "
+                "add @refused_by{v} {{ {ip} daddr . th dport . ct reply {ip} saddr }} drop",
+            ),
+        ],
+    ),
+    Chain(
+        "retry_slot",
+        [
+            f"meta priority set numgen random mod {size} offset {SPREAD[size]} jump translate_unless_refused"
+            for size in SIZES
+        ],
+    ),
     Chain("retry_round", ["jump retry_slot"] * RETRY_ROUNDS),
-    Chain("balance_again", ["jump retry_round"] * RETRY_ROUNDS)]
+    Chain("balance_again", ["jump retry_round"] * RETRY_ROUNDS),
+]
 _RESET = "meta l4proto tcp reject with tcp reset"
 _NO_BACKEND = {
-    SERVICES: [_RESET, "reject"], INBOUND: [_RESET, "reject"],
-    VIP_DNAT: ["icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept",
-               "ct state invalid drop",  # an ACK for data that another host forwarded
-               _RESET, "meta l4proto udp reject", "drop"]}
+    SERVICES: [_RESET, "reject"],
+    INBOUND: [_RESET, "reject"],
+    VIP_DNAT: [
+        "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept",
+        "ct state invalid drop",  # an ACK for data that another host forwarded
+        _RESET,
+        "meta l4proto udp reject",
+        "drop",
+    ],
+}
 _BASE_CHAINS = {
-    SERVICES: {"dnat_output": _DNAT, "filter_output": ["ct state established,related accept", *_REJECT],
-               "filter_input": [_RETRY],
-               # The route to an external IP may use another interface, whose address the client then has as source.
-               "snat_postrouting": _per_family(_IS_BALANCED + ' oifname != "lo" fib saddr type local '
-                                                              "fib saddr . oif type != local masquerade")},
+    SERVICES: {
+        "dnat_output": _DNAT,
+        "filter_output": ["ct state established,related accept", *_REJECT],
+        "filter_input": [_RETRY],
+        # The route to an external IP may use another interface, whose address the client then has as source.
+        "snat_postrouting": _per_family(
+            _IS_BALANCED + ' oifname != "lo" fib saddr type local fib saddr . oif type != local masquerade'
+        ),
+    },
     INBOUND: {"dnat_prerouting": _DNAT, "filter_forward": [_RETRY, *_REJECT]},
-    VIP_DNAT: {"dnat_prerouting": _DNAT, "dnat_output": _DNAT, "filter_input": [_RETRY, *_REJECT],
-               "filter_forward": [_RETRY, *_REJECT],
-               # The ICMP errors that `vip.relay` copies to other hosts are untracked, and still addressed to the VIP.
-               "filter_output": ["ct state untracked meta l4proto { icmp, ipv6-icmp } accept", *_REJECT]}}
+    VIP_DNAT: {
+        "dnat_prerouting": _DNAT,
+        "dnat_output": _DNAT,
+        "filter_input": [_RETRY, *_REJECT],
+        "filter_forward": [_RETRY, *_REJECT],
+        # The ICMP errors that `vip.relay` copies to other hosts are untracked, and still addressed to the VIP.
+        "filter_output": ["ct state untracked meta l4proto { icmp, ipv6-icmp } accept", *_REJECT],
+    },
+}
 
 
 def _set_types(special: Assignments) -> Iterator[tuple[str, str]]:
@@ -163,24 +204,34 @@ def _balance(*, is_local: bool) -> Iterator[str]:
         yield from _hashed("{ip} saddr", STICKY)
     yield from _per_family("{ip} saddr . tcp sport @retrying{v} goto balance_again")
     if is_local:
-        yield from (f"meta priority set numgen random mod {size} offset {first} jump translate"
-                    for size, first in SPREAD.items())
+        yield from (
+            f"meta priority set numgen random mod {size} offset {first} jump translate"
+            for size, first in SPREAD.items()
+        )
     else:
         yield from _hashed("{ip} saddr . th sport", SPREAD)
 
 
 def _hashed(fields: str, first_slots: Mapping[int, int]) -> list[str]:
-    return _per_family(*(f"meta priority set jhash {fields} mod {size} seed {SEED} offset {first} jump translate"
-                         for size, first in first_slots.items()))
+    return _per_family(
+        *(
+            f"meta priority set jhash {fields} mod {size} seed {SEED} offset {first} jump translate"
+            for size, first in first_slots.items()
+        )
+    )
 
 
 def _translate(special: Assignments) -> Iterator[str]:
     frontend = "{ip} daddr . meta l4proto . th dport"
     dnat = f"meta l4proto {{{{ tcp, udp }}}} dnat {{ip}} to {frontend} . meta priority map @slots{{v}}"
-    yield from _per_family(f"{dnat} : {frontend} map @ports{{v}}",
-                           f"{dnat} : {frontend} . meta priority map @slot_ports{{v}}")
-    yield from (f"{_match(item)} dnat {IP[item.address.version]} to meta priority map @{range_map(item)}"
-                for item in special if item.last)
+    yield from _per_family(
+        f"{dnat} : {frontend} map @ports{{v}}", f"{dnat} : {frontend} . meta priority map @slot_ports{{v}}"
+    )
+    yield from (
+        f"{_match(item)} dnat {IP[item.address.version]} to meta priority map @{range_map(item)}"
+        for item in special
+        if item.last
+    )
 
 
 def _element_texts(frontend: Frontend, assignment: Assignment) -> Iterator[tuple[str, str]]:

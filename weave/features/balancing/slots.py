@@ -85,7 +85,7 @@ def _slots(backends: Slots, is_sticky: bool) -> Slots:
 
 def _maglev(backends: Slots) -> Slots:
     """Assign backends to `SIZES[0]` hash table slots by Maglev hashing, as older routers do."""
-    preferences = {backend: iter(_preference_list(backend)) for backend in backends[:SIZES[0]]}
+    preferences = {backend: iter(_preference_list(backend)) for backend in backends[: SIZES[0]]}
     table: dict[int, bytes] = {}
     while len(table) < SIZES[0]:
         for backend, preference in preferences.items():

@@ -25,7 +25,8 @@ def _decode_address(packed: bytes) -> IPAddress:
 
 
 ADVERTISED: Codec[IPAddress, bool] = Codec(
-    "bgp", lambda address: address.packed, _decode_address, lambda _value: pack({}), lambda _address, _value: True)
+    "bgp", lambda address: address.packed, _decode_address, lambda _value: pack({}), lambda _address, _value: True
+)
 
 
 class Anycast:
@@ -46,5 +47,6 @@ class Anycast:
     def advertised_elsewhere(self) -> frozenset[IPAddress]:
         """Return the service IPs and VIPs that another reachable host advertises by BGP."""
         others = {*self._mesh.core.reachable()} - {self._me}
-        return frozenset(address for address in self._table.all_keys()
-                         if not others.isdisjoint(self._table.entries(address)))
+        return frozenset(
+            address for address in self._table.all_keys() if not others.isdisjoint(self._table.entries(address))
+        )

@@ -64,10 +64,18 @@ class _Neighbour:
 class BgpSpeaker:
     """Advertises routes to all configured neighbours."""
 
-    def __init__(self, routers: Sequence[ConfiguredRouter], asn: int, me: PeerName, *,
-                 routes: Callable[[], HostRoutes | None],
-                 host_addresses: Callable[[], Mapping[IPAddress, str]], rng: Random,
-                 ready: Callable[[], Awaitable[None]], anycast: Anycast) -> None:
+    def __init__(
+        self,
+        routers: Sequence[ConfiguredRouter],
+        asn: int,
+        me: PeerName,
+        *,
+        routes: Callable[[], HostRoutes | None],
+        host_addresses: Callable[[], Mapping[IPAddress, str]],
+        rng: Random,
+        ready: Callable[[], Awaitable[None]],
+        anycast: Anycast,
+    ) -> None:
         """Create the BGP speaker for the neighbours in `routers`.
 
         `routes` returns the prefixes to advertise, or None until `weave expose` gives this host an overlay IP.
@@ -89,16 +97,22 @@ class BgpSpeaker:
         """The routes that the orderly stop withdraws; None while the router runs."""
         self._selected: HostRoutes | None = None
         self._routes: frozenset[IPNetwork] = frozenset()
-        self._poll = Reconciler("bgp-routes", self._update_routes, impact="BGP routes are not updated",
-                                resync_s=POLL_INTERVAL_S)
+        self._poll = Reconciler(
+            "bgp-routes", self._update_routes, impact="BGP routes are not updated", resync_s=POLL_INTERVAL_S
+        )
 
     @property
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(name="BGP", tasks=(self.run,) if self._neighbours else (), leave=self._leave,
-                    channels={ADVERTISED.channel: self._anycast.replica.receive},
-                    refused=lambda: +Counter({"malformed BGP address": self._anycast.replica.refused}),
-                    metrics=self._metrics, warnings=self._warnings)
+        return Part(
+            name="BGP",
+            tasks=(self.run,) if self._neighbours else (),
+            leave=self._leave,
+            channels={ADVERTISED.channel: self._anycast.replica.receive},
+            refused=lambda: +Counter({"malformed BGP address": self._anycast.replica.refused}),
+            metrics=self._metrics,
+            warnings=self._warnings,
+        )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Advertise routes until cancelled."""
@@ -140,10 +154,15 @@ class BgpSpeaker:
     def _report(self, neighbour: _Neighbour, now: float) -> BgpReport:
         routes = [] if neighbour.session is None else _sorted(neighbour.session.announced)
         state = "established" if neighbour.session else "failed" if neighbour.failure else "connecting"
-        return {"Router": str(neighbour.router.address), "AS": neighbour.router.asn, "State": state,
-                "Seconds": round(now - neighbour.since),
-                "Info": "" if neighbour.session else neighbour.failure,
-                "Routes": [str(route) for route in routes], "Omitted": self._omitted(neighbour.session)}
+        return {
+            "Router": str(neighbour.router.address),
+            "AS": neighbour.router.asn,
+            "State": state,
+            "Seconds": round(now - neighbour.since),
+            "Info": "" if neighbour.session else neighbour.failure,
+            "Routes": [str(route) for route in routes],
+            "Omitted": self._omitted(neighbour.session),
+        }
 
     def _omitted(self, session: Session | None) -> list[str]:
         """Return messages that explain why some addresses or address families are not advertised in a session."""
@@ -154,22 +173,32 @@ class BgpSpeaker:
         if session is None:
             return []
         missing = sorted({route.version for route in self._routes} - session.families)
-        return [*self._selected.omitted,
-                *(f"no IPv{version} routes are announced: the neighbour has not enabled IPv{version}, or this host has "
-                  f"no IPv{version} address on the interface to the neighbour" for version in missing)]
+        return [
+            *self._selected.omitted,
+            *(
+                f"no IPv{version} routes are announced: the neighbour has not enabled IPv{version}, or this host has "
+                f"no IPv{version} address on the interface to the neighbour"
+                for version in missing
+            ),
+        ]
 
     async def _update_routes(self) -> None:
         """Pass changed routes on to the sessions, and publish the advertised anycast addresses."""
         self._selected = self._read_routes()
         selected = HostRoutes(frozenset()) if self._selected is None or self._is_drained else self._selected
         is_stopping = self._left_to_others is not None  # no other host may then rely on this host's routes
-        families = {version for neighbour in self._neighbours if neighbour.session is not None and not is_stopping
-                    for version in neighbour.session.families}
+        families = {
+            version
+            for neighbour in self._neighbours
+            if neighbour.session is not None and not is_stopping
+            for version in neighbour.session.families
+        }
         self._anycast.publish({address for address in selected.anycast if address.version in families})
         routes = selected.networks.difference(self._left_to_others or ())
         if selected.draining:  # open connections need the route; keep it until another host can take the new clients
-            routes |= self._routes.intersection(map(ip_network,
-                                                    selected.draining - self._anycast.advertised_elsewhere()))
+            routes |= self._routes.intersection(
+                map(ip_network, selected.draining - self._anycast.advertised_elsewhere())
+            )
         if routes == self._routes:
             return
         self._routes = routes
@@ -192,8 +221,12 @@ class BgpSpeaker:
             except trio.TooSlowError:
                 failure = "the neighbour has stopped reading from the connection; check its load"
             if failure != neighbour.failure or neighbour.session is not None:
-                log.warning("BGP session is down", extra=fields(
-                    router=join_host_port(str(neighbour.router.address), neighbour.router.port), reason=failure))
+                log.warning(
+                    "BGP session is down",
+                    extra=fields(
+                        router=join_host_port(str(neighbour.router.address), neighbour.router.port), reason=failure
+                    ),
+                )
             if neighbour.session is not None:
                 neighbour.since = trio.current_time()
             neighbour.session, neighbour.failure = None, failure
@@ -203,8 +236,12 @@ class BgpSpeaker:
         """Run one session until it ends with an error."""
         async with await connect(neighbour.router) as stream:
             await self._update_routes()
-            session = Session(self._speaker(neighbour.router, local_address(stream)), self._routes,
-                              trio.current_time(), is_restarting=not neighbour.has_connected)
+            session = Session(
+                self._speaker(neighbour.router, local_address(stream)),
+                self._routes,
+                trio.current_time(),
+                is_restarting=not neighbour.has_connected,
+            )
             try:
                 await self._exchange(neighbour, session, stream)
             except RemoteError as exc:
@@ -237,15 +274,21 @@ class BgpSpeaker:
                 neighbour.failure, neighbour.has_connected = "", True
                 session.announce(self._routes)
                 self._poll.trigger()
-                log.info("BGP session established",
-                         extra=fields(router=neighbour.router.address, routes=len(session.announced)))
+                log.info(
+                    "BGP session established",
+                    extra=fields(router=neighbour.router.address, routes=len(session.announced)),
+                )
 
     def _speaker(self, router: ConfiguredRouter, local: IPAddress) -> Speaker:
         """Return the session configuration. The next hops are this host's addresses on the outgoing interface."""
         hops = next_hops(local, self._host_addresses())
         router_id = hops.get(4)
-        return Speaker(self._asn, router.asn, router_id if isinstance(router_id, IPv4Address)
-                       else IPv4Address(mac_bytes(self._me)[2:]), hops)
+        return Speaker(
+            self._asn,
+            router.asn,
+            router_id if isinstance(router_id, IPv4Address) else IPv4Address(mac_bytes(self._me)[2:]),
+            hops,
+        )
 
     def _check_next_hops(self, speaker: Speaker, local: IPAddress) -> None:
         """Restart a BGP session if its next hop address was removed, or if another address family became usable."""
@@ -261,22 +304,36 @@ class BgpSpeaker:
         if self._neighbours and self._selected is None:
             return [NOT_EXPOSED]
         due = trio.current_time() - WARNING_DELAY_S
-        return [f"no BGP session with {neighbour.router.address}: {neighbour.failure}"
-                for neighbour in self._neighbours if neighbour.failure and neighbour.since <= due]
+        return [
+            f"no BGP session with {neighbour.router.address}: {neighbour.failure}"
+            for neighbour in self._neighbours
+            if neighbour.failure and neighbour.since <= due
+        ]
 
     def _metrics(self) -> Iterable[Metric]:
         for neighbour in self._neighbours:
             labels = (("router", str(neighbour.router.address)),)
-            yield Sample("weave_bgp_session_up", "Whether the session with a BGP router is established.",
-                         SampleKind.GAUGE, neighbour.session is not None, labels)
-            yield Sample("weave_bgp_routes", "Routes announced to a BGP router.", SampleKind.GAUGE,
-                         0 if neighbour.session is None else len(neighbour.session.announced), labels)
+            yield Sample(
+                "weave_bgp_session_up",
+                "Whether the session with a BGP router is established.",
+                SampleKind.GAUGE,
+                neighbour.session is not None,
+                labels,
+            )
+            yield Sample(
+                "weave_bgp_routes",
+                "Routes announced to a BGP router.",
+                SampleKind.GAUGE,
+                0 if neighbour.session is None else len(neighbour.session.announced),
+                labels,
+            )
 
 
 def _closed_reason(neighbour: _Neighbour) -> str:
     """Return the error for a connection that the neighbour closed without a NOTIFICATION."""
     return "the neighbour closed the connection; " + (
-        "see its log" if neighbour.session else "check that this host is in its BGP configuration")
+        "see its log" if neighbour.session else "check that this host is in its BGP configuration"
+    )
 
 
 def _sorted(routes: Iterable[IPNetwork]) -> list[IPNetwork]:

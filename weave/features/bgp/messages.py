@@ -132,8 +132,16 @@ def encode_open(local: Open) -> bytes:
         capabilities.append((_Capability.GRACEFUL_RESTART, struct.pack(">H", times) + kept))
     capabilities.append((_Capability.FOUR_OCTET_AS, struct.pack(">I", local.asn)))
     parameters = b"".join(bytes((code, len(value))) + value for code, value in capabilities)
-    header = struct.pack(">BHH4sBBB", VERSION, _two_octet_asn(local.asn), local.hold_s, local.router_id.packed,
-                         len(parameters) + 2, 2, len(parameters))
+    header = struct.pack(
+        ">BHH4sBBB",
+        VERSION,
+        _two_octet_asn(local.asn),
+        local.hold_s,
+        local.router_id.packed,
+        len(parameters) + 2,
+        2,
+        len(parameters),
+    )
     return encode_message(Kind.OPEN, header + parameters)
 
 
@@ -158,8 +166,15 @@ def decode_open(body: bytes) -> Open:
             can_refresh = True
         elif code == _Capability.GRACEFUL_RESTART and len(value) >= 2:
             restart_s = int.from_bytes(value[:2]) & 0x0FFF
-    return Open(asn, hold_s, IPv4Address(router_id), frozenset(families or {4}), can_refresh, restart_s,
-                has_four_octet_as=has_four_octet_as)
+    return Open(
+        asn,
+        hold_s,
+        IPv4Address(router_id),
+        frozenset(families or {4}),
+        can_refresh,
+        restart_s,
+        has_four_octet_as=has_four_octet_as,
+    )
 
 
 def _capabilities(parameters: bytes) -> Iterator[tuple[int, bytes]]:

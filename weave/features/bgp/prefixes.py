@@ -30,22 +30,36 @@ class HostRoutes:
     """The service IPs and VIPs that have a draining backend on this host."""
 
 
-def host_routes(blocks: Iterable[IPNetwork], containers: Iterable[IPAddress], services: Iterable[IPAddress] = (),
-                idle: Iterable[tuple[str, IPAddress]] = ()) -> HostRoutes:
+def host_routes(
+    blocks: Iterable[IPNetwork],
+    containers: Iterable[IPAddress],
+    services: Iterable[IPAddress] = (),
+    idle: Iterable[tuple[str, IPAddress]] = (),
+) -> HostRoutes:
     """Return the prefixes that this host advertises by BGP: its IPAM blocks, container IPs and `services`.
 
     `services` are the service IPs and VIPs that have a local backend. `idle` has the name and IP of each service
     without a local backend; these IPs are only reported as not advertised.
     """
     blocks, containers, services = list(blocks), list(containers), frozenset(services)
-    chosen = [_routes([block for block in blocks if block.version == version],
-                      [address for address in containers if address.version == version]) for version in (4, 6)]
-    omitted = [f"{count} containers are not announced: a host announces {MAX_ROUTES} routes at most"
-               for _, count in chosen if count]
-    omitted += [f"{address} ({name}) is not announced: no backend is up on this host"
-                for name, address in idle]
-    return HostRoutes(frozenset(ip_network(address) for address in services).union(*(found for found, _ in chosen)),
-                      tuple(omitted), services)
+    chosen = [
+        _routes(
+            [block for block in blocks if block.version == version],
+            [address for address in containers if address.version == version],
+        )
+        for version in (4, 6)
+    ]
+    omitted = [
+        f"{count} containers are not announced: a host announces {MAX_ROUTES} routes at most"
+        for _, count in chosen
+        if count
+    ]
+    omitted += [f"{address} ({name}) is not announced: no backend is up on this host" for name, address in idle]
+    return HostRoutes(
+        frozenset(ip_network(address) for address in services).union(*(found for found, _ in chosen)),
+        tuple(omitted),
+        services,
+    )
 
 
 def next_hops(local: IPAddress, addresses: Mapping[IPAddress, str]) -> dict[int, IPAddress]:
@@ -66,7 +80,10 @@ def _routes(blocks: Collection[IPNetwork], containers: Collection[IPAddress]) ->
     """Return the prefixes of one address family, and the number of container routes omitted by the route limit."""
     chosen = sorted(blocks, key=lambda block: (block.prefixlen, int(block.network_address)))[:MAX_BLOCKS]
     known, lengths = frozenset(chosen), {block.prefixlen for block in chosen}
-    host_prefixes = [ip_network(address) for address in sorted(containers, key=int)
-                     if not any(ip_network((address, length), strict=False) in known for length in lengths)]
+    host_prefixes = [
+        ip_network(address)
+        for address in sorted(containers, key=int)
+        if not any(ip_network((address, length), strict=False) in known for length in lengths)
+    ]
     room = MAX_ROUTES - len(chosen)
     return [*chosen, *host_prefixes[:room]], max(0, len(host_prefixes) - room)

@@ -51,8 +51,15 @@ _ERRORS = {
     (6, 8): ("the neighbour is out of resources", "check its memory and CPU load"),
 }
 """The cause and the fix for each NOTIFICATION code and subcode. The fix is empty if reconnecting is enough."""
-_CODES = {1: "a bad message header", 2: "a bad OPEN message", 3: "a bad UPDATE message", 4: "an expired hold timer",
-          5: "an unexpected message", 6: "a cease", 7: "a bad ROUTE-REFRESH message"}
+_CODES = {
+    1: "a bad message header",
+    2: "a bad OPEN message",
+    3: "a bad UPDATE message",
+    4: "an expired hold timer",
+    5: "an unexpected message",
+    6: "a cease",
+    7: "a bad ROUTE-REFRESH message",
+}
 
 
 def describe_notification(body: bytes) -> str:
@@ -62,7 +69,9 @@ def describe_notification(body: bytes) -> str:
     if code == 6 and subcode in (2, 4) and len(body) > 3:
         text = body[3 : 3 + body[2]].decode(errors="replace")
     cause, fix = _ERRORS.get((code, subcode)) or (
-        f"the neighbour reports {_CODES.get(code, 'an error')} (code {code}/{subcode})", "see its log")
+        f"the neighbour reports {_CODES.get(code, 'an error')} (code {code}/{subcode})",
+        "see its log",
+    )
     return "; ".join(filter(None, (f"{cause}: {text!r}" if text else cause, fix)))
 
 
@@ -100,9 +109,19 @@ class Session:
         self._has_four_octet_as = True
         self._hold_deadline = now + OPEN_TIMEOUT_S
         self._keepalive_due = inf
-        self._out = [encode_open(Open(
-            speaker.asn, HOLD_S, speaker.router_id, frozenset(speaker.next_hops), can_refresh=True,
-            restart_s=RESTART_S, is_restarting=is_restarting))]
+        self._out = [
+            encode_open(
+                Open(
+                    speaker.asn,
+                    HOLD_S,
+                    speaker.router_id,
+                    frozenset(speaker.next_hops),
+                    can_refresh=True,
+                    restart_s=RESTART_S,
+                    is_restarting=is_restarting,
+                )
+            )
+        ]
 
     def drain(self) -> bytes:
         """Return the pending bytes to send to the neighbour."""
@@ -118,9 +137,11 @@ class Session:
         """Send a KEEPALIVE if one is due, and end the session if the hold timer has expired."""
         if now >= self._hold_deadline:
             self._out.append(encode_notification(4, 0))
-            raise RemoteError(f"the neighbour has sent nothing for {self._hold_s:.0f} s; check that it is reachable"
-                              if self.state is State.ESTABLISHED else
-                              "the neighbour accepts the connection but sends no OPEN; restart its BGP daemon")
+            raise RemoteError(
+                f"the neighbour has sent nothing for {self._hold_s:.0f} s; check that it is reachable"
+                if self.state is State.ESTABLISHED
+                else "the neighbour accepts the connection but sends no OPEN; restart its BGP daemon"
+            )
         if now >= self._keepalive_due:
             self._out.append(encode_message(Kind.KEEPALIVE))
             self._keepalive_due = now + self._hold_s / KEEPALIVES
@@ -162,8 +183,12 @@ class Session:
 
     def _handle_open(self, router: Open, now: float) -> None:
         if router.asn != self.speaker.router_asn:
-            raise BgpError(2, 2, f"the neighbour has AS {router.asn}, but --bgp specifies {self.speaker.router_asn}; "
-                           f"if AS {router.asn} is correct, write as={router.asn} in --bgp")
+            raise BgpError(
+                2,
+                2,
+                f"the neighbour has AS {router.asn}, but --bgp specifies {self.speaker.router_asn}; "
+                f"if AS {router.asn} is correct, write as={router.asn} in --bgp",
+            )
         if router.router_id == self.speaker.router_id and router.asn == self.speaker.asn:
             raise BgpError(2, 3, f"the neighbour uses this host's router ID {router.router_id}; IDs must be unique")
         self.families = router.families & self.speaker.next_hops.keys()
@@ -182,7 +207,13 @@ class Session:
             withdrawn = sorted(route for route in self.announced - desired if route.version == version)
             new = sorted(route for route in desired - self.announced if route.version == version)
             self._out += encode_withdrawal(withdrawn, version)
-            self._out += encode_routes(new, Path(
-                self.speaker.asn, self.speaker.asn == self.speaker.router_asn, self.speaker.next_hops[version],
-                self._has_four_octet_as))
+            self._out += encode_routes(
+                new,
+                Path(
+                    self.speaker.asn,
+                    self.speaker.asn == self.speaker.router_asn,
+                    self.speaker.next_hops[version],
+                    self._has_four_octet_as,
+                ),
+            )
         self.announced = desired

@@ -55,8 +55,12 @@ class RouteSources:
             return None
         containers = [address.ip for endpoint in self.announcer.local() for address in endpoint.addresses]
         service_ips, idle = self.services.advertised()
-        routes = host_routes([] if self.ipam is None else self.ipam.own_blocks(), containers,
-                             {*service_ips, *self.vips.advertised({*containers})}, idle)
+        routes = host_routes(
+            [] if self.ipam is None else self.ipam.own_blocks(),
+            containers,
+            {*service_ips, *self.vips.advertised({*containers})},
+            idle,
+        )
         return replace(routes, draining=self.services.draining_addresses())
 
     async def wait_until_ready(self) -> None:

@@ -12,6 +12,7 @@ from weave.system.reconciler import Reconciler
 
 def cleanup_part(routes: ClusterRoutes, store: Store, stored: Tables) -> Part:
     """Return the task that removes all routes to other clusters, and then deletes the stored inter-cluster state."""
+
     async def clean_up() -> None:
         await routes.reconciler.reconcile_now()
         if not routes.is_complete:

@@ -79,8 +79,9 @@ class ClusterHost:
 class Clusters:
     """Owns the registry of clusters and the inter-cluster mesh."""
 
-    def __init__(self, local: Cluster, network_ranges: Sequence[IPNetwork], cluster_peers: Sequence[str],
-                 host: ClusterHost) -> None:
+    def __init__(
+        self, local: Cluster, network_ranges: Sequence[IPNetwork], cluster_peers: Sequence[str], host: ClusterHost
+    ) -> None:
         self.state = ClusterState(local, network_ranges)
         self.exporter = Exporter(host.me, host.mesh, host.inter_cluster, host.network_of)
         self.channels: dict[str, Callable[[Sequence[ChannelChange]], None]] = {}
@@ -88,8 +89,14 @@ class Clusters:
         self.on_members_changed: Callable[[], None] = lambda: None
         self._host, self._inter, self._cluster_peers = host, host.inter_cluster, tuple(cluster_peers)
         self._importer = Importer(self._inter, host.imports)
-        self._registry = ReplicatedMap(self._inter, host.me, InterClusterStore(host.store), REGISTRY,
-                                       self.state.registry, lambda _clusters: self._refresh())
+        self._registry = ReplicatedMap(
+            self._inter,
+            host.me,
+            InterClusterStore(host.store),
+            REGISTRY,
+            self.state.registry,
+            lambda _clusters: self._refresh(),
+        )
         self._admitting = trio.Lock()
         self._targets: frozenset[str] = frozenset()
         self._closing: dict[PeerName, float] = {}
@@ -97,12 +104,26 @@ class Clusters:
         self._route_conflicts: dict[IPNetwork, str] = {}
         self._problems: dict[str, float] = {}
         """The warnings about disconnected clusters and hosts, each with the time at which it first applied."""
-        self._reconciler = Reconciler("clusters", self._reconcile, debounce_s=DEBOUNCE_S, resync_s=COMPACT_INTERVAL_S,
-                                      impact="cannot update the list of joined clusters")
-        self._cleanup = Reconciler("cluster-cleanup", self._clean_up, debounce_s=DEBOUNCE_S,
-                                   impact="cannot close the connections to clusters that have left")
-        self._rendezvous = Reconciler("rendezvous", self._select_rendezvous, debounce_s=DEBOUNCE_S,
-                                      resync_s=RENDEZVOUS_RESYNC_S, impact="cannot select the rendezvous relays")
+        self._reconciler = Reconciler(
+            "clusters",
+            self._reconcile,
+            debounce_s=DEBOUNCE_S,
+            resync_s=COMPACT_INTERVAL_S,
+            impact="cannot update the list of joined clusters",
+        )
+        self._cleanup = Reconciler(
+            "cluster-cleanup",
+            self._clean_up,
+            debounce_s=DEBOUNCE_S,
+            impact="cannot close the connections to clusters that have left",
+        )
+        self._rendezvous = Reconciler(
+            "rendezvous",
+            self._select_rendezvous,
+            debounce_s=DEBOUNCE_S,
+            resync_s=RENDEZVOUS_RESYNC_S,
+            impact="cannot select the rendezvous relays",
+        )
         self._connect()
 
     def _connect(self) -> None:
@@ -125,11 +146,23 @@ class Clusters:
     @property
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this feature."""
-        return Part(name="clusters", warnings=self._warnings, refused=self._refused,
-                    findings=lambda: self._health().findings(), explain=self._explain, resolve=self._resolve,
-                    locate=self._locate, peers_changed=lambda _reachable: self._reconciler.trigger(),
-                    tasks=(self._reconciler.run, self.exporter.reconciler.run, self._cleanup.run,
-                           self._rendezvous.run, self._host.routes.reconciler.run))
+        return Part(
+            name="clusters",
+            warnings=self._warnings,
+            refused=self._refused,
+            findings=lambda: self._health().findings(),
+            explain=self._explain,
+            resolve=self._resolve,
+            locate=self._locate,
+            peers_changed=lambda _reachable: self._reconciler.trigger(),
+            tasks=(
+                self._reconciler.run,
+                self.exporter.reconciler.run,
+                self._cleanup.run,
+                self._rendezvous.run,
+                self._host.routes.reconciler.run,
+            ),
+        )
 
     # --- requests ------------------------------------------------------------------------------------------------
 
@@ -141,10 +174,18 @@ class Clusters:
         """Return the endpoints of the joined clusters. An endpoint's cluster is the cluster of its host's router."""
         table, peers = self._host.imports.endpoints, self.state.joined_peers()
         table.reachable(self._host.linked.reachable())
-        return [{"cluster": peers[one.peer].name, "addresses": [str(address.ip) for address in one.addresses],
-                 "mac": one.mac, "labels": dict(one.labels), "host": one.container == EXPOSE_IDENT,
-                 "kubernetes_labels": self._importer.pod_labels(one.peer, one.mac).value}
-                for one in table.endpoints() if one.peer in peers]
+        return [
+            {
+                "cluster": peers[one.peer].name,
+                "addresses": [str(address.ip) for address in one.addresses],
+                "mac": one.mac,
+                "labels": dict(one.labels),
+                "host": one.container == EXPOSE_IDENT,
+                "kubernetes_labels": self._importer.pod_labels(one.peer, one.mac).value,
+            }
+            for one in table.endpoints()
+            if one.peer in peers
+        ]
 
     def hosts(self, name: str) -> list[PeerName]:
         """Return the known peers of a cluster, reachable or not, sorted."""
@@ -157,9 +198,14 @@ class Clusters:
     def members(self) -> dict[PeerName, Cluster]:
         """Map each known peer of the local and joined clusters to its cluster. Omit peers that announce no cluster."""
         own = self._host.mesh.core.nicknames()
-        return {self._host.me: self.state.local,
-                **{peer: cluster for peer, cluster in self.state.peers.items()
-                   if peer in self._host.linked.joined or (peer in own and cluster == self.state.local)}}
+        return {
+            self._host.me: self.state.local,
+            **{
+                peer: cluster
+                for peer, cluster in self.state.peers.items()
+                if peer in self._host.linked.joined or (peer in own and cluster == self.state.local)
+            },
+        }
 
     def require_joined(self) -> None:
         """Raise `Conflict` if the local cluster has left the network."""
@@ -200,8 +246,9 @@ class Clusters:
             if refusal is not None:
                 raise LinkClosed(refusal[1])
             try:
-                await self._registry.put(remote.within_families(self.state.network_ranges), True,
-                                         above=min(version, MAX_VERSION // 2))
+                await self._registry.put(
+                    remote.within_families(self.state.network_ranges), True, above=min(version, MAX_VERSION // 2)
+                )
             except WeaveError as exc:
                 raise LinkClosed(f"cannot register the cluster {remote.name}: {exc}") from exc
 
@@ -218,8 +265,13 @@ class Clusters:
     def _refresh(self) -> None:
         """Select the joined clusters again, because the peers have changed or a cluster has joined or left."""
         state, before = self.state, set(self.state.joined)
-        state.update({peer.name: cluster for peer in self._inter.core.peers()
-                      if (cluster := cluster_in(peer.features)) is not None})
+        state.update(
+            {
+                peer.name: cluster
+                for peer in self._inter.core.peers()
+                if (cluster := cluster_in(peer.features)) is not None
+            }
+        )
         for cluster in sorted(before.symmetric_difference(state.joined), key=str):
             log.info("cluster removed" if cluster in before else "cluster joined", extra=fields(cluster=cluster))
         own = self._host.mesh.core.nicknames()
@@ -255,8 +307,9 @@ class Clusters:
         The mesh dials the `--cluster-peer` addresses. It also dials each peer that announces a cluster name and to
         which this router has an outbound connection in the local cluster's mesh.
         """
-        neighbours = (view.address for view in self._host.mesh.core.connections()
-                      if view.outbound and CLUSTER in view.features)
+        neighbours = (
+            view.address for view in self._host.mesh.core.connections() if view.outbound and CLUSTER in view.features
+        )
         targets = frozenset((*self._cluster_peers, *neighbours))
         if targets != self._targets:
             self._inter.connect(sorted(targets), replace=True)
@@ -264,21 +317,27 @@ class Clusters:
 
     def _update_routes(self) -> None:
         """Route to the IP ranges of the joined clusters. Skip a range if another route of this host lies inside it."""
-        overlaps = {(cluster.name, range_): [route for route in self._host.routes_into(range_)
-                                             if is_inside(route, range_)]
-                    for cluster in self.state.joined for range_ in cluster.ranges}
+        overlaps = {
+            (cluster.name, range_): [route for route in self._host.routes_into(range_) if is_inside(route, range_)]
+            for cluster in self.state.joined
+            for range_ in cluster.ranges
+        }
         self._host.routes.set_ranges(range_ for (_, range_), routes in overlaps.items() if not routes)
         self._route_conflicts = {
             range_: f"this host has no route to the cluster {name}: the range {range_} overlaps the host's route "
-                    f"{routes[0]}; move that network out of --network-range"
-            for (name, range_), routes in overlaps.items() if routes}
+            f"{routes[0]}; move that network out of --network-range"
+            for (name, range_), routes in overlaps.items()
+            if routes
+        }
 
     async def _clean_up(self) -> None:
         """Close each connection to a cluster that has left, `DISCONNECT_DELAY_S` after noticing the departure."""
         now = trio.current_time()
-        self._closing = {view.peer: self._closing.get(view.peer, now + DISCONNECT_DELAY_S)
-                         for view in self._inter.core.connections()
-                         if self.state.check_responder(cluster_in(view.features)) is not None}
+        self._closing = {
+            view.peer: self._closing.get(view.peer, now + DISCONNECT_DELAY_S)
+            for view in self._inter.core.connections()
+            if self.state.check_responder(cluster_in(view.features)) is not None
+        }
         for peer, due in self._closing.items():
             if now >= due:
                 self._inter.disconnect(peer, Reason.CLUSTER_LEFT.sentence)
@@ -289,19 +348,32 @@ class Clusters:
 
     def _health(self) -> ClusterHealth:
         core = self._inter.core
-        return ClusterHealth(self.state, core.nicknames(), core.reachable(), self._host.dead_links(),
-                             self._route_conflicts, tuple(self._failed_peers()))
+        return ClusterHealth(
+            self.state,
+            core.nicknames(),
+            core.reachable(),
+            self._host.dead_links(),
+            self._route_conflicts,
+            tuple(self._failed_peers()),
+        )
 
     def _explain(self, client: EndpointReport | None, destination: IPAddress) -> Iterator[StepReport]:
         if client is not None:
             owners = (endpoint.peer for endpoint in self._host.imports.endpoints.at(destination))
             yield from list(self._health().explain(destination, next(owners, None))) or explain_subnet(
-                client, destination, self.state.joined, self._host.joined_subnets)
+                client, destination, self.state.joined, self._host.joined_subnets
+            )
 
     def _locate(self, address: IPAddress) -> EndpointReport | None:
         nicknames = self._inter.core.nicknames()
-        return next((endpoint_report(one, one.peer, nicknames.get(one.peer, ""), is_local=False)
-                     for one in self._host.imports.endpoints.at(address) if one.peer is not None), None)
+        return next(
+            (
+                endpoint_report(one, one.peer, nicknames.get(one.peer, ""), is_local=False)
+                for one in self._host.imports.endpoints.at(address)
+                if one.peer is not None
+            ),
+            None,
+        )
 
     def _resolve(self, fqdn: str) -> Sequence[IPAddress]:
         """Resolve a name with weave DNS.
@@ -314,20 +386,27 @@ class Clusters:
     def _disconnected(self) -> Iterator[str]:
         yield from (unreachable_text(row["Name"]) for row in self.reports() if row["State"] == UNREACHABLE)
         own, core = self._host.mesh.core.reachable(), self._inter.core
-        missing = [peer for peer, cluster in self.state.peers.items()
-                   if cluster == self.state.local and peer not in own and core.is_reachable(peer)]
+        missing = [
+            peer
+            for peer, cluster in self.state.peers.items()
+            if cluster == self.state.local and peer not in own and core.is_reachable(peer)
+        ]
         if missing:
-            yield (f"{core.nicknames().get(min(missing))} has this cluster's name and range, but is not connected to "
-                   "this cluster, and may allocate the same addresses; if it belongs to this cluster, run `weave "
-                   "connect`, otherwise give it another --cluster-name and --ipalloc-range")
+            yield (
+                f"{core.nicknames().get(min(missing))} has this cluster's name and range, but is not connected to "
+                "this cluster, and may allocate the same addresses; if it belongs to this cluster, run `weave "
+                "connect`, otherwise give it another --cluster-name and --ipalloc-range"
+            )
 
     def _warnings(self) -> Iterator[str]:
         if self.state.has_left(self.state.local):
             yield self._left_text()
             return
         for cluster, (_, detail) in self.state.conflicts.items():
-            yield (f"this host ignores the cluster {cluster.name}: {detail}; to remove that cluster, run `weave "
-                   f"cluster leave {cluster.name}`")
+            yield (
+                f"this host ignores the cluster {cluster.name}: {detail}; to remove that cluster, run `weave "
+                f"cluster leave {cluster.name}`"
+            )
         yield from self._route_conflicts.values()
         yield from (text for text, since in self._problems.items() if trio.current_time() >= since + WARNING_DELAY_S)
         if (failed := list(self._failed_peers())) and not self._health().is_connected:
@@ -340,8 +419,10 @@ class Clusters:
                 yield f"cannot connect to --cluster-peer {target.address}: {target.info}"
 
     def _left_text(self) -> str:
-        return (f"the cluster {self.state.local.name} has left the network; restart its routers without "
-                "--cluster-name, --network-range and --cluster-peer, or run `weave cluster join` with a new token")
+        return (
+            f"the cluster {self.state.local.name} has left the network; restart its routers without "
+            "--cluster-name, --network-range and --cluster-peer, or run `weave cluster join` with a new token"
+        )
 
     def _refused(self) -> Counter[str]:
         counts = Counter({f"inter-cluster {reason}": count for reason, count in self._inter.core.refused.items()})

@@ -32,10 +32,15 @@ DEBOUNCE_S = 0.02
 class Exporter:
     """Publishes this router's DNS names, endpoints and multicast groups in the inter-cluster mesh."""
 
-    def __init__(self, me: PeerName, mesh: MeshService, inter_cluster: MeshService,
-                 network_of: Callable[[IPAddress], str]) -> None:
-        self.reconciler = Reconciler("cluster-exports", self._export, debounce_s=DEBOUNCE_S,
-                                     impact="other clusters do not receive this host's containers and names")
+    def __init__(
+        self, me: PeerName, mesh: MeshService, inter_cluster: MeshService, network_of: Callable[[IPAddress], str]
+    ) -> None:
+        self.reconciler = Reconciler(
+            "cluster-exports",
+            self._export,
+            debounce_s=DEBOUNCE_S,
+            impact="other clusters do not receive this host's containers and names",
+        )
         self.pod_labels: Callable[[Labels], PodLabels] = lambda _endpoint_labels: UNKNOWN_LABELS
         """Returns the labels of a local endpoint's pod and namespace."""
         self._me, self._mesh, self._inter_cluster, self._network_of = me, mesh, inter_cluster, network_of
@@ -49,8 +54,11 @@ class Exporter:
 
     async def _export(self) -> None:
         for channel in sorted(self._stale):
-            desired = {entry.key: entry.value for entry in self._mesh.core.entries_of(channel, self._me)
-                       if channel != names.CHANNEL or self._is_public(entry)}
+            desired = {
+                entry.key: entry.value
+                for entry in self._mesh.core.entries_of(channel, self._me)
+                if channel != names.CHANNEL or self._is_public(entry)
+            }
             if channel == endpoints.CHANNEL:
                 desired = with_pod_labels(desired, self.pod_labels)
             present = {entry.key: entry.value for entry in self._inter_cluster.core.entries_of(channel, self._me)}
@@ -96,8 +104,14 @@ class Importer:
         core = self._inter_cluster.core
         changed = sorted(peer for peer in before.keys() | peers.keys() if before.get(peer) != peers.get(peer))
         for channel in SHARED_CHANNELS if changed else ():
-            self._apply(channel, [entry if peer in peers else replace(entry, value=None)
-                                  for peer in changed for entry in core.entries_of(channel, peer)])
+            self._apply(
+                channel,
+                [
+                    entry if peer in peers else replace(entry, value=None)
+                    for peer in changed
+                    for entry in core.entries_of(channel, peer)
+                ],
+            )
         if self._imports.catalogue is not None:
             self._imports.catalogue.joined.reachable = core.reachable()
             self._imports.catalogue.joined_changed()

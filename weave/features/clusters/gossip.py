@@ -53,10 +53,16 @@ def encode_entry(entry: Versioned[bool]) -> bytes:
 def decode_entry(_cluster: Cluster, value: bytes) -> Versioned[bool]:
     """Decode whether a cluster has joined or left, from the channel `clusters`; raise `WireError` if invalid."""
     body = expect_map(unpack(value), "a cluster")
-    return Versioned(expect_int(body.get("v"), "the version of a cluster", 1, MAX_VERSION),
-                     expect_bool(body.get("j"), "the state of a cluster"))
+    return Versioned(
+        expect_int(body.get("v"), "the version of a cluster", 1, MAX_VERSION),
+        expect_bool(body.get("j"), "the state of a cluster"),
+    )
 
 
 REGISTRY: Codec[Cluster, Versioned[bool]] = Codec(
-    REGISTRY_CHANNEL, lambda cluster: str(cluster).encode(), lambda key: decode_cluster(key.decode()),
-    encode_entry, decode_entry)
+    REGISTRY_CHANNEL,
+    lambda cluster: str(cluster).encode(),
+    lambda key: decode_cluster(key.decode()),
+    encode_entry,
+    decode_entry,
+)

@@ -51,19 +51,26 @@ class Interface:
 
 def interfaces_of(attachments: Iterable[ContainerAttachment]) -> list[Interface]:
     """Return the interfaces of the containers whose network namespace is known."""
-    return [Interface(item.container, item.interface, item.mac, item.addresses, item.netns)
-            for item in attachments if item.netns is not None]
+    return [
+        Interface(item.container, item.interface, item.mac, item.addresses, item.netns)
+        for item in attachments
+        if item.netns is not None
+    ]
 
 
-def desired_routes(addresses: Iterable[IPInterface], default_subnets: Collection[IPNetwork],
-                   ranges: Iterable[IPNetwork]) -> dict[IPNetwork, IPAddress]:
+def desired_routes(
+    addresses: Iterable[IPInterface], default_subnets: Collection[IPNetwork], ranges: Iterable[IPNetwork]
+) -> dict[IPNetwork, IPAddress]:
     """Map each IP range in `ranges` to the source IP for an interface's route to that range.
 
     The source IP is one of the interface's `addresses`: the lowest that has the range's IP version and whose subnet
     includes one of `default_subnets`. A range without such an address is omitted.
     """
-    sources = {address.version: address.ip for address in sorted(addresses, key=int, reverse=True)
-               if any(is_within(subnet, address.network) for subnet in default_subnets)}
+    sources = {
+        address.version: address.ip
+        for address in sorted(addresses, key=int, reverse=True)
+        if any(is_within(subnet, address.network) for subnet in default_subnets)
+    }
     return {range_: sources[range_.version] for range_ in ranges if range_.version in sources}
 
 
@@ -76,8 +83,14 @@ class ClusterRoutes:
         self._applied: dict[Interface, frozenset[IPNetwork]] = {}
         self._failing_since: dict[Interface, float] = {}
         self._lock = trio.Lock()
-        self.reconciler = Reconciler("cluster-routes", self._reconcile, debounce_s=DEBOUNCE_S, resync_s=RESYNC_S,
-                                     on_resync=self._resync, impact="cannot update the routes to other clusters")
+        self.reconciler = Reconciler(
+            "cluster-routes",
+            self._reconcile,
+            debounce_s=DEBOUNCE_S,
+            resync_s=RESYNC_S,
+            on_resync=self._resync,
+            impact="cannot update the routes to other clusters",
+        )
 
     @property
     def is_complete(self) -> bool:
@@ -132,12 +145,18 @@ def _write_routes(interface: Interface, desired: dict[IPNetwork, IPAddress]) -> 
     """Replace the cluster routes of an interface. The calling thread must be in the interface's namespace."""
     with Netlink() as netlink:
         index = _index_of(netlink, interface)
-        present = {route.destination: body for version in ((4, 6) if sysctl.has_ipv6() else (4,))
-                   for body in netlink.dump(messages.dump_routes(version), "list routes")
-                   if route_metric(body) == METRIC and (route := read_route(body)) is not None
-                   and (route.device, route.table, route.gateway) == (index, RT_TABLE_MAIN, None)}
-        batch = [*(change_route(RTM_DELROUTE, body, {}) for range_, body in present.items() if range_ not in desired),
-                 *(_add_route(index, range_, source) for range_, source in desired.items() if range_ not in present)]
+        present = {
+            route.destination: body
+            for version in ((4, 6) if sysctl.has_ipv6() else (4,))
+            for body in netlink.dump(messages.dump_routes(version), "list routes")
+            if route_metric(body) == METRIC
+            and (route := read_route(body)) is not None
+            and (route.device, route.table, route.gateway) == (index, RT_TABLE_MAIN, None)
+        }
+        batch = [
+            *(change_route(RTM_DELROUTE, body, {}) for range_, body in present.items() if range_ not in desired),
+            *(_add_route(index, range_, source) for range_, source in desired.items() if range_ not in present),
+        ]
         for error in netlink.attempt(batch):
             if error.code not in (errno.EEXIST, errno.ESRCH):  # EEXIST: the route is on another interface
                 raise NetlinkFailure(f"change a route of {interface.name}", error.code, error.reason)
@@ -148,8 +167,11 @@ def _index_of(netlink: Netlink, interface: Interface) -> int:
 
     The MAC also detects a namespace path whose PID now belongs to another process.
     """
-    found = [link for link in inspection.links(netlink)
-             if link.mac == interface.mac and (interface.owner or link.name == interface.name)]
+    found = [
+        link
+        for link in inspection.links(netlink)
+        if link.mac == interface.mac and (interface.owner or link.name == interface.name)
+    ]
     if not found:
         raise EnvironmentFailure(f"no interface of the container has the MAC {interface.mac}; attach it again")
     return found[0].index

@@ -17,8 +17,9 @@ MAX_HOST_BYTES = MAX_BYTES_PER_OWNER // 4
 """The maximum size of the pod labels of one host, so that labels cannot displace endpoints from the channel."""
 
 
-def with_pod_labels(entries: Mapping[bytes, bytes | None],
-                    labels_of: Callable[[Labels], PodLabels]) -> dict[bytes, bytes | None]:
+def with_pod_labels(
+    entries: Mapping[bytes, bytes | None], labels_of: Callable[[Labels], PodLabels]
+) -> dict[bytes, bytes | None]:
     """Add pod labels to this host's endpoint entries.
 
     The added labels total at most `MAX_HOST_BYTES`. An entry whose pod labels do not fit is left unchanged.

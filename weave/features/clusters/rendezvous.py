@@ -21,9 +21,13 @@ def rendezvous_relays(peers: Iterable[PeerView], members: Mapping[PeerName, Clus
 
     These are usually the `--cluster-peer` hosts. `members` maps the hosts of all joined clusters to their cluster.
     """
-    accepted = Counter(peer.name for peer in peers if peer.reachable and peer.name in members for link in peer.links
-                       if link.established and not link.outbound
-                       and members.get(link.peer) not in (None, members[peer.name]))
+    accepted = Counter(
+        peer.name
+        for peer in peers
+        if peer.reachable and peer.name in members
+        for link in peer.links
+        if link.established and not link.outbound and members.get(link.peer) not in (None, members[peer.name])
+    )
     return frozenset(sorted(accepted, key=lambda name: (-accepted[name], name))[:RENDEZVOUS_RELAYS])
 
 

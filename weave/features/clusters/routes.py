@@ -38,11 +38,29 @@ async def _leave(controller: "Clusters | None", call: ApiCall) -> ApiReply:
 def operations(controller: "Clusters | None") -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without `--cluster-name`."""
     return (
-        Operation("GET", "/clusters", "List the clusters", partial(_list, controller),
-                  "the clusters, as text or as JSON", subject="clusters"),
-        Operation("POST", "/clusters/invite", "Create a one-time invitation for another cluster",
-                  partial(_invite, controller), "a secret token, and the address of this host", subject="clusters"),
-        Operation("POST", "/clusters/leave", "Remove a cluster from the network", partial(_leave, controller),
-                  "the clusters that are unreachable, and so have not been notified yet", subject="clusters", fields=(
-                      Field("name", FieldShape.TEXT, "The cluster to remove; by default the local cluster.", "east"),)),
+        Operation(
+            "GET",
+            "/clusters",
+            "List the clusters",
+            partial(_list, controller),
+            "the clusters, as text or as JSON",
+            subject="clusters",
+        ),
+        Operation(
+            "POST",
+            "/clusters/invite",
+            "Create a one-time invitation for another cluster",
+            partial(_invite, controller),
+            "a secret token, and the address of this host",
+            subject="clusters",
+        ),
+        Operation(
+            "POST",
+            "/clusters/leave",
+            "Remove a cluster from the network",
+            partial(_leave, controller),
+            "the clusters that are unreachable, and so have not been notified yet",
+            subject="clusters",
+            fields=(Field("name", FieldShape.TEXT, "The cluster to remove; by default the local cluster.", "east"),),
+        ),
     )

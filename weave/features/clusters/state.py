@@ -52,8 +52,10 @@ class ClusterState:
 
     def registered(self) -> list[Cluster]:
         """Return the other clusters that have joined and not left, sorted."""
-        return sorted((cluster for cluster, is_joined in self.registry.current().items()
-                       if is_joined and cluster != self.local), key=str)
+        return sorted(
+            (cluster for cluster, is_joined in self.registry.current().items() if is_joined and cluster != self.local),
+            key=str,
+        )
 
     def has_left(self, cluster: Cluster) -> bool:
         """Return whether a cluster has left the network."""
@@ -106,8 +108,10 @@ class ClusterState:
         """
         others = self.registered()
         if remote in others:
-            return Reason.CLUSTER_CONFLICT, ("this cluster has joined already; add hosts with its own `weave invite`, "
-                                             f"or run `weave cluster leave {remote.name}` on the inviting host")
+            return Reason.CLUSTER_CONFLICT, (
+                "this cluster has joined already; add hosts with its own `weave invite`, "
+                f"or run `weave cluster leave {remote.name}` on the inviting host"
+            )
         return self._conflict(remote, others)
 
     def _conflict(self, cluster: Cluster, others: Iterable[Cluster]) -> Refusal | None:
@@ -116,8 +120,10 @@ class ClusterState:
         for range_ in cluster.ranges:
             network = next((each for each in self.network_ranges if each.version == range_.version), None)
             if network is None:
-                return Reason.CLUSTER_CONFLICT, (f"--network-range has no IPv{range_.version} range for {range_}; use "
-                                                 "the same --network-range in all clusters")
+                return Reason.CLUSTER_CONFLICT, (
+                    f"--network-range has no IPv{range_.version} range for {range_}; use "
+                    "the same --network-range in all clusters"
+                )
             owner = next((each for each in known if any(map(range_.overlaps, each.ranges))), None)
             if owner is not None or not is_within(range_, network):
                 cause = f"is outside {network}" if owner is None else f"overlaps cluster {owner.name}"
@@ -140,10 +146,18 @@ class ClusterState:
         hosts = Counter(self.peers.values())
         up = Counter(cluster for peer, cluster in self.peers.items() if peer in reachable)
         others = () if self.has_left(self.local) else self.registry.current().keys() - {self.local}
-        return [{"Name": cluster.name, "Ranges": list(map(str, cluster.ranges)), "Local": cluster == self.local,
-                 "State": self._state(cluster, up[cluster]), "Hosts": hosts[cluster], "ReachableHosts": up[cluster],
-                 "Version": self.registry.next_version(cluster) - 1}
-                for cluster in (self.local, *sorted(others, key=str))]
+        return [
+            {
+                "Name": cluster.name,
+                "Ranges": list(map(str, cluster.ranges)),
+                "Local": cluster == self.local,
+                "State": self._state(cluster, up[cluster]),
+                "Hosts": hosts[cluster],
+                "ReachableHosts": up[cluster],
+                "Version": self.registry.next_version(cluster) - 1,
+            }
+            for cluster in (self.local, *sorted(others, key=str))
+        ]
 
     def _state(self, cluster: Cluster, reachable_hosts: int) -> str:
         if self.has_left(cluster):

@@ -43,12 +43,18 @@ class Bundles:
         """Return the files of this host and of all reachable hosts, by host."""
         report = self._report()
         me = report["Router"]["Name"]
-        others = {peer["Name"]: peer["NickName"] for peer in report["Router"]["Peers"]
-                  if peer["Reachable"] and peer["Name"] != me}
+        others = {
+            peer["Name"]: peer["NickName"]
+            for peer in report["Router"]["Peers"]
+            if peer["Reachable"] and peer["Name"] != me
+        }
         hosts = {title: PeerName(name) for name, title in titled(others).items()}
         responses, missing = await call_all(hosts, lambda peer, _: self._fetch(peer), HOST_DEADLINE_S)
-        return {report["Router"]["NickName"]: await self._collect(), **responses,
-                **{host: {"missing.txt": f"{host} {why}\n"} for host, why in missing.items()}}
+        return {
+            report["Router"]["NickName"]: await self._collect(),
+            **responses,
+            **{host: {"missing.txt": f"{host} {why}\n"} for host, why in missing.items()},
+        }
 
     async def _collect(self) -> Files:
         files = await trio.to_thread.run_sync(partial(collect, self._settings.passwords))
@@ -67,7 +73,7 @@ class Bundles:
         number = expect_int(request.get("i"), "the chunk index", high=MAX_CHUNKS)
         if number == 0:
             packed = zlib.compress(json.dumps(await self._collect()).encode())
-            self._chunks = [packed[start:start + CHUNK_BYTES] for start in range(0, len(packed), CHUNK_BYTES)]
+            self._chunks = [packed[start : start + CHUNK_BYTES] for start in range(0, len(packed), CHUNK_BYTES)]
             self._chunks = self._chunks[:MAX_CHUNKS]
         if number >= len(self._chunks):
             raise WireError(f"the bug report bundle has no chunk {number}")

@@ -99,9 +99,20 @@ class HostResponse(NamedTuple):
 class Checker:
     """Runs checks for the local API and for other routers."""
 
-    def __init__(self, settings: Settings, *, mesh: MeshService, reader: KernelReader, tracer: Tracer,
-                 report: Recent[Report], host_checker: HostChecker, tunnels: Sequence[str], flows: Flows,
-                 parts: Parts, linked: LinkedPeers) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        mesh: MeshService,
+        reader: KernelReader,
+        tracer: Tracer,
+        report: Recent[Report],
+        host_checker: HostChecker,
+        tunnels: Sequence[str],
+        flows: Flows,
+        parts: Parts,
+        linked: LinkedPeers,
+    ) -> None:
         self.calls = RpcChannel(mesh, CHECK, self._respond, 3 * MAX_PROBES)
         self.captures = Captures(linked, reader, report, tunnels)
         prober = Prober(linked, self.calls, reader, self.captures, parts)
@@ -126,8 +137,12 @@ class Checker:
             unknown = [arg for arg in (source, destination) if arg != LAN and not is_known(report, arg)]
             if (lost := await self._lost_containers(unknown)) is not None:
                 return lost
-            if "." not in destination or is_address(destination) or source in unknown or (
-                    is_registered_here(report, destination)):
+            if (
+                "." not in destination
+                or is_address(destination)
+                or source in unknown
+                or (is_registered_here(report, destination))
+            ):
                 raise not_found
             resolved = await self._resolve_external(report, source, destination)
             if isinstance(resolved, dict):
@@ -135,10 +150,16 @@ class Checker:
             pairs = [resolved]
         pairs = [(src, replace(dst, server=dst.server or self._parts.imported_at(dst.address))) for src, dst in pairs]
         if flow.is_chosen and pairs[0][1].server is not None:  # services with different ports can share a VIP
-            pairs = [(src, dst) for src, dst in pairs
-                     if dst.server and dst.server.target(flow.protocol, flow.port)] or pairs[:1]
-        pairs = [(src, dst) for src, dst in pairs if dst.server is None or dst.server.backends
-                 or (dst.server.ports and dst.address.version == pairs[0][1].address.version)] or pairs
+            pairs = [
+                (src, dst) for src, dst in pairs if dst.server and dst.server.target(flow.protocol, flow.port)
+            ] or pairs[:1]
+        pairs = [
+            (src, dst)
+            for src, dst in pairs
+            if dst.server is None
+            or dst.server.backends
+            or (dst.server.ports and dst.address.version == pairs[0][1].address.version)
+        ] or pairs
         found = await self._settled(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
         gone = [arg for arg in (source, destination) if is_known(report, arg) and not is_known(self._report(), arg)]
         if (lost := await self._lost_containers(gone)) is not None:
@@ -163,8 +184,12 @@ class Checker:
             found = await gather(check, pairs)
             if errors:  # `gather` would wrap the error in an exception group
                 raise errors[0]
-            first = [path for paths, (_, dst) in zip(found, pairs, strict=True) for path in paths
-                     if dst.address.version == pairs[0][1].address.version]  # IPv6 would only repeat a fault of IPv4
+            first = [
+                path
+                for paths, (_, dst) in zip(found, pairs, strict=True)
+                for path in paths
+                if dst.address.version == pairs[0][1].address.version
+            ]  # IPv6 would only repeat a fault of IPv4
             return path_report([path for paths in found for path in paths] if all(map(passes, first)) else first)
 
         report, deadline = self._report(), trio.current_time() + RETRY_DEADLINE_S[is_thorough]
@@ -187,8 +212,9 @@ class Checker:
         ports = [Flow(protocol, port, is_chosen=True) for protocol, port in server.ports] if server else []
         served = [flow] if flow.is_chosen or not flow.port else ports or await self._services(src, dst)
         served = [replace(item, is_chosen=item.is_chosen and not is_fallback) for item in served]
-        flows = [replace(item, repairs=flow.repairs, resolves=flow.resolves and not is_fallback)
-                 for item in served or [flow]]
+        flows = [
+            replace(item, repairs=flow.repairs, resolves=flow.resolves and not is_fallback) for item in served or [flow]
+        ]
         if src.endpoint is None:
             return [await self._lan.check(src, dst, flows)]
         if server is None:
@@ -199,23 +225,34 @@ class Checker:
         if path["Trace"][DIRECTIONS][0]["Steps"] or (is_working and (server.is_pinned or not is_thorough)):
             return [path]
         report, failed = self._report(), failed_flows(path)
-        targets = [replace(item, port=port, resolves=False)
-                   for item in sorted(flows, key=lambda item: item.title not in failed)
-                   if (port := server.target(item.protocol, item.port))][:MAX_SERVICES]
+        targets = [
+            replace(item, port=port, resolves=False)
+            for item in sorted(flows, key=lambda item: item.title not in failed)
+            if (port := server.target(item.protocol, item.port))
+        ][:MAX_SERVICES]
         backends = server.backends_for(src.address, src.network)
         tried = [*targets, PING] if is_thorough else targets
-        found = await gather(lambda item: self._paths.check(src, named_end(report, item), tried, targets),
-                             backends[:MAX_BACKENDS])
+        found = await gather(
+            lambda item: self._paths.check(src, named_end(report, item), tried, targets), backends[:MAX_BACKENDS]
+        )
         current = {str(item) for each in self._parts.virtual_servers() for item in each.backends}  # some may have left
         return [path, *(item for item in found if item["Trace"]["To"]["Address"] in current)]
 
     async def _own_findings(self, report: Report, *, is_initiator: bool) -> list[FindingReport]:
         """Return this host's findings. If `weave check` ran here (`is_initiator`), also probe service IPs and VIPs."""
         servers, host = self._parts.virtual_servers() if is_initiator else [], report["Router"]["NickName"]
-        checked, probed = await gather(lambda job: job(), [
-            partial(self._host_checker.findings, report, is_initiator=is_initiator),
-            partial(probe_findings, report, servers,
-                    lambda src, dst, flow: self._settled([(src, dst)], flow, is_thorough=False))])
+        checked, probed = await gather(
+            lambda job: job(),
+            [
+                partial(self._host_checker.findings, report, is_initiator=is_initiator),
+                partial(
+                    probe_findings,
+                    report,
+                    servers,
+                    lambda src, dst, flow: self._settled([(src, dst)], flow, is_thorough=False),
+                ),
+            ],
+        )
         for item in self._parts.findings():
             if item["Host"] or is_initiator:
                 checked.append({**item, "Host": item["Host"] and host})
@@ -226,8 +263,11 @@ class Checker:
         if not args or any("." in arg for arg in args):  # a name with a dot is external
             return None
         report = await self.everywhere()
-        found = [item for item in report["Findings"] if "Container" in item
-                 and any(names_container(arg, item["Container"]) for arg in args)]
+        found = [
+            item
+            for item in report["Findings"]
+            if "Container" in item and any(names_container(arg, item["Container"]) for arg in args)
+        ]
         return conclude(found, hosts=report["Hosts"], silent=(), summary="") if found else None
 
     async def _resolve_external(self, report: Report, source: str, name: str) -> tuple[End, End] | CheckReport:
@@ -277,23 +317,35 @@ class Checker:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(check_host)
             nursery.start_soon(check_network)
-            responses, missing = await call_all({titles[peer.name]: peer.name for peer in targets
-                                                 if CHECKS_FEATURE in peer.features}, self._query_host, TIMEOUT_S
-                                                + EXTRA_TIMEOUT_S)
+            responses, missing = await call_all(
+                {titles[peer.name]: peer.name for peer in targets if CHECKS_FEATURE in peer.features},
+                self._query_host,
+                TIMEOUT_S + EXTRA_TIMEOUT_S,
+            )
         silent, responses = sorted(missing), dict(sorted(responses.items()))
         remote_settings = {name: response.settings for name, response in responses.items()}
-        found = [*local, *(item for response in responses.values() for item in response.findings
-                           if item["State"] != "repaired"),  # older routers report their repairs
-                 *mismatch_findings(host, settings[host], remote_settings),
-                 *neighbour_findings(host, arp_replies, {**settings, **remote_settings},
-                                     [*silent, *unreachable_hosts(report)]),
-                 *(unresponsive_router(name, host) for name in silent), *(outdated(name) for name in old)]
-        return conclude(without_harmless(in_order(found)), hosts=[host, *responses],
-                        silent=[*silent, *old, *unreachable_hosts(report)],
-                        summary=overview(report, 1 + len(responses)))
+        found = [
+            *local,
+            *(
+                item for response in responses.values() for item in response.findings if item["State"] != "repaired"
+            ),  # older routers report their repairs
+            *mismatch_findings(host, settings[host], remote_settings),
+            *neighbour_findings(
+                host, arp_replies, {**settings, **remote_settings}, [*silent, *unreachable_hosts(report)]
+            ),
+            *(unresponsive_router(name, host) for name in silent),
+            *(outdated(name) for name in old),
+        ]
+        return conclude(
+            without_harmless(in_order(found)),
+            hosts=[host, *responses],
+            silent=[*silent, *old, *unreachable_hosts(report)],
+            summary=overview(report, 1 + len(responses)),
+        )
 
     async def _query_host(self, peer: PeerName, host: str) -> HostResponse:
         """Request another host's findings. Extend the timeout if that host's router answers a liveness query."""
+
         async def extend_deadline() -> None:
             await self.calls.call(peer, {"o": "alive"})
             scope.deadline += EXTRA_TIMEOUT_S
@@ -310,8 +362,10 @@ class Checker:
         report = self._report()
         found = in_order(await self._own_findings(report, is_initiator=False))
         structured = request.get("v") == STRUCTURED
-        return {**encode_findings(found if structured else without_harmless(found), structured=structured),
-                "i": encode_settings(await self._host_checker.settings(report))}
+        return {
+            **encode_findings(found if structured else without_harmless(found), structured=structured),
+            "i": encode_settings(await self._host_checker.settings(report)),
+        }
 
     async def _respond(self, request: Body) -> Mapping[str, Plain]:
         if request.get("o") in ("host", "ports"):  # the first request of a check

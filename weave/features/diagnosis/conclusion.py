@@ -28,8 +28,9 @@ QUALITY = "quality"
 DENIED = "is denied"
 """The text by which a policy step reports a denial, as opposed to a fault of the policy controller."""
 HOST_DOWN = "is unreachable, so this direction was not traced"
-DISPROVED_BY_REPLY = frozenset({"route", "neighbour", "forwarding", "firewall", "link", "underlay", "forward", "policy",
-                                "address", FILTER})
+DISPROVED_BY_REPLY = frozenset(
+    {"route", "neighbour", "forwarding", "firewall", "link", "underlay", "forward", "policy", "address", FILTER}
+)
 """The finding categories that a successful probe rules out as broken."""
 
 SUSPECTS = frozenset({"container", "firewall", FILTER, LIMIT, QUEUE})
@@ -41,19 +42,35 @@ def path_report(paths: Sequence[PathReport]) -> CheckReport:
     source, near = paths[0]["Trace"]["From"]["Word"], paths[0]["Trace"][DIRECTIONS][0]["NickName"]
     found = [(path, item) for path in paths for item in _findings(path)]
     has_cause = any(item["State"] == BROKEN and path["Trace"]["To"]["Peer"] for path, item in found)
-    findings = in_order(item for path, item in found  # a failing backend explains the failure of its service IP
-                        if path["Trace"]["To"]["Peer"] or item["Subject"] != PACKETS or not has_cause)
+    findings = in_order(
+        item
+        for path, item in found  # a failing backend explains the failure of its service IP
+        if path["Trace"]["To"]["Peer"] or item["Subject"] != PACKETS or not has_cause
+    )
     is_v6 = ":" in paths[0]["Trace"]["To"]["Address"]
-    reached = dict.fromkeys(_destination_name(path) for path in paths
-                            if passes(path) and (":" in path["Trace"]["To"]["Address"]) == is_v6)
-    lost = [_destination_name(path) + (f" on {', '.join(failed_flows(path))}" if is_partly_open(path) else "")
-            for path in paths if not passes(path)]
+    reached = dict.fromkeys(
+        _destination_name(path) for path in paths if passes(path) and (":" in path["Trace"]["To"]["Address"]) == is_v6
+    )
+    lost = [
+        _destination_name(path) + (f" on {', '.join(failed_flows(path))}" if is_partly_open(path) else "")
+        for path in paths
+        if not passes(path)
+    ]
     if lost and all(item["State"] != BROKEN for item in findings):
-        findings.insert(0, finding(BROKEN, PACKETS, near, "no probe was answered, and the cause is unknown",
-                                   "for more detail, run `weave check` without arguments, and `weave trace`"))
+        findings.insert(
+            0,
+            finding(
+                BROKEN,
+                PACKETS,
+                near,
+                "no probe was answered, and the cause is unknown",
+                "for more detail, run `weave check` without arguments, and `weave trace`",
+            ),
+        )
     hosts = sorted({direction["NickName"] for path in paths for direction in path["Trace"][DIRECTIONS]})
     is_certain = any(item["Verdict"]["State"] == "ok" for item in _decisive(paths[0])) and (
-        paths[0]["Trace"]["From"]["Peer"] or all(item["Subject"] != "router" for item in findings))
+        paths[0]["Trace"]["From"]["Peer"] or all(item["Subject"] != "router" for item in findings)
+    )
     verb = "reaches" if is_certain else "may reach"  # a silent router cannot evaluate policy for an external client
     summary = f"{source} does not reach {', '.join(lost)}" if lost else f"{source} {verb} {', '.join(reached)}"
     report = conclude(findings, hosts=hosts, silent=(), summary=summary, paths=paths)
@@ -76,13 +93,28 @@ def weigh_pings(path: PathReport) -> list[StepReport]:
         return steps
     flows, target = ", ".join(item["Flow"] for item in ports), path["Trace"]["To"]["Word"]
     if not sizes and any(item["Flow"] == "icmp" and not item["Answered"] for item in path["Packets"]):
-        return [*steps, step("probe", WARNING, f"{flows}: large packets were not tested, because {target} does not "
-                             "answer ping", "allow ICMP in network policy and firewalls, or test with a real client")]
-    return [step(QUALITY, WARNING, f"{flows} works, but some pings to {target} are lost",
-                 "check for a firewall rule that limits ICMP. To test the links, run", "weave check",
-                 seen=item.get("Seen", ""))
-            if (item["Step"], item["State"]) == (QUALITY, BROKEN) and all(map(is_answered, ports)) else item
-            for item in steps]
+        return [
+            *steps,
+            step(
+                "probe",
+                WARNING,
+                f"{flows}: large packets were not tested, because {target} does not answer ping",
+                "allow ICMP in network policy and firewalls, or test with a real client",
+            ),
+        ]
+    return [
+        step(
+            QUALITY,
+            WARNING,
+            f"{flows} works, but some pings to {target} are lost",
+            "check for a firewall rule that limits ICMP. To test the links, run",
+            "weave check",
+            seen=item.get("Seen", ""),
+        )
+        if (item["Step"], item["State"]) == (QUALITY, BROKEN) and all(map(is_answered, ports))
+        else item
+        for item in steps
+    ]
 
 
 def is_denial(subject: str, text: str) -> bool:
@@ -95,8 +127,13 @@ def tolerate_denials(report: CheckReport) -> CheckReport:
     broken = [item for item in report["Findings"] if item["State"] == BROKEN]
     if not all(is_denial(item["Subject"], item["Cause"]) for item in broken):
         return report
-    return conclude([{**item, "State": WARNING} if item in broken else item for item in report["Findings"]],
-                    hosts=report["Hosts"], silent=(), summary=report["Summary"], paths=report["Paths"])
+    return conclude(
+        [{**item, "State": WARNING} if item in broken else item for item in report["Findings"]],
+        hosts=report["Hosts"],
+        silent=(),
+        summary=report["Summary"],
+        paths=report["Paths"],
+    )
 
 
 def is_unexplained(report: CheckReport) -> bool:
@@ -144,8 +181,10 @@ def passes(path: PathReport) -> bool:
     answered = {item["Flow"] for item in _decisive(path) if is_answered(item)}
     steps = [item for direction in path["Trace"][DIRECTIONS] for item in direction["Steps"]]
     return (bool(answered) and answered >= {*path["Services"]}) or (
-        len(_decisive(path)) >= max(1, len(path["Services"])) and not failed_flows(path)
-        and all(item["State"] != BROKEN and HOST_DOWN not in item["Text"] for item in steps))
+        len(_decisive(path)) >= max(1, len(path["Services"]))
+        and not failed_flows(path)
+        and all(item["State"] != BROKEN and HOST_DOWN not in item["Text"] for item in steps)
+    )
 
 
 def _findings(path: PathReport) -> Iterator[FindingReport]:
@@ -159,8 +198,11 @@ def _findings(path: PathReport) -> Iterator[FindingReport]:
     lost = [found for item in _decisive(path) if (found := _finding(item["Verdict"], near)) is not None]
     lost = [{**item, "State": WARNING} for item in lost[:1]] if is_proven else lost[:1]
     for item in lost:  # for an external destination, state how the packets left the weave network
-        item["Seen"] += "".join(step["Text"] for step in path["Trace"][DIRECTIONS][0]["Steps"]
-                                if (step["Step"], step["State"]) == ("forward", "ok"))
+        item["Seen"] += "".join(
+            step["Text"]
+            for step in path["Trace"][DIRECTIONS][0]["Steps"]
+            if (step["Step"], step["State"]) == ("forward", "ok")
+        )
     if is_proven and quality:
         lost = []  # the probe bursts measure loss more accurately
     symptoms = quality if is_proven else [*lost, *quality]
@@ -173,8 +215,11 @@ def _findings(path: PathReport) -> Iterator[FindingReport]:
 
 def _names_and_quality(path: PathReport, near: str, causes: Sequence[FindingReport]) -> Iterator[FindingReport]:
     """Yield the DNS and link quality findings. Omit DNS failures caused by a broken container or router."""
-    is_isolated = any(item["State"] == BROKEN and (item["Subject"] in ("router", "isolation") or (
-        item["Subject"] == "container" and item["Host"] == near)) for item in causes)
+    is_isolated = any(
+        item["State"] == BROKEN
+        and (item["Subject"] in ("router", "isolation") or (item["Subject"] == "container" and item["Host"] == near))
+        for item in causes
+    )
     for item in filter(None, (_finding(found, near) for found in path["Names"])):
         if not (is_isolated and item["Subject"] == "names"):
             yield {**item, "State": WARNING} if item["Subject"] == "router" and passes(path) else item
@@ -186,7 +231,8 @@ def _explain(causes: Sequence[FindingReport], symptom: FindingReport) -> bool:
     The most likely cause is the first `BROKEN` finding, or else the first that is about a link or a fixable suspect.
     """
     cause = next((item for item in causes if item["State"] == BROKEN), None) or next(
-        (item for item in causes if item["Subject"] == LINK or (item["Subject"] in SUSPECTS and item["Command"])), None)
+        (item for item in causes if item["Subject"] == LINK or (item["Subject"] in SUSPECTS and item["Command"])), None
+    )
     if cause is None:
         return False
     if cause["State"] == WARNING:
@@ -224,11 +270,20 @@ def _finding(step: StepReport, host: str, *, is_proven: bool = False, is_poor: b
     """
     is_suspect = is_poor and step["Step"] in SUSPECTS and "Command" in step
     if step["State"] == "ok" or (
-            is_proven and step["State"] == WARNING and step["Step"] in DISPROVED_BY_REPLY and not is_suspect):
+        is_proven and step["State"] == WARNING and step["Step"] in DISPROVED_BY_REPLY and not is_suspect
+    ):
         return None
     is_broken = step["State"] == BROKEN and not (is_proven and step["Step"] in DISPROVED_BY_REPLY)
     state: FindingState = BROKEN if is_broken else WARNING
     if "Cause" not in step:
         return read_finding(state, step["Step"], host, step["Text"])
-    return finding(state, step["Step"], host, step["Cause"], step["Remedy"], step["Command"],
-                   seen=step.get("Seen", ""), safe=step.get("Safe", False))
+    return finding(
+        state,
+        step["Step"],
+        host,
+        step["Cause"],
+        step["Remedy"],
+        step["Command"],
+        seen=step.get("Seen", ""),
+        safe=step.get("Safe", False),
+    )

@@ -27,9 +27,13 @@ class LazyDiagnosis:
     @property
     def part(self) -> Part:
         """Return the tasks, features and message handlers that the router registers for diagnosis."""
-        return Part(name="diagnosis", tasks=(self.run,), features={CHECKS_FEATURE: True, LAN_PROBES_FEATURE: True},
-                    messages={kind: partial(self._message, kind) for kind in (TRACE, CHECK, CAPTURE)},
-                    refused=self._refused)
+        return Part(
+            name="diagnosis",
+            tasks=(self.run,),
+            features={CHECKS_FEATURE: True, LAN_PROBES_FEATURE: True},
+            messages={kind: partial(self._message, kind) for kind in (TRACE, CHECK, CAPTURE)},
+            refused=self._refused,
+        )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle the requests of other routers until cancelled."""

@@ -47,8 +47,10 @@ class Listener:
 
     def serves(self, address: IPAddress) -> bool:
         """Return whether this socket receives packets for an address."""
-        return self.address == address or (self.address.is_unspecified and (
-            self.address.version == address.version or (self.address.version == 6 and not self.is_v6_only)))
+        return self.address == address or (
+            self.address.is_unspecified
+            and (self.address.version == address.version or (self.address.version == 6 and not self.is_v6_only))
+        )
 
     @property
     def is_stuck(self) -> bool:

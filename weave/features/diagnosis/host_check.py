@@ -46,9 +46,14 @@ MAX_CONTAINERS = 16
 class HostChecker:
     """Finds the problems of this host and its links."""
 
-    def __init__(self, settings: Settings, reader: KernelReader, policy: PolicyController,
-                 report: Callable[[], Report],
-                 is_gateway: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        reader: KernelReader,
+        policy: PolicyController,
+        report: Callable[[], Report],
+        is_gateway: Callable[[], bool],
+    ) -> None:
         self._settings = settings
         self._reader = reader
         self._policy = policy
@@ -112,8 +117,13 @@ class HostChecker:
             if any(item["Subject"] == REPAIRABLE for item in found):
                 await self._reader.repair()
                 found = await self._evaluate(report)
-            found += container_findings(host, await self._reader.containers(), owners_of(report),
-                                        mtu=report["Bridge"]["MTU"], is_guarded=not self._settings.no_source_guard)
+            found += container_findings(
+                host,
+                await self._reader.containers(),
+                owners_of(report),
+                mtu=report["Bridge"]["MTU"],
+                is_guarded=not self._settings.no_source_guard,
+            )
         except WeaveError as exc:
             return [finding(WARNING, "router", host, f"cannot check this host: {exc}")]
         unmatched = [finding(WARNING, "selector", host, text) for text in await self._policy.unmatched()]
@@ -123,8 +133,12 @@ class HostChecker:
         facts = await trio.to_thread.run_sync(_read, self._settings, report["Bridge"]["Name"], [*_addresses(report)])
         started = trio.current_time()
         await trio.sleep(SLEEP_S)
-        facts = replace(facts, delay_s=trio.current_time() - started - SLEEP_S,
-                        is_policy_stopped=await self._policy.is_stopped(), containers=self._reader.container_ports())
+        facts = replace(
+            facts,
+            delay_s=trio.current_time() - started - SLEEP_S,
+            is_policy_stopped=await self._policy.is_stopped(),
+            containers=self._reader.container_ports(),
+        )
         return list(host_findings(report, facts, vxlan_port=self._settings.vxlan_port, is_gateway=self._is_gateway()))
 
 
@@ -137,9 +151,14 @@ async def _name_servers(dns: DnsReport | None) -> list[DnsResponse]:
 
 
 def _read(settings: Settings, bridge: str, addresses: list[IPAddress]) -> HostFacts:
-    return HostFacts(kernel.host_network(bridge, external=EXTERNAL[4]), process(getpid()),
-                     find_process(str(settings.sleeve_socket)), disk(settings.state_dir),
-                     routes=kernel.routes(addresses), mtus=kernel.device_mtus())
+    return HostFacts(
+        kernel.host_network(bridge, external=EXTERNAL[4]),
+        process(getpid()),
+        find_process(str(settings.sleeve_socket)),
+        disk(settings.state_dir),
+        routes=kernel.routes(addresses),
+        mtus=kernel.device_mtus(),
+    )
 
 
 def _addresses(report: Report) -> Iterator[IPAddress]:
@@ -147,6 +166,9 @@ def _addresses(report: Report) -> Iterator[IPAddress]:
     yield from {*underlay_addresses(report), *own_addresses(report).values()}
     subnets = [ip_interface(text).network for text in report["Bridge"]["Addresses"]]
     remote = (ip_interface(text).ip for row in report["Endpoints"] if not row["Local"] for text in row["Addresses"])
-    near = (address for address in remote if any(address in subnet for subnet in subnets
-                                                 if subnet.version == address.version))
+    near = (
+        address
+        for address in remote
+        if any(address in subnet for subnet in subnets if subnet.version == address.version)
+    )
     yield from (address for address, _ in zip(near, range(MAX_CONTAINERS), strict=False))

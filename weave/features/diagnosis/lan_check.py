@@ -1,8 +1,8 @@
 """Check the path from an external client. Another host plays the client, and sends the probes from its LAN interface.
 
-    operation  message   keys
-    lan        request   the keys of a trace request; "f" is the ingress endpoint, where probes are counted
-               response  "v", "x": see `path_check`; "f": source IP. A host without a route sends no keys.
+operation  message   keys
+lan        request   the keys of a trace request; "f" is the ingress endpoint, where probes are counted
+           response  "v", "x": see `path_check`; "f": source IP. A host without a route sends no keys.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -43,8 +43,15 @@ Blocks = Mapping[tuple[str, str], StepReport]  # by host and step name
 class LanPaths:
     """Checks paths that start outside the weave network."""
 
-    def __init__(self, mesh: MeshService, calls: RpcChannel, paths: Paths, prober: Prober, tracer: Tracer,
-                 report: Callable[[], Report]) -> None:
+    def __init__(
+        self,
+        mesh: MeshService,
+        calls: RpcChannel,
+        paths: Paths,
+        prober: Prober,
+        tracer: Tracer,
+        report: Callable[[], Report],
+    ) -> None:
         self._mesh, self._calls, self._report = mesh, calls, report
         self._paths, self._prober, self._tracer = paths, prober, tracer
 
@@ -55,16 +62,32 @@ class LanPaths:
         owner = next((vip["Holder"] for vip in report["Outside"] if vip["Address"] == str(dst.address)), "")
         ingress = (bridge_of(report, owner, backends[0] if backends else dst) if owner else None) or dst
         hosts = {end.host for end in backends}
-        senders = [peer for peer in self._mesh.core.peers() if peer.reachable and LAN_PROBES_FEATURE in peer.features
-                   and peer.nickname not in ({owner} if owner else hosts)]  # these would receive their own probes
+        senders = [
+            peer
+            for peer in self._mesh.core.peers()
+            if peer.reachable
+            and LAN_PROBES_FEATURE in peer.features
+            and peer.nickname not in ({owner} if owner else hosts)
+        ]  # these would receive their own probes
         for peer in sorted(senders, key=lambda peer: (peer.nickname in hosts, not peer.is_self))[:MAX_SENDERS]:
             send = partial(self._send, peer, dst, ingress)  # the first flow alone resolves the VIP's MAC
             sent = [await send(flows[0]), *await gather(send, [replace(flow, resolves=False) for flow in flows[1:]])]
             if all(sent):
                 packets, sources = zip(*filter(None, sent), strict=True)
-                return await self._explain(replace(src, address=sources[0]), src, dst, ingress, backends, flows, {
-                    "Trace": untraced(replace(src, address=sources[0]), dst, peer.nickname), "Packets": [*packets],
-                    "Names": [], "Services": [flow.title for flow in flows]})
+                return await self._explain(
+                    replace(src, address=sources[0]),
+                    src,
+                    dst,
+                    ingress,
+                    backends,
+                    flows,
+                    {
+                        "Trace": untraced(replace(src, address=sources[0]), dst, peer.nickname),
+                        "Packets": [*packets],
+                        "Names": [],
+                        "Services": [flow.title for flow in flows],
+                    },
+                )
         near = [owner] if owner else [*sorted(hosts), report["Router"]["NickName"]]
         bridge, path = await self._from_bridge(near, dst, flows)
         return await self._explain(bridge, src, dst, ingress, backends, flows, path)
@@ -74,14 +97,28 @@ class LanPaths:
         for local in filter(None, (bridge_of(self._report(), host, dst) for host in hosts[:MAX_SENDERS])):
             path = await self._paths.probe(local, dst, flows, flows)
             if all(item["Verdict"]["Step"] != NO_ROUTE for item in path["Packets"]):
-                path["Names"].append(step("lan", WARNING, f"the LAN was not tested: no other host can reach "
-                                          f"{dst.address} through the LAN, so {local.host} sent the probes itself",
-                                          "test from an external machine"))
+                path["Names"].append(
+                    step(
+                        "lan",
+                        WARNING,
+                        f"the LAN was not tested: no other host can reach "
+                        f"{dst.address} through the LAN, so {local.host} sent the probes itself",
+                        "test from an external machine",
+                    )
+                )
                 return local, path
         raise LocalError(f"no host can send probes to {dst.address}; test from an external machine")
 
-    async def _explain(self, sender: End, client: End, dst: End, ingress: End, backends: Sequence[End],
-                       flows: Sequence[Flow], path: PathReport) -> PathReport:
+    async def _explain(
+        self,
+        sender: End,
+        client: End,
+        dst: End,
+        ingress: End,
+        backends: Sequence[End],
+        flows: Sequence[Flow],
+        path: PathReport,
+    ) -> PathReport:
         """Trace failed flows. Change a flow's verdict if the hosts treat `client` and the prober `sender` unequally."""
         is_named = not client.address.is_unspecified
         results = {item["Flow"]: item for item in path["Packets"]}
@@ -97,13 +134,16 @@ class LanPaths:
             if is_denied(traced):
                 result["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: policy denies {client.title}")
             elif (blocked := blocks(await trace(flow))) or not is_answered(result):
-                result["Verdict"] = client_verdict(result, client.title, sender.title, blocked,
-                                                   blocks(await trace(flow, sender)))
-        return await self._paths.explain(sender, dst, flows, lambda flow: trace(
-            replace(flow, is_healthy=flow.is_healthy and not is_named)), path)  # a firewall may drop only the client
+                result["Verdict"] = client_verdict(
+                    result, client.title, sender.title, blocked, blocks(await trace(flow, sender))
+                )
+        return await self._paths.explain(
+            sender, dst, flows, lambda flow: trace(replace(flow, is_healthy=flow.is_healthy and not is_named)), path
+        )  # a firewall may drop only the client
 
-    async def _trace(self, source: End, dst: End, ingress: End, backends: Sequence[End],
-                     flow: Flow) -> list[DirectionReport]:
+    async def _trace(
+        self, source: End, dst: End, ingress: End, backends: Sequence[End], flow: Flow
+    ) -> list[DirectionReport]:
         """Trace the firewall and the return route of the VIP's owner, and the settings of the backends."""
         report, server, frontend = self._report(), dst.server, (dst.address, flow.port)
         flow = replace(flow, is_back=True, port=(server and server.target(flow.protocol, flow.port)) or flow.port)
@@ -113,20 +153,34 @@ class LanPaths:
             is_masqueraded = server and end.address in server.masqueraded and ingress.host not in ("", end.host)
             seen = bridge_of(report, ingress.host, end) if is_masqueraded else None
             is_owner = end is ingress and end.is_host
-            found = await self._tracer.direction(report, end, seen or source, flow if not is_owner else replace(
-                flow, container=backends[0].address if server and backends else None, frontend=frontend))
+            found = await self._tracer.direction(
+                report,
+                end,
+                seen or source,
+                flow
+                if not is_owner
+                else replace(flow, container=backends[0].address if server and backends else None, frontend=frontend),
+            )
             steps = [item for item in found["Steps"] if item["Step"] in (HOST_STEPS if is_owner else BACKEND_STEPS)]
             is_entry = server and end.host == ingress.host  # other hosts may only bridge the connection
-            return {**found, "Steps": [item if is_entry or FORWARDED not in item["Text"] else {**item, "State": WARNING}
-                                       for item in steps]}
+            return {
+                **found,
+                "Steps": [
+                    item if is_entry or FORWARDED not in item["Text"] else {**item, "State": WARNING} for item in steps
+                ],
+            }
 
         ends = [ingress, *backends[:MAX_TRACED]] if server else [dst]
         return await gather(follow, [end for end in ends if end.endpoint])
 
     async def _send(self, peer: PeerView, dst: End, ingress: End, flow: Flow) -> tuple[PacketsReport, IPAddress] | None:
         """Have a host probe one flow. Return None if the host cannot, or does not respond."""
-        request = {**messages.encode_request(messages.TraceRequest(ingress.address, dst.address, flow,
-                                                                   (ingress.arg, dst.title))), "o": "lan"}
+        request = {
+            **messages.encode_request(
+                messages.TraceRequest(ingress.address, dst.address, flow, (ingress.arg, dst.title))
+            ),
+            "o": "lan",
+        }
         async with self._paths.slots:
             with trio.move_on_after(TIMEOUT_S), suppress(WireError):
                 body = await (self.respond(request) if peer.is_self else self._calls.call(peer.name, request))
@@ -139,17 +193,23 @@ class LanPaths:
         decoded, report = messages.decode_request(request), self._report()
         with suppress(OSError):  # the caller then uses another host, or reports that the LAN was not tested
             if found := await self._prober.probe_from_lan(
-                    report, self._paths.destination(report, decoded),
-                    at_address(report, decoded.source, decoded.args[0]), decoded.flow):
+                report,
+                self._paths.destination(report, decoded),
+                at_address(report, decoded.source, decoded.args[0]),
+                decoded.flow,
+            ):
                 return {**messages.encode_packets(found[:1]), "f": found[1].packed}
         return {}
 
 
 def blocks(trace: TraceReport) -> Blocks:
     """Return the policy denials, firewall rules and routes that may block a packet."""
-    return {(direction["NickName"], item["Step"]): item for direction in reversed(trace[DIRECTIONS])
-            for item in direction["Steps"]
-            if (item["Step"] in HOST_STEPS and item["State"] != "ok") or is_denial(item["Step"], item["Text"])}
+    return {
+        (direction["NickName"], item["Step"]): item
+        for direction in reversed(trace[DIRECTIONS])
+        for item in direction["Steps"]
+        if (item["Step"] in HOST_STEPS and item["State"] != "ok") or is_denial(item["Step"], item["Text"])
+    }
 
 
 def client_verdict(probes: PacketsReport, client: str, sender: str, of_client: Blocks, of_sender: Blocks) -> StepReport:
@@ -165,7 +225,16 @@ def client_verdict(probes: PacketsReport, client: str, sender: str, of_client: B
 
 def unevaluated(trace: TraceReport, flow: Flow, client: str) -> list[StepReport]:
     """Return a warning for each host that gave no policy verdict. Probes from another address cannot replace one."""
-    return [step("router", WARNING, f"{flow.title}: policy was not evaluated for {client}, because the router or "
-                 f"weave-npc on {direction['NickName']} did not respond", "to find the cause, run", "weave check")
-            for direction in trace[DIRECTIONS] if not is_denied(trace) and any(
-                item["Step"] in ("router", "policy") and item["State"] != "ok" for item in direction["Steps"])]
+    return [
+        step(
+            "router",
+            WARNING,
+            f"{flow.title}: policy was not evaluated for {client}, because the router or "
+            f"weave-npc on {direction['NickName']} did not respond",
+            "to find the cause, run",
+            "weave check",
+        )
+        for direction in trace[DIRECTIONS]
+        if not is_denied(trace)
+        and any(item["Step"] in ("router", "policy") and item["State"] != "ok" for item in direction["Steps"])
+    ]

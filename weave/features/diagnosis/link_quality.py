@@ -22,8 +22,9 @@ POLL_S = 0.5
 class LinkMeter:
     """Measures links, and measures again if a link changes its mode during the measurement."""
 
-    def __init__(self, report: Callable[[], Report],
-                 measure: Callable[..., Awaitable[Mapping[str, Quality]]] | None = None) -> None:
+    def __init__(
+        self, report: Callable[[], Report], measure: Callable[..., Awaitable[Mapping[str, Quality]]] | None = None
+    ) -> None:
         self._report = report
         self._measure = measure or measure_links
         self._without_ping: set[str] = set()
@@ -43,8 +44,9 @@ class LinkMeter:
             report, found = await self._measure_after_change(report, found, is_initiator=is_initiator)
         return report, found
 
-    async def _measure_after_change(self, report: Report, found: Mapping[str, Quality], *,
-                                    is_initiator: bool) -> tuple[Report, Mapping[str, Quality]]:
+    async def _measure_after_change(
+        self, report: Report, found: Mapping[str, Quality], *, is_initiator: bool
+    ) -> tuple[Report, Mapping[str, Quality]]:
         """Wait for the router to switch unresponsive links to another transport, then measure the links again.
 
         If no link switches within `PROOF_S`, assume that the links work and that the silent peers block ICMP.
@@ -66,8 +68,10 @@ def is_changing(before: Report, now: Report) -> bool:
 
 
 def _modes(report: Report) -> tuple[dict[str, str], dict[str, bool]]:
-    return ({link["Peer"]: link["Mode"] for link in report["Links"]},
-            {peer["Name"]: peer["Reachable"] for peer in report["Router"]["Peers"]})
+    return (
+        {link["Peer"]: link["Mode"] for link in report["Links"]},
+        {peer["Name"]: peer["Reachable"] for peer in report["Router"]["Peers"]},
+    )
 
 
 def _is_starting(report: Report) -> bool:
@@ -92,8 +96,11 @@ def host_addresses(report: Report, *, is_initiator: bool) -> dict[IPAddress, str
     """Map overlay IP to nickname for each host to probe. Only reachable hosts in the bridge's subnets qualify."""
     me = report["Router"]["Name"]
     near = [ip_interface(text).network for text in report["Bridge"]["Addresses"]]
-    others = {peer["Name"]: peer["NickName"] or peer["Name"] for peer in report["Router"]["Peers"]
-              if peer["Reachable"] and peer["Name"] != me and (is_initiator or me < peer["Name"])}
+    others = {
+        peer["Name"]: peer["NickName"] or peer["Name"]
+        for peer in report["Router"]["Peers"]
+        if peer["Reachable"] and peer["Name"] != me and (is_initiator or me < peer["Name"])
+    }
     found: dict[IPAddress, str] = {}
     for row in report["Endpoints"]:
         if row["ContainerID"] != EXPOSE or row["Peer"] not in others or len(found) == MAX_TARGETS:

@@ -1,10 +1,10 @@
 """Check the path between two endpoints: send probes, resolve the destination, and trace the settings.
 
-    operation  message   keys
-    path       request   the keys of a trace request (see `trace.messages`)
-               response  "v", "x": probe results (`encode_packets`); "s", "d": DNS steps
-    ports      request   "t": destination IP
-               response  "l": the open ports, each as [protocol, port]
+operation  message   keys
+path       request   the keys of a trace request (see `trace.messages`)
+           response  "v", "x": probe results (`encode_packets`); "s", "d": DNS steps
+ports      request   "t": destination IP
+           response  "l": the open ports, each as [protocol, port]
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -50,8 +50,15 @@ MAX_SERVICES = 4
 class Paths:
     """Checks paths that start at a local container. Other paths are delegated to the source container's router."""
 
-    def __init__(self, tracer: Tracer, prober: Prober, reader: KernelReader, calls: RpcChannel,
-                 report: Callable[[], Report], parts: Parts) -> None:
+    def __init__(
+        self,
+        tracer: Tracer,
+        prober: Prober,
+        reader: KernelReader,
+        calls: RpcChannel,
+        report: Callable[[], Report],
+        parts: Parts,
+    ) -> None:
         self._parts, self._servers = parts, Recent(parts.virtual_servers)
         self.slots = trio.CapacityLimiter(MAX_PROBES)
         self._tracer = tracer
@@ -62,6 +69,7 @@ class Paths:
 
     async def check(self, src: End, dst: End, flows: Sequence[Flow], served: Sequence[Flow]) -> PathReport:
         """Probe and trace `flows` from `src` to `dst`. `served` are the flows for which `dst` should have a server."""
+
         async def trace(flow: Flow) -> TraceReport:
             return untraced(src, dst, src.host) if dst.server else await self._tracer.between(report, src, dst, flow)
 
@@ -70,6 +78,7 @@ class Paths:
 
     async def probe(self, src: End, dst: End, flows: Sequence[Flow], served: Sequence[Flow]) -> PathReport:
         """Probe `flows` from `src` to `dst`, and return the results without a trace."""
+
         async def send(flow: Flow) -> tuple[list[PacketsReport], list[StepReport]]:
             async with self.slots:
                 return await self._send(report, src, dst, replace(flow, resolves=flow.resolves and flow is flows[0]))
@@ -78,20 +87,31 @@ class Paths:
         sent = await gather(send, flows)
         steps = [item for _, found in sent for item in found]
         path: PathReport = {
-            "Trace": untraced(src, dst, src.host), "Packets": [item for packets, _ in sent for item in packets],
+            "Trace": untraced(src, dst, src.host),
+            "Packets": [item for packets, _ in sent for item in packets],
             "Names": [item for number, item in enumerate(steps) if item not in steps[:number]],
-            "Services": [flow.title for flow in served]}
+            "Services": [flow.title for flow in served],
+        }
         return {**path, "Names": weigh_pings(path)}
 
-    async def explain(self, src: End, dst: End, flows: Sequence[Flow], trace: Callable[[Flow], Awaitable[TraceReport]],
-                      path: PathReport) -> PathReport:
+    async def explain(
+        self,
+        src: End,
+        dst: End,
+        flows: Sequence[Flow],
+        trace: Callable[[Flow], Awaitable[TraceReport]],
+        path: PathReport,
+    ) -> PathReport:
         """Add the cause of a failure to `path`: a weave feature's explanation, or else a failed flow's trace.
 
         A flow that policy denies is reported last: the denial may be intended and must not hide a fault.
         """
         answered = [item["Flow"] for item in path["Packets"] if is_answered(item)]
-        failed = [flow for flow in flows if flow.title not in answered
-                  and (flow.title in path["Services"] or not (path["Services"] or answered))]
+        failed = [
+            flow
+            for flow in flows
+            if flow.title not in answered and (flow.title in path["Services"] or not (path["Services"] or answered))
+        ]
         if failed and (reasons := [*_unserved(dst, failed[0])] or self._parts.explain(src.endpoint, dst.address)):
             path["Trace"][DIRECTIONS][0]["Steps"] += reasons
             return path
@@ -126,10 +146,11 @@ class Paths:
         except WeaveError:
             found = ()
         ports = sorted({(item.protocol, item.port) for item in found if item.serves(end.address)})
-        return {"l": [[protocol, port] for protocol, port in ports[:messages.MAX_PORTS]]}
+        return {"l": [[protocol, port] for protocol, port in ports[: messages.MAX_PORTS]]}
 
-    async def _send(self, report: Report, src: End, dst: End,
-                    flow: Flow) -> tuple[list[PacketsReport], list[StepReport]]:
+    async def _send(
+        self, report: Report, src: End, dst: End, flow: Flow
+    ) -> tuple[list[PacketsReport], list[StepReport]]:
         assert src.endpoint is not None
         if src.is_local:
             return await self._from_here(report, src, dst, flow)
@@ -141,14 +162,26 @@ class Paths:
                 response = await self._calls.call(peer, request)
                 return messages.decode_packets(response), messages.decode_steps(response)
             except WireError as exc:
-                return [], [step("router", BROKEN,
-                                 f"no probe was sent: the router of {title} sent an invalid response ({exc})",
-                                 f"upgrade weave on {title}")]
-        return [], [step("router", BROKEN, f"no probe was sent: the router of {title} does not respond",
-                         f"check whether the router of {title} is suspended, overloaded or of an older version")]
+                return [], [
+                    step(
+                        "router",
+                        BROKEN,
+                        f"no probe was sent: the router of {title} sent an invalid response ({exc})",
+                        f"upgrade weave on {title}",
+                    )
+                ]
+        return [], [
+            step(
+                "router",
+                BROKEN,
+                f"no probe was sent: the router of {title} does not respond",
+                f"check whether the router of {title} is suspended, overloaded or of an older version",
+            )
+        ]
 
-    async def _from_here(self, report: Report, src: End, dst: End,
-                         flow: Flow) -> tuple[list[PacketsReport], list[StepReport]]:
+    async def _from_here(
+        self, report: Report, src: End, dst: End, flow: Flow
+    ) -> tuple[list[PacketsReport], list[StepReport]]:
         async def probe() -> list[StepReport]:
             try:
                 sent, steps = await self._prober.probe(report, src, dst, flow)
@@ -180,37 +213,57 @@ class Paths:
 
     def destination(self, report: Report, request: messages.TraceRequest) -> End:
         """Return the destination of another router's request, which may be a service IP or a VIP."""
-        return replace(at_address(report, request.destination, request.args[1]), server=next(
-            (item for item in self._servers() if item.address == request.destination), None))
+        return replace(
+            at_address(report, request.destination, request.args[1]),
+            server=next((item for item in self._servers() if item.address == request.destination), None),
+        )
 
-    async def resolve(self, report: Report, src: End, name: str,
-                      dst: End | None = None) -> tuple[list[StepReport], list[IPAddress]]:
+    async def resolve(
+        self, report: Report, src: End, name: str, dst: End | None = None
+    ) -> tuple[list[StepReport], list[IPAddress]]:
         """Resolve the name of `dst`, or else an external name, as a local container would. Also return its IPs."""
         dns, is_requested = report["DNS"], dst is None or name == dst.arg
         assert dns is not None, "without weave DNS, a destination has no name"
         full = spellings(dns, name)
         files = await trio.to_thread.run_sync(names.find_files, self._reader.namespace_of(src), [name, *full])
         if files is None:
-            return [step("names", WARNING, f"the resolv.conf of {src.title} could not be found, so DNS was not "
-                         "checked")], []
+            return [
+                step("names", WARNING, f"the resolv.conf of {src.title} could not be found, so DNS was not checked")
+            ], []
         rows = [row for row in dns["Entries"] if row["Hostname"].rstrip(".") in full]
         known = [row["Address"] for row in rows]
         if found := file_steps(src.title, name, files, known, is_requested=is_requested):
             return found, [item for item in map(ip_address, files.listed) if item.version == src.address.version]
-        responses = await gather(lambda server: self._reader.inside(
-            src, partial(names.query, server, candidates(files.conf, name), src.address.version)), files.conf.servers)
+        responses = await gather(
+            lambda server: self._reader.inside(
+                src, partial(names.query, server, candidates(files.conf, name), src.address.version)
+            ),
+            files.conf.servers,
+        )
         lost = dst.host if dst and rows and not any(row["Reachable"] for row in rows) else ""
         weave_dns = [*(str(ip_interface(text).ip) for text in report["Bridge"]["Addresses"]), *dns["SharedAddresses"]]
-        steps = names_steps(src.title, name, files.conf, responses, known, weave_dns, is_requested=is_requested,
-                            lost=lost, upstream=() if dst else dns["Upstream"],
-                            denial=await self._tracer.policy.dns_denial(report, src))
+        steps = names_steps(
+            src.title,
+            name,
+            files.conf,
+            responses,
+            known,
+            weave_dns,
+            is_requested=is_requested,
+            lost=lost,
+            upstream=() if dst else dns["Upstream"],
+            denial=await self._tracer.policy.dns_denial(report, src),
+        )
         return steps, [ip_address(text) for response in responses for text in response.addresses]
 
 
 def untraced(src: End, dst: End, host: str) -> TraceReport:
     """Return a trace that has no steps yet. `host` sends the probes."""
-    return {"From": src.report(), "To": dst.report(),
-            DIRECTIONS: [{"Peer": src.report()["Peer"], "NickName": host, "Steps": []}]}
+    return {
+        "From": src.report(),
+        "To": dst.report(),
+        DIRECTIONS: [{"Peer": src.report()["Peer"], "NickName": host, "Steps": []}],
+    }
 
 
 def is_denied(trace: TraceReport) -> bool:
@@ -223,8 +276,14 @@ def _unserved(dst: End, flow: Flow) -> list[StepReport]:
     if dst.server is None or dst.server.target(flow.protocol, flow.port) is not None:
         return []
     ports = ", ".join(f"{protocol}/{port}" for protocol, port in dst.server.ports)
-    return [step("service", BROKEN, f"{dst.address} ({dst.server.name}) does not forward {flow.title}",
-                 f"use a port that it forwards: {ports}" if ports else "add a service with this external IP")]
+    return [
+        step(
+            "service",
+            BROKEN,
+            f"{dst.address} ({dst.server.name}) does not forward {flow.title}",
+            f"use a port that it forwards: {ports}" if ports else "add a service with this external IP",
+        )
+    ]
 
 
 def _services(ports: Sequence[tuple[str, int]]) -> list[Flow]:
@@ -235,8 +294,9 @@ def _services(ports: Sequence[tuple[str, int]]) -> list[Flow]:
 
 def used_ports(connections: Iterable[FlowReport]) -> list[Flow]:
     """Return a flow to probe for each TCP port of recent, allowed connections. A server is expected on these ports."""
-    return _services(sorted({("tcp", row["Port"]) for row in connections
-                             if row["Verdict"] != "denied" and row["Protocol"] == "tcp"}))
+    return _services(
+        sorted({("tcp", row["Port"]) for row in connections if row["Verdict"] != "denied" and row["Protocol"] == "tcp"})
+    )
 
 
 def _name_of(report: Report, end: End) -> str:

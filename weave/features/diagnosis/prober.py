@@ -61,8 +61,9 @@ TRANSPORTS = ("tcp", "udp", "icmp")
 class Captures:
     """Counts probes on this host on behalf of other routers."""
 
-    def __init__(self, peers: LinkedPeers, reader: KernelReader, report: Callable[[], Report],
-                 devices: Sequence[str]) -> None:
+    def __init__(
+        self, peers: LinkedPeers, reader: KernelReader, report: Callable[[], Report], devices: Sequence[str]
+    ) -> None:
         """`devices` are the tunnel interfaces to other hosts."""
         self.calls = RpcChannel(peers, CAPTURE, self.respond, MAX_CAPTURES)
         self._reader = reader
@@ -89,10 +90,15 @@ class Captures:
         end = at_address(report, probe.destination)
         is_egress = any(rule["Address"] == str(end.address) for rule in report.get("Egress", ()))
         if not (end.is_local or is_egress) or len(self._counters) >= MAX_CAPTURES:
-            raise WireError(f"cannot count packets for {probe.destination}: it is not an endpoint on this host, or too "
-                            "many packet captures are running")
-        counter = (PacketCounter(replace(probe, source=end.address), {f"the egress IP {end.address}": ""}) if is_egress
-                   else PacketCounter(probe, self.places(end, is_first=False)))
+            raise WireError(
+                f"cannot count packets for {probe.destination}: it is not an endpoint on this host, or too "
+                "many packet captures are running"
+            )
+        counter = (
+            PacketCounter(replace(probe, source=end.address), {f"the egress IP {end.address}": ""})
+            if is_egress
+            else PacketCounter(probe, self.places(end, is_first=False))
+        )
         self._number += 1
         self._counters[self._number] = trio.current_time() + CAPTURE_S, counter
         return {"w": self._number, "u": 0 if is_egress else kernel.device_mtus().get(self._reader.port_of(end), 0)}
@@ -122,8 +128,9 @@ class Captures:
 class Prober:
     """Sends probes from local containers, for the local API and for other routers."""
 
-    def __init__(self, peers: LinkedPeers, calls: RpcChannel, reader: KernelReader, captures: Captures,
-                 parts: Parts) -> None:
+    def __init__(
+        self, peers: LinkedPeers, calls: RpcChannel, reader: KernelReader, captures: Captures, parts: Parts
+    ) -> None:
         self._peers, self._parts = peers, parts
         self._calls = calls
         self._reader = reader
@@ -138,15 +145,22 @@ class Prober:
         if other.server is None:  # a service's backends are probed one by one
             places[PROXY] = HTTP_PROXY
         if other.endpoint is not None:
-            places = places | self._reader.place_of(other) if other.is_local else self._captures.places(
-                end, is_first=True)
+            places = (
+                places | self._reader.place_of(other) if other.is_local else self._captures.places(end, is_first=True)
+            )
         elif await self._bypasses_bridge(end, other):
             places = {}
-        elif other.server is None and is_external(report, other) and other.address not in (
-                *underlay_addresses(report), *own_addresses(report).values()):  # hosts are exempt from egress rules
+        elif (
+            other.server is None
+            and is_external(report, other)
+            and other.address not in (*underlay_addresses(report), *own_addresses(report).values())
+        ):  # hosts are exempt from egress rules
             watched = _egress_owner(report, end)
-        opened = partial(self._reader.inside, end, partial(open_attempts, flow.transport, other.address, flow.port,
-                                                           source, is_balanced=other.is_balanced))
+        opened = partial(
+            self._reader.inside,
+            end,
+            partial(open_attempts, flow.transport, other.address, flow.port, source, is_balanced=other.is_balanced),
+        )
         outcomes, hops, far_mtu = await self._run(await opened(), flow, end, watched, places)
         packets = _report(flow, (end.title, other.title), outcomes, hops, end.host if other.server else other.host)
         is_ping = flow.protocol == "icmp" and flow.is_chosen and packets["Answered"]
@@ -158,18 +172,29 @@ class Prober:
             size = min(item.mss for item in outcomes) or mtu - HEADERS_BYTES
             passes = await self._reader.inside(end, partial(passes_large, source, other.address, flow.port, size))
             return packets, [] if passes is None else [
-                step(SIZE, "ok", f"{flow.title}: segments with {size} bytes pass") if passes
-                else {**large_fault(flow.title, (end.title, other.title), size), "Step": SIZE}]
+                step(SIZE, "ok", f"{flow.title}: segments with {size} bytes pass")
+                if passes
+                else {**large_fault(flow.title, (end.title, other.title), size), "Step": SIZE}
+            ]
         with closing(await self._reader.inside(end, partial(EchoBurst, [other.address], mtu, source))) as burst:
             quality = (await burst.measure())[other.address]
         if quality.small_replies == quality.small and not quality.large_replies:  # TCP probes test only one direction
-            outcomes, hops, _ = await self._run(await opened(), flow, end, watched, places,
-                                                padding=mtu - HEADERS[other.address.version])
+            outcomes, hops, _ = await self._run(
+                await opened(), flow, end, watched, places, padding=mtu - HEADERS[other.address.version]
+            )
             if hops and hops[-1]["Back"] and not any(item.answer for item in outcomes):
-                return packets, [step(SIZE, BROKEN, f"large packets from {other.title} to {end.title} are lost, but "
-                                      "small packets pass", LARGE_FIX, seen=f"the replies left {other.title}")]
-        return packets, [as_step({**item, "Subject": QUALITY})
-                         for item in defects(quality, f"{end.title} and {other.title}")]
+                return packets, [
+                    step(
+                        SIZE,
+                        BROKEN,
+                        f"large packets from {other.title} to {end.title} are lost, but small packets pass",
+                        LARGE_FIX,
+                        seen=f"the replies left {other.title}",
+                    )
+                ]
+        return packets, [
+            as_step({**item, "Subject": QUALITY}) for item in defects(quality, f"{end.title} and {other.title}")
+        ]
 
     async def _bypasses_bridge(self, end: End, other: End) -> bool:
         """Return whether packets from `end` to a service or external address `other` might skip `end`'s bridge port."""
@@ -178,8 +203,9 @@ class Prober:
         route = await self._reader.inside(end, partial(kernel.route, other.address))
         return end.endpoint is not None and route.device not in ("", end.endpoint["Interface"])
 
-    async def probe_from_lan(self, report: Report, other: End, ingress: End,
-                             flow: Flow) -> tuple[PacketsReport, IPAddress] | None:
+    async def probe_from_lan(
+        self, report: Report, other: End, ingress: End, flow: Flow
+    ) -> tuple[PacketsReport, IPAddress] | None:
         """Probe as an external client. Return the result and the source address; None if no route is suitable.
 
         If `ingress` is an endpoint (a container, or the bridge of the VIP's owner), its host also counts the probes.
@@ -195,30 +221,49 @@ class Prober:
         attempts = open_attempts(flow.transport, other.address, flow.port, is_balanced=other.is_balanced)
         for attempt in attempts:
             attempt.leave_by_lan(route.device if is_overlay else "")
-        outcomes, hops, _ = await self._run(attempts, flow, End(host, route.source, None),
-                                            None if ingress.is_local else ingress, {"the LAN": ""},
-                                            is_reply_filtered=is_overlay)
+        outcomes, hops, _ = await self._run(
+            attempts,
+            flow,
+            End(host, route.source, None),
+            None if ingress.is_local else ingress,
+            {"the LAN": ""},
+            is_reply_filtered=is_overlay,
+        )
         hops = [{**hops[0], "Host": host}, *hops[1:][-1:]]
         packets = _report(flow, (host, other.title), outcomes, hops, ingress.host)
         size = min(item.mss for item in outcomes)
         if fault := lan_fault(packets, other.address, ingress.host if ingress.is_host else "", is_overlay=is_overlay):
             packets["Verdict"] = fault
-        elif size and flow.resolves and not is_overlay and await trio.to_thread.run_sync(
-                passes_large, route.source, other.address, flow.port, size, LAN_PROBE) is False:
+        elif (
+            size
+            and flow.resolves
+            and not is_overlay
+            and await trio.to_thread.run_sync(passes_large, route.source, other.address, flow.port, size, LAN_PROBE)
+            is False
+        ):
             packets["Verdict"] = large_fault(flow.title, (host, other.title), size)
         return packets, route.source
 
-    async def _run(self, attempts: Sequence[Attempt], flow: Flow, end: End, watched: End | None,
-                   places: Mapping[str, str], *, padding: int = 0,
-                   is_reply_filtered: bool = False) -> tuple[list[AttemptOutcome], list[HopReport], int]:
+    async def _run(
+        self,
+        attempts: Sequence[Attempt],
+        flow: Flow,
+        end: End,
+        watched: End | None,
+        places: Mapping[str, str],
+        *,
+        padding: int = 0,
+        is_reply_filtered: bool = False,
+    ) -> tuple[list[AttemptOutcome], list[HopReport], int]:
         """Send probes and close their sockets. Count them on the local interfaces `places` and on `watched`'s host.
 
         Return each probe's outcome, the counts per interface, and the MTU of the endpoint `watched`'s bridge port.
         With `is_reply_filtered`, a captured reply decides the outcome: rp_filter drops a reply from the container range
         that arrives from the LAN.
         """
-        probe = ProbePacket(flow.transport, end.address, attempts[0].destination,
-                            tuple(attempt.mark for attempt in attempts))
+        probe = ProbePacket(
+            flow.transport, end.address, attempts[0].destination, tuple(attempt.mark for attempt in attempts)
+        )
         with ExitStack() as stack:
             for attempt in attempts:
                 stack.enter_context(attempt.socket)
@@ -229,8 +274,10 @@ class Prober:
         # The load balancer drops a backend's reset, so that the client retries at another backend.
         is_refused = {*counter.answers.values()} == {"refused"} and not any(item.answer for item in outcomes)
         if is_reply_filtered or (is_refused and flow.is_chosen):
-            outcomes = [item if item.answer else AttemptOutcome(counter.answers.get(mark, ""))
-                        for mark, item in zip(probe.marks, outcomes, strict=True)]
+            outcomes = [
+                item if item.answer else AttemptOutcome(counter.answers.get(mark, ""))
+                for mark, item in zip(probe.marks, outcomes, strict=True)
+            ]
         far = [] if watched is None or capture is None else await self._counted(watched, capture)
         return outcomes, [*here, *far], mtu
 
@@ -239,8 +286,12 @@ class Prober:
         if other.endpoint is None or not (other.is_local or self._peers.is_reachable(PeerName(other.endpoint["Peer"]))):
             return None, 0
         request: Mapping[str, Plain] = {
-            "o": "watch", "f": probe.source.packed, "t": other.address.packed, "p": probe.protocol,
-            "m": list(probe.marks)}
+            "o": "watch",
+            "f": probe.source.packed,
+            "t": other.address.packed,
+            "p": probe.protocol,
+            "m": list(probe.marks),
+        }
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
             body = await self._call(other, request)
             return expect_int(body.get("w"), "a watch"), expect_int(body.get("u", 0), "an MTU")
@@ -251,8 +302,9 @@ class Prober:
             body = await self._call(other, {"o": "count", "w": capture})
             rows = [expect_list(row, "a count", size=3) for row in expect_list(body.get("c"), "hops", most=MAX_PLACES)]
             hops = [decode_hop([other.host, *row]) for row in rows]
-            return _without_idle_tunnels([
-                {**hop, "Place": hop["Place"].replace(f"of {other.address}", f"of {other.title}")} for hop in hops])
+            return _without_idle_tunnels(
+                [{**hop, "Place": hop["Place"].replace(f"of {other.address}", f"of {other.title}")} for hop in hops]
+            )
         return []
 
     async def _call(self, other: End, request: Mapping[str, Plain]) -> Body:
@@ -271,6 +323,7 @@ def _egress_owner(report: Report, end: End) -> End | None:
 
 async def _send(attempts: Sequence[Attempt], padding: int) -> list[AttemptOutcome]:
     """Send all probes concurrently. Return their outcomes once all are answered or the timeout has expired."""
+
     async def send(attempt: Attempt) -> AttemptOutcome:
         with trio.move_on_after(TIMEOUT_S):
             return await attempt.send(padding)
@@ -279,14 +332,21 @@ async def _send(attempts: Sequence[Attempt], padding: int) -> list[AttemptOutcom
     return await gather(send, attempts)
 
 
-def _report(flow: Flow, ends: tuple[str, str], outcomes: Sequence[AttemptOutcome], hops: list[HopReport],
-            far_host: str) -> PacketsReport:
+def _report(
+    flow: Flow, ends: tuple[str, str], outcomes: Sequence[AttemptOutcome], hops: list[HopReport], far_host: str
+) -> PacketsReport:
     answered = [outcome for outcome in outcomes if outcome.answer in ANSWERS]
     rtt_ms = min((outcome.rtt_s * 1000 for outcome in answered), default=None)
-    return {"Flow": flow.title, "Sent": len(outcomes), "Answered": len(answered),
-            "RTTms": None if rtt_ms is None else round(rtt_ms, 3), "Hops": hops,
-            "Verdict": evaluate_probes(flow.title, ends, [item.answer for item in outcomes], rtt_ms, hops, far_host,
-                                       is_served=flow.is_chosen)}
+    return {
+        "Flow": flow.title,
+        "Sent": len(outcomes),
+        "Answered": len(answered),
+        "RTTms": None if rtt_ms is None else round(rtt_ms, 3),
+        "Hops": hops,
+        "Verdict": evaluate_probes(
+            flow.title, ends, [item.answer for item in outcomes], rtt_ms, hops, far_host, is_served=flow.is_chosen
+        ),
+    }
 
 
 def _without_idle_tunnels(hops: Sequence[HopReport]) -> list[HopReport]:
@@ -304,5 +364,6 @@ def _probe(request: Body) -> ProbePacket:
     source, destination = decode_address(request.get("f")), decode_address(request.get("t"))
     if source.version != destination.version:
         raise WireError("invalid capture request: the addresses must be of the same IP version")
-    return ProbePacket(str(protocol), source, destination,
-                       tuple(expect_int(mark, "a mark", high=0xFFFF) for mark in marks))
+    return ProbePacket(
+        str(protocol), source, destination, tuple(expect_int(mark, "a mark", high=0xFFFF) for mark in marks)
+    )

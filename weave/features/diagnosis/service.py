@@ -35,18 +35,37 @@ from weave.system.recent import Recent
 class DiagnosisService:
     """Owns the checker and the tracer, which query the kernel, weave-npc and other routers."""
 
-    def __init__(self, settings: Settings, mesh: MeshService, linked: LinkedPeers, datapath: Datapath,
-                 containers: Containers, report: Callable[[], Report], is_gateway: Callable[[], bool], flows: Flows,
-                 extras: Callable[[], Iterable[ExtraAttachment]], parts: Parts) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        mesh: MeshService,
+        linked: LinkedPeers,
+        datapath: Datapath,
+        containers: Containers,
+        report: Callable[[], Report],
+        is_gateway: Callable[[], bool],
+        flows: Flows,
+        extras: Callable[[], Iterable[ExtraAttachment]],
+        parts: Parts,
+    ) -> None:
         self._extras = extras
         self._report = report = Recent(report)
         reader = KernelReader(settings, datapath, containers, report)
         self._policy = policy = PolicyController(settings.socket.with_name(NPC_SOCKET_NAME))
         self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, report=report)
         tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnels.values(), DIRECT_DEVICE)
-        self.checker = Checker(settings, mesh=mesh, reader=reader, tracer=self.tracer, report=report,
-                               host_checker=HostChecker(settings, reader, policy, report, is_gateway), tunnels=tunnels,
-                               flows=flows, parts=parts, linked=linked)
+        self.checker = Checker(
+            settings,
+            mesh=mesh,
+            reader=reader,
+            tracer=self.tracer,
+            report=report,
+            host_checker=HostChecker(settings, reader, policy, report, is_gateway),
+            tunnels=tunnels,
+            flows=flows,
+            parts=parts,
+            linked=linked,
+        )
         self.bundles = self.checker.bundles
         self.calls = {TRACE: self.tracer.calls, CHECK: self.checker.calls, CAPTURE: self.checker.captures.calls}
 
@@ -69,8 +88,9 @@ class DiagnosisService:
         flow = backend_flow(report, destination, read_flow(port))
         return await self.tracer.between(report, *find_ends(report, source, destination), flow)
 
-    async def check(self, source: str | None, destination: str | None, port: str | None, *,
-                    repair: bool = True) -> CheckReport:
+    async def check(
+        self, source: str | None, destination: str | None, port: str | None, *, repair: bool = True
+    ) -> CheckReport:
         """Check all hosts, or the path between two endpoints."""
         self._report.expire()
         if source is None and destination is None:

@@ -36,22 +36,46 @@ async def probe_findings(report: Report, servers: Sequence[VirtualServer], check
         with trio.move_on_after(DEADLINE_S):
             try:
                 if dst.server is None and not await _answers(bridge_of(report, host, src), dst, check):
-                    return [finding(WARNING, "probe", host, f"{what} was not tested, because the default gateway of "
-                                    f"{host} is missing, is link-local or does not answer ping",
-                                    "test it with an external server", f"weave check {src.title} SERVER tcp/443")]
+                    return [
+                        finding(
+                            WARNING,
+                            "probe",
+                            host,
+                            f"{what} was not tested, because the default gateway of "
+                            f"{host} is missing, is link-local or does not answer ping",
+                            "test it with an external server",
+                            f"weave check {src.title} SERVER tcp/443",
+                        )
+                    ]
                 found = await check(src, dst, QUICK_PING if dst.server is None else ANY_FLOW)
                 if dst.server is None and is_broken(found):  # the gateway may answer ping only from known addresses
                     found = await check(src, dst, replace(ANY_FLOW, resolves=False))
             except WeaveError as exc:
                 return [read_finding(WARNING, "probe", host, f"{what} was not tested: {exc}")]
             return first_fault(found, what)
-        return [finding(WARNING, "probe", host, f"the probes of {what} did not finish in {DEADLINE_S:g} s",
-                        "for details, run", f"weave check {src.title if src.endpoint else LAN} {dst.address}")]
+        return [
+            finding(
+                WARNING,
+                "probe",
+                host,
+                f"the probes of {what} did not finish in {DEADLINE_S:g} s",
+                "for details, run",
+                f"weave check {src.title if src.endpoint else LAN} {dst.address}",
+            )
+        ]
 
     jobs = [*_egress_paths(report), *_server_paths(report, servers)]
     found = [item for some in await gather(probe, jobs[:MAX_ADDRESSES]) for item in some]
-    return found + [finding("note", "probe", host, f"only {MAX_ADDRESSES} of {len(jobs)} VIPs and service IPs were "
-                            "probed", "to probe one, run", "weave check lan ADDRESS")] * (len(jobs) > MAX_ADDRESSES)
+    return found + [
+        finding(
+            "note",
+            "probe",
+            host,
+            f"only {MAX_ADDRESSES} of {len(jobs)} VIPs and service IPs were probed",
+            "to probe one, run",
+            "weave check lan ADDRESS",
+        )
+    ] * (len(jobs) > MAX_ADDRESSES)
 
 
 def first_fault(found: CheckReport, what: str) -> list[FindingReport]:
@@ -60,8 +84,17 @@ def first_fault(found: CheckReport, what: str) -> list[FindingReport]:
     for item in found["Findings"]:
         if item["State"] == BROKEN and item["Subject"] != "vip" and not is_denial(item["Subject"], item["Cause"]):
             result = "was not tested" if (is_filtered := BY_SOURCE in item["Cause"]) else "does not work"
-            return [finding(BROKEN if is_complete and not is_filtered else WARNING, item["Subject"], item["Host"],
-                            f"{what} {result}: {item['Cause']}", item["Remedy"], item["Command"], seen=item["Seen"])]
+            return [
+                finding(
+                    BROKEN if is_complete and not is_filtered else WARNING,
+                    item["Subject"],
+                    item["Host"],
+                    f"{what} {result}: {item['Cause']}",
+                    item["Remedy"],
+                    item["Command"],
+                    seen=item["Seen"],
+                )
+            ]
     return []
 
 
@@ -78,8 +111,11 @@ def _egress_paths(report: Report) -> Iterator[tuple[End, End, str]]:
         clients = (named_end(report, ip_address(row["Address"])) for row in rule["Clients"] if rule["Holder"])
         if (client := next((end for end in clients if end.is_local), None)) is not None:
             external = EXTERNAL[client.address.version]
-            yield (client, at_address(report, kernel.route(external).gateway or external),
-                   f"the egress IP {rule['Address']} (owned by {rule['Holder']})")
+            yield (
+                client,
+                at_address(report, kernel.route(external).gateway or external),
+                f"the egress IP {rule['Address']} (owned by {rule['Holder']})",
+            )
 
 
 def _server_paths(report: Report, servers: Sequence[VirtualServer]) -> Iterator[tuple[End, End, str]]:
@@ -88,7 +124,10 @@ def _server_paths(report: Report, servers: Sequence[VirtualServer]) -> Iterator[
         dst = End(str(server.address), server.address, None, server)
         bridge = bridge_of(report, report["Router"]["NickName"], dst)
         if server.backends and server.is_external and not server.is_restricted:
-            yield (End(LAN, ip_address(bytes(len(server.address.packed))), None), dst,
-                   f"the external IP {server.address} of {server.name}")
+            yield (
+                End(LAN, ip_address(bytes(len(server.address.packed))), None),
+                dst,
+                f"the external IP {server.address} of {server.name}",
+            )
         elif server.backends and bridge is not None and server.address in (bridge.network or ()):
             yield bridge, dst, f"the service IP {server.address} of {server.name}"

@@ -94,17 +94,27 @@ class DockerService:
         task_status.started()
         while not plugins.parent.is_dir():
             await sleep_about(POLL_INTERVAL_S)
-        late_start = Reconciler("docker-start", self._start_failed,
-                                impact="containers that Docker could not start at boot are not running")
+        late_start = Reconciler(
+            "docker-start", self._start_failed, impact="containers that Docker could not start at boot are not running"
+        )
 
         async def trigger_late_start() -> None:
             late_start.trigger()
 
-        self.watcher.on_connected += [trigger_late_start, self.names.refresh_all, self.reattacher.attach_all,
-                                      self.secondary_networks.connect_all, self.service_labels.define_all,
-                                      self.hairpin.docker_started]
-        self.watcher.on_event += [self.names.handle_event, self.reattacher.handle_event,
-                                  self.secondary_networks.handle_event, self.service_labels.handle_event]
+        self.watcher.on_connected += [
+            trigger_late_start,
+            self.names.refresh_all,
+            self.reattacher.attach_all,
+            self.secondary_networks.connect_all,
+            self.service_labels.define_all,
+            self.hairpin.docker_started,
+        ]
+        self.watcher.on_event += [
+            self.names.handle_event,
+            self.reattacher.handle_event,
+            self.secondary_networks.handle_event,
+            self.service_labels.handle_event,
+        ]
         async with trio.open_nursery() as nursery:
             for task in (self.names.run, self.driver.run, late_start.run, self.watcher.run):
                 await nursery.start(task)
@@ -112,8 +122,10 @@ class DockerService:
             try:
                 await nursery.start(serve_app, build_plugin(self.driver.handlers), path, Statistics())
             except WeaveError as exc:
-                log.warning("cannot serve the Docker plugin socket, so Docker cannot use the weave driver",
-                            extra=fields(reason=exc))
+                log.warning(
+                    "cannot serve the Docker plugin socket, so Docker cannot use the weave driver",
+                    extra=fields(reason=exc),
+                )
             else:
                 log.info("serving Docker's network driver", extra=fields(socket=path))
                 with legacy_names(plugins):
@@ -121,26 +133,66 @@ class DockerService:
             nursery.cancel_scope.cancel()
 
 
-def build_service(api_socket: Path, settings: Settings, *, me: PeerName, store: Store, datapath: Datapath,
-                  addressing: Addressing, containers: Containers, naming: Naming, networks: Networks,
-                  isolation: NetworkIsolation, extras: ExtraInterfaces,
-                  used_addresses: Callable[[], Collection[IPInterface]],
-                  gateways: Callable[[], Sequence[IPInterface]], define_service: DefineService) -> DockerService:
+def build_service(
+    api_socket: Path,
+    settings: Settings,
+    *,
+    me: PeerName,
+    store: Store,
+    datapath: Datapath,
+    addressing: Addressing,
+    containers: Containers,
+    naming: Naming,
+    networks: Networks,
+    isolation: NetworkIsolation,
+    extras: ExtraInterfaces,
+    used_addresses: Callable[[], Collection[IPInterface]],
+    gateways: Callable[[], Sequence[IPInterface]],
+    define_service: DefineService,
+) -> DockerService:
     """Build the driver and the controllers for the Docker daemon at `api_socket`."""
     ranges, engine = settings.ipalloc_range, Engine(api_socket)
     watcher, hairpin = EventWatcher(engine), HairpinRule(is_enabled=not settings.no_host_firewall)
     daemon, names = Daemon(engine, lambda: watcher.is_connected), DockerNames(engine, containers, naming, networks)
     addresses = DockerAddresses(store=store, addressing=addressing, ranges=ranges, networks=networks, daemon=daemon)
     networks.on_changed.append(addresses.update_exclusions)
-    provisioner = NetworkProvisioner(daemon=daemon, networks=networks, addresses=addresses, ranges=ranges,
-                                     default_subnets=settings.ipalloc_default_subnet, used=used_addresses)
+    provisioner = NetworkProvisioner(
+        daemon=daemon,
+        networks=networks,
+        addresses=addresses,
+        ranges=ranges,
+        default_subnets=settings.ipalloc_default_subnet,
+        used=used_addresses,
+    )
     policy = ForwardPolicy(lambda: datapath.has_enabled_forwarding and not settings.no_host_firewall)
     watcher.on_connected += [policy.docker_started, isolation.isolate]
-    driver = DockerDriver(me=me, daemon=daemon, addressing=addressing, containers=containers, datapath=datapath,
-                          names=names, networks=networks, isolation=isolation, addresses=addresses,
-                          provisioner=provisioner, hairpin=hairpin, gateways=gateways)
+    driver = DockerDriver(
+        me=me,
+        daemon=daemon,
+        addressing=addressing,
+        containers=containers,
+        datapath=datapath,
+        names=names,
+        networks=networks,
+        isolation=isolation,
+        addresses=addresses,
+        provisioner=provisioner,
+        hairpin=hairpin,
+        gateways=gateways,
+    )
     secondary_networks = SecondaryNetworks(store, engine, extras)
     extras.on_attached = secondary_networks.attached
-    return DockerService(api_socket, daemon, driver, names, Reattacher(store, engine, containers, datapath),
-                         secondary_networks, ServiceLabels(engine, containers, define_service),
-                         watcher, addresses, networks, hairpin, policy)
+    return DockerService(
+        api_socket,
+        daemon,
+        driver,
+        names,
+        Reattacher(store, engine, containers, datapath),
+        secondary_networks,
+        ServiceLabels(engine, containers, define_service),
+        watcher,
+        addresses,
+        networks,
+        hairpin,
+        policy,
+    )

@@ -65,8 +65,12 @@ class ListedNetwork:
     @property
     def reserved(self) -> tuple[IPAddress, ...]:
         """Return the gateway and auxiliary addresses, which are never allocated to a container."""
-        return tuple(parse_address(str(text).partition("/")[0]) for pool in self.pools
-                     for text in (pool.get("Gateway"), *(pool.get("AuxiliaryAddresses") or {}).values()) if text)
+        return tuple(
+            parse_address(str(text).partition("/")[0])
+            for pool in self.pools
+            for text in (pool.get("Gateway"), *(pool.get("AuxiliaryAddresses") or {}).values())
+            if text
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,8 +90,9 @@ class ListedContainer:
     @property
     def compose_service(self) -> tuple[str, str] | None:
         """Return the Compose service of a running container, with a digest of the service's configuration."""
-        name, digest, is_one_off = (self.labels.get(f"com.docker.compose.{key}", "")
-                                    for key in ("service", "config-hash", "oneoff"))
+        name, digest, is_one_off = (
+            self.labels.get(f"com.docker.compose.{key}", "") for key in ("service", "config-hash", "oneoff")
+        )
         return (name, digest[:DIGEST_CHARACTERS]) if name and self.is_running and is_one_off != "True" else None
 
 
@@ -148,8 +153,9 @@ class Daemon:
         while self._is_unresponsive:  # noqa: ASYNC110 - there is no event for the start of Docker
             await trio.sleep(UNRESPONSIVE_INTERVAL_S)
 
-    async def request(self, method: str, *segments: str,
-                      query: Mapping[str, str | list[str]] | None = None) -> object | None:
+    async def request(
+        self, method: str, *segments: str, query: Mapping[str, str | list[str]] | None = None
+    ) -> object | None:
         """Return Docker's response; None if Docker is unresponsive.
 
         Raise `EnvironmentFailure` for an error response.
@@ -227,11 +233,16 @@ def read_network(item: Mapping[str, Any]) -> ListedNetwork:
     addresses = item.get("IPAM") or {}
     enabled = {4: item.get("EnableIPv4", True), 6: item.get("EnableIPv6", False)}
     return ListedNetwork(
-        identity=str(item.get("Id", "")), name=str(item.get("Name", "")), is_internal=bool(item.get("Internal")),
+        identity=str(item.get("Id", "")),
+        name=str(item.get("Name", "")),
+        is_internal=bool(item.get("Internal")),
         is_from_compose="com.docker.compose.network" in (item.get("Labels") or {}),
-        ipam_driver=str(addresses.get("Driver", "")), options=item.get("Options") or {},
-        pools=addresses.get("Config") or (), versions=frozenset(version for version, on in enabled.items() if on),
-        raw=item)
+        ipam_driver=str(addresses.get("Driver", "")),
+        options=item.get("Options") or {},
+        pools=addresses.get("Config") or (),
+        versions=frozenset(version for version, on in enabled.items() if on),
+        raw=item,
+    )
 
 
 def _read_container(item: Mapping[str, Any]) -> ListedContainer:
@@ -245,10 +256,12 @@ def _read_container(item: Mapping[str, Any]) -> ListedContainer:
     return ListedContainer(
         identity=str(item.get("Id", "")),
         name=min((str(name).removeprefix("/") for name in item.get("Names") or ("",)), key=_is_link),
-        is_running=item.get("State") in ("running", "paused"), labels=item.get("Labels") or {},
+        is_running=item.get("State") in ("running", "paused"),
+        labels=item.get("Labels") or {},
         networks=frozenset(networks),
         endpoints=frozenset(str(endpoint.get("EndpointID")) for endpoint in attached if endpoint.get("EndpointID")),
-        static_ips=tuple(static_ips))
+        static_ips=tuple(static_ips),
+    )
 
 
 def _is_link(name: str) -> bool:

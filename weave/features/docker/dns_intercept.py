@@ -32,8 +32,9 @@ Answer = Callable[[bytes], bytes | None]
 """Returns the reply to a query, or None to pass the query on to Docker's resolver."""
 
 
-async def serve_queries(namespace: int, answer: Answer,
-                        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+async def serve_queries(
+    namespace: int, answer: Answer, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+) -> None:
     """Answer a network namespace's DNS queries until cancelled; raise `EnvironmentFailure` if interception fails."""
     with await run_there_async(namespace, _open) as opened:
         task_status.started()
@@ -56,8 +57,9 @@ def _decide(opened: socket.socket, datagram: bytes, answer: Answer) -> None:
     for packet in queued_packets(datagram):
         query = query_in(packet.data)
         reply = answer(query) if query else None
-        verdict = (accept_packet(QUEUE, packet) if reply is None
-                   else replace(QUEUE, packet, reply_packet(packet.data, reply)))
+        verdict = (
+            accept_packet(QUEUE, packet) if reply is None else replace(QUEUE, packet, reply_packet(packet.data, reply))
+        )
         opened.send(frame(verdict, 0))
 
 
@@ -73,8 +75,9 @@ def _open(_cleanup: ExitStack) -> socket.socket:
     opened = socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, NETLINK_NETFILTER)
     try:
         opened.bind((0, 0))
-        opened.send(b"".join(frame(message, number) for number, message in enumerate(
-            bind(QUEUE, COPIED_BYTES, MAX_QUEUED), 1)))
+        opened.send(
+            b"".join(frame(message, number) for number, message in enumerate(bind(QUEUE, COPIED_BYTES, MAX_QUEUED), 1))
+        )
     except OSError as exc:
         opened.close()
         raise NetlinkFailure(PURPOSE, exc.errno or 0) from exc

@@ -58,8 +58,11 @@ def interception(*, by_iptables: bool) -> Sequence[Message]:
     edge = GENERIC.pack(0, 0, NFNL_SUBSYS_NFTABLES)
     head = GENERIC.pack(_NFPROTO_IPV4, 0, 0)
     table = head + text(NFTA_TABLE_NAME, QUERIES.name)
-    hook = nested(NFTA_CHAIN_HOOK, attribute(NFTA_HOOK_HOOKNUM, _BE32.pack(_NF_INET_LOCAL_OUT)),
-                  attribute(_NFTA_HOOK_PRIORITY, _SIGNED.pack(hook_of(QUERIES, CHAIN)[1].priority)))
+    hook = nested(
+        NFTA_CHAIN_HOOK,
+        attribute(NFTA_HOOK_HOOKNUM, _BE32.pack(_NF_INET_LOCAL_OUT)),
+        attribute(_NFTA_HOOK_PRIORITY, _SIGNED.pack(hook_of(QUERIES, CHAIN)[1].priority)),
+    )
     chain = table + text(NFTA_CHAIN_NAME, CHAIN) + hook + text(_NFTA_CHAIN_TYPE, "filter")
     replies = [*_matches(_SOURCE_AT, 0), _expression("notrack")]
     queries = [*_matches(_DESTINATION_AT, 2), _iptables_queue() if by_iptables else _queue()]
@@ -69,9 +72,14 @@ def interception(*, by_iptables: bool) -> Sequence[Message]:
         Message(_kind(_NFT_MSG_DELTABLE), 0, table),
         Message(_kind(_NFT_MSG_NEWTABLE), NLM_F_CREATE, table),
         Message(_kind(NFT_MSG_NEWCHAIN), NLM_F_CREATE, chain),
-        *(Message(_kind(NFT_MSG_NEWRULE), NLM_F_CREATE | NLM_F_APPEND,
-                  table + text(NFTA_RULE_CHAIN, CHAIN) + nested(_NFTA_RULE_EXPRESSIONS, *expressions))
-          for expressions in (replies, queries)),
+        *(
+            Message(
+                _kind(NFT_MSG_NEWRULE),
+                NLM_F_CREATE | NLM_F_APPEND,
+                table + text(NFTA_RULE_CHAIN, CHAIN) + nested(_NFTA_RULE_EXPRESSIONS, *expressions),
+            )
+            for expressions in (replies, queries)
+        ),
         Message(NFNL_MSG_BATCH_END, 0, edge),
     ]
 
@@ -93,23 +101,28 @@ def _matches(address_at: int, port_at: int) -> list[bytes]:
 
 
 def _load(base: int, offset: int, length: int) -> bytes:
-    return _expression("payload", *(attribute(number, _BE32.pack(value))
-                                    for number, value in enumerate((_REGISTER, base, offset, length), 1)))
+    return _expression(
+        "payload",
+        *(attribute(number, _BE32.pack(value)) for number, value in enumerate((_REGISTER, base, offset, length), 1)),
+    )
 
 
 def _equals(value: bytes) -> bytes:
-    return _expression("cmp", attribute(1, _BE32.pack(_REGISTER)), attribute(2, _BE32.pack(0)),
-                       nested(3, attribute(1, value)))
+    return _expression(
+        "cmp", attribute(1, _BE32.pack(_REGISTER)), attribute(2, _BE32.pack(0)), nested(3, attribute(1, value))
+    )
 
 
 def _queue() -> bytes:
-    return _expression("queue", *(attribute(number, _PORT.pack(value))
-                                  for number, value in enumerate((QUEUE, 1, _BYPASS), 1)))
+    return _expression(
+        "queue", *(attribute(number, _PORT.pack(value)) for number, value in enumerate((QUEUE, 1, _BYPASS), 1))
+    )
 
 
 def _iptables_queue() -> bytes:
-    return _expression("target", text(1, "NFQUEUE"), attribute(2, _BE32.pack(3)),
-                       attribute(3, _XT_NFQUEUE.pack(QUEUE, 1, _BYPASS)))
+    return _expression(
+        "target", text(1, "NFQUEUE"), attribute(2, _BE32.pack(3)), attribute(3, _XT_NFQUEUE.pack(QUEUE, 1, _BYPASS))
+    )
 
 
 def _expression(name: str, *data: bytes) -> bytes:
@@ -127,7 +140,7 @@ def query_in(packet: bytes) -> bytes:
     """Return the payload of a UDP packet; empty if the packet is not UDP."""
     start = (packet[0] & 15) * 4 if packet else 0
     is_udp = len(packet) >= start + _UDP_HEADER.size >= _IPV4.size and packet[0] >> 4 == 4 and packet[9] == _UDP
-    return packet[start + _UDP_HEADER.size:] if is_udp else b""
+    return packet[start + _UDP_HEADER.size :] if is_udp else b""
 
 
 def reply_packet(packet: bytes, reply: bytes) -> bytes:

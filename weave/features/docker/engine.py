@@ -62,8 +62,9 @@ class Engine:
         with reading(f"network {network[:12]}"):
             matches = [item for item in (found.get("Containers") or {}).values() if item.get("EndpointID") == endpoint]
             if not matches:
-                raise EnvironmentFailure(f"the Docker network {found.get('Name') or network[:12]} has no endpoint "
-                                         f"{endpoint[:12]}")
+                raise EnvironmentFailure(
+                    f"the Docker network {found.get('Name') or network[:12]} has no endpoint {endpoint[:12]}"
+                )
             name = str(matches[0].get("Name"))
         filters = json.dumps({"name": [f"^/{re.escape(name)}$"]})
         listed = await self.call("GET", "containers", "json", query={"all": "1", "filters": filters})
@@ -71,10 +72,14 @@ class Engine:
             raise EnvironmentFailure(f"Docker has no container named {name}")
         with reading(f"container {name}"):
             return JoiningContainer(
-                container=str(listed[0]["Id"]), name=name, labels=dict(listed[0].get("Labels") or {}),
+                container=str(listed[0]["Id"]),
+                name=name,
+                labels=dict(listed[0].get("Labels") or {}),
                 mac=str(matches[0].get("MacAddress") or "") or None,
                 addresses=tuple(str(matches[0][key]) for key in ("IPv4Address", "IPv6Address") if matches[0].get(key)),
-                is_running=listed[0].get("State") == "running", is_internal=bool(found.get("Internal")))
+                is_running=listed[0].get("State") == "running",
+                is_internal=bool(found.get("Internal")),
+            )
 
     async def inspect(self, *segments: str, deadline_s: float = DEADLINE_S) -> Mapping[str, Any]:
         """Return Docker's description of one network or container."""
@@ -82,12 +87,19 @@ class Engine:
             raise LocalError(f"the request from Docker has no {segments[0].removesuffix('s')} id")
         found = await self.call("GET", *segments, deadline_s=deadline_s)
         if not isinstance(found, dict):
-            raise EnvironmentFailure(f"Docker's description of {segments[0].removesuffix('s')} {segments[1][:12]} is "
-                                     "not a JSON object")
+            raise EnvironmentFailure(
+                f"Docker's description of {segments[0].removesuffix('s')} {segments[1][:12]} is not a JSON object"
+            )
         return found
 
-    async def call(self, method: str, *segments: str, query: Mapping[str, str | list[str]] | None = None,
-                   body: object = None, deadline_s: float = DEADLINE_S) -> object:
+    async def call(
+        self,
+        method: str,
+        *segments: str,
+        query: Mapping[str, str | list[str]] | None = None,
+        body: object = None,
+        deadline_s: float = DEADLINE_S,
+    ) -> object:
         """Send a request and return the JSON response. Raise `EnvironmentFailure` with Docker's reason on an error."""
         if not self._version:
             self._version = await self._newest_version(deadline_s)
@@ -120,8 +132,9 @@ class Engine:
         return response.headers.get("api-version", "1.24")
 
     async def _exchange(self, method: str, path: str, body: bytes, deadline_s: float) -> HttpResponse:
-        request = encode_request(method, path, accept="application/json", body=body,
-                                 content_type="application/json" if body else None)
+        request = encode_request(
+            method, path, accept="application/json", body=body, content_type="application/json" if body else None
+        )
         reader = ResponseReader()
         try:
             with trio.fail_after(deadline_s):
@@ -141,8 +154,10 @@ def reading(subject: str) -> Iterator[None]:
     try:
         yield
     except (LookupError, TypeError, ValueError, AttributeError, RecursionError) as exc:
-        raise EnvironmentFailure(f"cannot parse Docker's response about {subject} ({exc!r}); check that Docker, and "
-                                 "not another server, listens on the socket") from exc
+        raise EnvironmentFailure(
+            f"cannot parse Docker's response about {subject} ({exc!r}); check that Docker, and "
+            "not another server, listens on the socket"
+        ) from exc
 
 
 async def containers_with_label(engine: Engine, label: str) -> list[str]:

@@ -99,8 +99,10 @@ class SecondaryNetworks:
             present = {record.key for record in self._extras.records() if not record.is_dead}
             await self._extras.add(place, [extra for extra in desired if (container, extra.interface) not in present])
         except LocalError as exc:
-            log.warning("cannot connect a container to its secondary networks", extra=fields(
-                container=display_name(found, container), label=LABEL, reason=exc))
+            log.warning(
+                "cannot connect a container to its secondary networks",
+                extra=fields(container=display_name(found, container), label=LABEL, reason=exc),
+            )
         return None
 
     def _interfaces(self, label: str) -> list[ExtraInterface]:
@@ -109,8 +111,17 @@ class SecondaryNetworks:
         for selection, interface in zip(selections, interface_names(selections), strict=True):
             configuration = find_configuration(self._directory, selection.name)
             if configuration is None or selection.namespace:
-                raise LocalError(f"the network {selection.definition} is not defined by any CNI configuration in "
-                                 f"{self._directory}")
-            desired.append(ExtraInterface(interface, selection.name, read_chain(configuration), selection.capabilities,
-                                          selection.args, read_gateways(selection.gateways)))
+                raise LocalError(
+                    f"the network {selection.definition} is not defined by any CNI configuration in {self._directory}"
+                )
+            desired.append(
+                ExtraInterface(
+                    interface,
+                    selection.name,
+                    read_chain(configuration),
+                    selection.capabilities,
+                    selection.args,
+                    read_gateways(selection.gateways),
+                )
+            )
         return desired

@@ -57,5 +57,8 @@ class ForwardPolicy:
 
     async def _set(self, policy: str) -> None:
         await self._iptables(f"-P FORWARD {policy}")
-        log.info("changed the iptables FORWARD policy, because Docker does not set it to DROP when IP forwarding is "
-                 "already on", extra=fields(policy=policy))
+        log.info(
+            "changed the iptables FORWARD policy, because Docker does not set it to DROP when IP forwarding is "
+            "already on",
+            extra=fields(policy=policy),
+        )

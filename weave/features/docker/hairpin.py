@@ -53,8 +53,11 @@ class HairpinRule:
                 if position is not None:
                     await run_iptables(f"-I {CHAIN} {position} {RULE}")
             except EnvironmentFailure as exc:
-                log.warning("cannot add a rule to DOCKER-USER; with userland-proxy=false, containers cannot reach the "
-                            "published ports of this host", extra=fields(reason=exc))
+                log.warning(
+                    "cannot add a rule to DOCKER-USER; with userland-proxy=false, containers cannot reach the "
+                    "published ports of this host",
+                    extra=fields(reason=exc),
+                )
 
     async def docker_started(self) -> None:
         """Recheck the hairpin rule after Docker restarts, because its settings or the firewall may have changed."""

@@ -35,16 +35,26 @@ RESYNC_S = 60.0
 class NetworkIsolation:
     """Reconciles the nftables tables `weave_walls`, which isolate Docker networks from each other."""
 
-    def __init__(self, networks: Networks, containers: Containers, bridge: str, mac: str,
-                 exposed: Callable[[], Collection[IPNetwork]]) -> None:
+    def __init__(
+        self,
+        networks: Networks,
+        containers: Containers,
+        bridge: str,
+        mac: str,
+        exposed: Callable[[], Collection[IPNetwork]],
+    ) -> None:
         """`mac` is the MAC of the bridge. `exposed` returns the subnets of this host's `weave expose` addresses."""
         self._networks = networks
         self._containers = containers
         self._bridge, self._mac = bridge, mac
         self._exposed = exposed
-        self._table = ManagedTable("docker-isolation", (BRIDGED_ISOLATION, ROUTED_ISOLATION), self._desired,
-                                   impact="containers of different Docker networks may reach each other",
-                                   debounce_s=DEBOUNCE_S)
+        self._table = ManagedTable(
+            "docker-isolation",
+            (BRIDGED_ISOLATION, ROUTED_ISOLATION),
+            self._desired,
+            impact="containers of different Docker networks may reach each other",
+            debounce_s=DEBOUNCE_S,
+        )
         self._subnets: frozenset[IPNetwork] = frozenset()
         """The isolated subnets as of the latest reconciliation."""
         self._uplinks: frozenset[str] | None = None
@@ -71,10 +81,15 @@ class NetworkIsolation:
         sources = [ip_interface(text).ip for text in client["Addresses"]]
         if is_isolated(self._networks.isolated_subnets(), sources, destination):
             near, far = self._networks.network_of(sources[0]), self._networks.network_of(destination)
-            yield step("isolation", BROKEN, f"{destination} is in the network {far}, the client is in "
-                       f"{f'the network {near}' if near else 'the common subnet'}, and networks are isolated from "
-                       "each other", f"to allow the traffic, connect the client to {far} with `docker network "
-                       "connect` or `podman network connect`")
+            yield step(
+                "isolation",
+                BROKEN,
+                f"{destination} is in the network {far}, the client is in "
+                f"{f'the network {near}' if near else 'the common subnet'}, and networks are isolated from "
+                "each other",
+                f"to allow the traffic, connect the client to {far} with `docker network "
+                "connect` or `podman network connect`",
+            )
 
     def _desired(self) -> list[Table]:
         now = trio.current_time()
@@ -82,8 +97,9 @@ class NetworkIsolation:
             self._uplinks, self._resync_at = _uplink_bridges() if _has_docker() else None, ceil(now + RESYNC_S)
         self._table.reconciler.trigger_at(self._resync_at)
         self._subnets = self._networks.isolated_subnets()
-        return isolation_tables(self._subnets, self._ports(),
-                                Host(self._bridge, self._mac, frozenset(self._exposed()), self._uplinks))
+        return isolation_tables(
+            self._subnets, self._ports(), Host(self._bridge, self._mac, frozenset(self._exposed()), self._uplinks)
+        )
 
     def _ports(self) -> Ports:
         """Return the bridge ports of the local containers in each isolated subnet."""
@@ -92,7 +108,8 @@ class NetworkIsolation:
             for address in attachment.addresses:
                 if address.network in self._subnets:
                     found.setdefault(address.network, []).append(
-                        host_interface(attachment.container, attachment.interface))
+                        host_interface(attachment.container, attachment.interface)
+                    )
         return found
 
 

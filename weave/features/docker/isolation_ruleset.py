@@ -52,8 +52,9 @@ def outermost(subnets: Iterable[IPNetwork]) -> list[IPNetwork]:
 
 def is_isolated(subnets: Iterable[IPNetwork], sources: Collection[IPAddress], destination: IPAddress) -> bool:
     """Return whether `destination` is in an isolated subnet that contains none of the sender's IPs, `sources`."""
-    return any(destination in subnet and not any(source in subnet for source in sources)
-               for subnet in outermost(subnets))
+    return any(
+        destination in subnet and not any(source in subnet for source in sources) for subnet in outermost(subnets)
+    )
 
 
 def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: Host) -> list[Table]:
@@ -62,11 +63,15 @@ def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: Host) -> 
     routed = Table(ROUTED_ISOLATION, [], [base_chain(ROUTED_ISOLATION, "forward", _routed(isolated, host))])
     if not isolated:
         return [] if host.uplinks is None else [routed]
-    ports_of = {subnet: sorted({port for inner, names in ports.items() if is_within(inner, subnet) for port in names})
-                for subnet in isolated}
+    ports_of = {
+        subnet: sorted({port for inner, names in ports.items() if is_within(inner, subnet) for port in names})
+        for subnet in isolated
+    }
     chains = [Chain(_chain_of(subnet), tuple(_from_subnet(subnet, ports_of[subnet]))) for subnet in isolated]
-    return [Table(BRIDGED_ISOLATION, [], [*chains, base_chain(BRIDGED_ISOLATION, "forward", _bridged(ports_of))]),
-            routed]
+    return [
+        Table(BRIDGED_ISOLATION, [], [*chains, base_chain(BRIDGED_ISOLATION, "forward", _bridged(ports_of))]),
+        routed,
+    ]
 
 
 def _bridged(ports_of: Ports) -> Iterator[str]:
@@ -78,13 +83,17 @@ def _bridged(ports_of: Ports) -> Iterator[str]:
         local = sorted({port for subnet in of_family for port in ports_of[subnet]})
         # Not a verdict map: nft 0.9.8 crashes when it lists an anonymous verdict map with subnets.
         yield from (f"{family} saddr {subnet} goto {_chain_of(subnet)}" for subnet in of_family)
-        yield (f"{family} daddr {{ {', '.join(map(str, of_family))} }} counter drop "
-               'comment "to an isolated network, from elsewhere"')
+        yield (
+            f"{family} daddr {{ {', '.join(map(str, of_family))} }} counter drop "
+            'comment "to an isolated network, from elsewhere"'
+        )
         if local and version == 6:
             yield from _link_local(of_family, ports_of, local)
         if local:
-            yield (f"{family} daddr {_MULTICAST[version]} oifname {_set(local)} drop "
-                   'comment "multicast of another network"')
+            yield (
+                f"{family} daddr {_MULTICAST[version]} oifname {_set(local)} drop "
+                'comment "multicast of another network"'
+            )
 
 
 def _from_subnet(subnet: IPNetwork, ports: Collection[str]) -> Iterator[str]:

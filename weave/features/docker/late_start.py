@@ -42,10 +42,15 @@ async def start_failed(daemon: Daemon, expect: Callable[[str], None] = lambda _:
     query = {"all": "1", "filters": json.dumps({"status": ["exited"]})}
     found = await daemon.engine.call("GET", "containers", "json", query=query) if networks else None
     with reading("containers"):
-        exited = {str(item["Id"]): set((item.get("NetworkSettings") or {}).get("Networks") or ())
-                  for item in found or ()}  # type: ignore[attr-defined]
-    started = [container for container, attached in exited.items()
-               if attached & networks and await _start(daemon.engine, container, DRIVER_FAILED, expect)]
+        exited = {
+            str(item["Id"]): set((item.get("NetworkSettings") or {}).get("Networks") or ())
+            for item in found or ()  # type: ignore[attr-defined]
+        }
+    started = [
+        container
+        for container, attached in exited.items()
+        if attached & networks and await _start(daemon.engine, container, DRIVER_FAILED, expect)
+    ]
     for container in exited if started else ():
         await _start(daemon.engine, container, DEPENDENCY_FAILED, expect)
 
@@ -66,8 +71,10 @@ async def _start(engine: Engine, container: str, error: re.Pattern[str], expect:
     try:
         await engine.call("POST", "containers", container, "start", deadline_s=START_DEADLINE_S)
     except EnvironmentFailure as exc:
-        log.warning("a container failed to start at boot, and weave's retry failed too", extra=fields(
-            container=name, reason=exc))
+        log.warning(
+            "a container failed to start at boot, and weave's retry failed too",
+            extra=fields(container=name, reason=exc),
+        )
         return False
     finally:
         expect("")

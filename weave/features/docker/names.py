@@ -90,13 +90,17 @@ class DockerNames:
             try:
                 await self._serve(scope, descriptor, network, tuple(addresses))
             except WeaveError as exc:
-                log.warning("cannot intercept a container's DNS queries, so the container cannot resolve the names of "
-                            "containers on other hosts", extra=fields(namespace=netns, reason=exc))
+                log.warning(
+                    "cannot intercept a container's DNS queries, so the container cannot resolve the names of "
+                    "containers on other hosts",
+                    extra=fields(namespace=netns, reason=exc),
+                )
             finally:
                 os.close(descriptor)
 
-    async def _serve(self, scope: trio.CancelScope, descriptor: int, network: str,
-                     addresses: tuple[IPInterface, ...]) -> None:
+    async def _serve(
+        self, scope: trio.CancelScope, descriptor: int, network: str, addresses: tuple[IPInterface, ...]
+    ) -> None:
         key = identity(descriptor)
         present = self._served.get(key)
         if present is not None:  # the container has another network, whose task answers for both
@@ -122,8 +126,9 @@ class DockerNames:
 
     def _find_networks(self) -> None:
         for served in self._served.values():
-            served.networks = frozenset(self.networks.network_of(address.ip)
-                                        for addresses in served.endpoints.values() for address in addresses)
+            served.networks = frozenset(
+                self.networks.network_of(address.ip) for addresses in served.endpoints.values() for address in addresses
+            )
 
     # --- registrations -------------------------------------------------------------------------------------------
 
@@ -155,8 +160,9 @@ class DockerNames:
             desired = self.registrable(names)
             if row.netns is None or not names or set(desired) == set(row.fqdns):
                 continue
-            await self.containers.attach(AttachSpec(
-                container, row.netns, row.interface, tuple(map(SpecificAddress, row.addresses)), desired))
+            await self.containers.attach(
+                AttachSpec(container, row.netns, row.interface, tuple(map(SpecificAddress, row.addresses)), desired)
+            )
             for fqdn in sorted(set(row.fqdns) - set(desired)):
                 for address in row.addresses:
                     await self.containers.forget_names(container, fqdn, address.ip)
@@ -186,11 +192,18 @@ class DockerNames:
 def names_in(container: Any, endpoint: str) -> list[str]:
     """Return the name of a container and its aliases in one of its networks, from Docker's description."""
     networks = container["NetworkSettings"].get("Networks") or {}
-    others = [str(name) for item in networks.values() if item.get("EndpointID") == endpoint
-              for name in (*(item.get("Aliases") or ()), *(item.get("DNSNames") or ()))]
+    others = [
+        str(name)
+        for item in networks.values()
+        if item.get("EndpointID") == endpoint
+        for name in (*(item.get("Aliases") or ()), *(item.get("DNSNames") or ()))
+    ]
     identity_ = str(container["Id"])
-    return [name for name in dict.fromkeys([str(container["Name"]).strip("/"), *others])
-            if name and not identity_.startswith(name)]
+    return [
+        name
+        for name in dict.fromkeys([str(container["Name"]).strip("/"), *others])
+        if name and not identity_.startswith(name)
+    ]
 
 
 async def _await_namespace(netns: Path) -> int:

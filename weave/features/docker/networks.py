@@ -80,8 +80,12 @@ class Networks:
     @property
     def part(self) -> Part:
         """Return the gossip channel and the warnings that the router registers for Docker networks."""
-        return Part(name="Docker networks", recover=self.recover,
-                    channels={CHANNEL: self.entries_changed}, warnings=lambda: sorted(self.conflicts()))
+        return Part(
+            name="Docker networks",
+            recover=self.recover,
+            channels={CHANNEL: self.entries_changed},
+            warnings=lambda: sorted(self.conflicts()),
+        )
 
     @property
     def refused(self) -> int:
@@ -148,13 +152,16 @@ class Networks:
         for peer, remote in self._entries() if local else ():
             digests = local.get(remote.name, ())
             names = {name for name, _ in digests}
-            different = sorted({name for name, digest in remote.services
-                                if name in names and (name, digest) not in digests})
+            different = sorted(
+                {name for name, digest in remote.services if name in names and (name, digest) not in digests}
+            )
             if different:
-                found.add(f"the Docker network {remote.name} is shared with {self._host_name(peer)}, which runs "
-                          f"{', '.join(different)} with a different configuration, so containers may connect to the "
-                          "wrong service; if the projects are independent, rename one project (`docker compose -p`) "
-                          "or give its networks `driver_opts: {scope: host}`")
+                found.add(
+                    f"the Docker network {remote.name} is shared with {self._host_name(peer)}, which runs "
+                    f"{', '.join(different)} with a different configuration, so containers may connect to the "
+                    "wrong service; if the projects are independent, rename one project (`docker compose -p`) "
+                    "or give its networks `driver_opts: {scope: host}`"
+                )
         return frozenset(found)
 
     def subnet_conflicts(self) -> frozenset[str]:
@@ -169,7 +176,8 @@ class Networks:
                     found.add(
                         f"containers in the Docker network {network.name} cannot reach other hosts: its subnet is "
                         f"{local[0] if local else 'the common subnet'} on this host, but {remote} on other hosts; "
-                        "remove and recreate the network on this host")
+                        "remove and recreate the network on this host"
+                    )
         return frozenset(found)
 
     # --- networks of all hosts -----------------------------------------------------------------------------------
@@ -180,15 +188,18 @@ class Networks:
 
     def network_of(self, address: IPAddress) -> str:
         """Return the name of the Docker network that contains an address; empty if no dedicated subnet contains it."""
-        found = [(subnet.prefixlen, network.name) for network in self._all() for subnet in network.subnets
-                 if address.version == subnet.version and address in subnet]
+        found = [
+            (subnet.prefixlen, network.name)
+            for network in self._all()
+            for subnet in network.subnets
+            if address.version == subnet.version and address in subnet
+        ]
         longest = max((length for length, _ in found), default=0)
         return min((name for length, name in found if length == longest and name), default="")
 
     def subnets(self, name: str) -> tuple[IPNetwork, ...]:
         """Return a network's subnets on all hosts, by address family. The subnet that most hosts use comes first."""
-        counts = Counter(subnet for network in self._all() if network.name == name
-                         for subnet in network.subnets)
+        counts = Counter(subnet for network in self._all() if network.name == name for subnet in network.subnets)
         return tuple(sorted(counts, key=lambda subnet: (subnet.version, -counts[subnet], subnet)))
 
     def isolated_subnets(self) -> frozenset[IPNetwork]:
@@ -205,9 +216,15 @@ class Networks:
         for peer, network in self._entries():
             if network.name:
                 hosts.setdefault((network.name, tuple(map(str, network.subnets))), set()).add(peer)
-        return [{"Name": (shown := self._docker_name(name, min(peers))), "Subnets": list(subnets),
-                 "Scope": "global" if shown == name else "host", "Hosts": sorted(map(self._host_name, peers))}
-                for (name, subnets), peers in sorted(hosts.items())]
+        return [
+            {
+                "Name": (shown := self._docker_name(name, min(peers))),
+                "Subnets": list(subnets),
+                "Scope": "global" if shown == name else "host",
+                "Hosts": sorted(map(self._host_name, peers)),
+            }
+            for (name, subnets), peers in sorted(hosts.items())
+        ]
 
     @staticmethod
     def _docker_name(name: str, peer: PeerName) -> str:
@@ -247,18 +264,25 @@ def decode_network(value: bytes) -> DockerNetwork:
     try:
         return DockerNetwork(
             expect_str(body.get("n"), "the name of a network"),
-            tuple(parse_network(expect_str(item, "a subnet"))
-                  for item in expect_list(body.get("s"), "subnets", most=MAX_SUBNETS)),
-            tuple(parse_address(expect_str(item, "an address"))
-                  for item in expect_list(body.get("f", []), "static IPs", most=MAX_STATIC)),
-            tuple(map(_decode_service, expect_list(body.get("c", []), "Compose services", most=MAX_SERVICES))))
+            tuple(
+                parse_network(expect_str(item, "a subnet"))
+                for item in expect_list(body.get("s"), "subnets", most=MAX_SUBNETS)
+            ),
+            tuple(
+                parse_address(expect_str(item, "an address"))
+                for item in expect_list(body.get("f", []), "static IPs", most=MAX_STATIC)
+            ),
+            tuple(map(_decode_service, expect_list(body.get("c", []), "Compose services", most=MAX_SERVICES))),
+        )
     except LocalError as exc:
         raise WireError(str(exc)) from exc
 
 
 def _decode_service(item: object) -> tuple[str, str]:
-    texts = [expect_str(text, "a Compose service", most=MAX_SERVICE_CHARACTERS)
-             for text in expect_list(item, "a Compose service", most=2)]
+    texts = [
+        expect_str(text, "a Compose service", most=MAX_SERVICE_CHARACTERS)
+        for text in expect_list(item, "a Compose service", most=2)
+    ]
     if len(texts) != 2:
         raise WireError("invalid Compose service entry: expected the service's name and a hash of its configuration")
     return texts[0], texts[1]

@@ -64,8 +64,15 @@ class Reattacher:
         """Store an attach request, with the IP addresses and DNS names that were assigned to the container."""
         if DOCKER_ID.fullmatch(spec.container) and done.network is None:
             present = next(row for row in self._containers.attachments() if attachment_key(row) == attachment_key(done))
-            await self._save(replace(spec, requests=tuple(map(SpecificAddress, present.addresses)), mac=present.mac,
-                                     fqdns=present.fqdns, labels=present.labels))
+            await self._save(
+                replace(
+                    spec,
+                    requests=tuple(map(SpecificAddress, present.addresses)),
+                    mac=present.mac,
+                    fqdns=present.fqdns,
+                    labels=present.labels,
+                )
+            )
 
     async def detached(self, container: str) -> None:
         """Update a container's stored attach requests after some of its interfaces or addresses were removed."""
@@ -99,8 +106,10 @@ class Reattacher:
             with reading(f"container {container[:12]}"):
                 process = int(found["State"]["Pid"])
             if process:
-                await self._attach_one(replace(spec, netns=Path(f"/proc/{process}/ns/net"), must_be_new=True),
-                                       display_name(found, container))
+                await self._attach_one(
+                    replace(spec, netns=Path(f"/proc/{process}/ns/net"), must_be_new=True),
+                    display_name(found, container),
+                )
 
     async def _attach_one(self, spec: AttachSpec, name: str) -> None:
         """Attach an interface unless it exists. Retry while it conflicts with the container's pre-restart interface."""
@@ -114,8 +123,12 @@ class Reattacher:
                     if trio.current_time() > started_at + ADDRESS_TIMEOUT_S:
                         spec = replace(spec, requests=tuple(map(_any_like, spec.requests)))
                     continue
-                log.info("reattached a restarted container", extra=fields(
-                    container=name, interface=spec.interface, addresses=",".join(map(str, done.addresses))))
+                log.info(
+                    "reattached a restarted container",
+                    extra=fields(
+                        container=name, interface=spec.interface, addresses=",".join(map(str, done.addresses))
+                    ),
+                )
                 await self.attached(spec, done)
                 return
 
@@ -140,9 +153,14 @@ def _any_like(request: AddressRequest) -> AddressRequest:
 def encode_spec(spec: AttachSpec) -> bytes:
     """Encode an attach request for the state file. Only explicitly specified IP addresses are stored."""
     body: dict[str, Plain] = {
-        "container": spec.container, "interface": spec.interface, "fqdns": list(spec.fqdns),
-        "labels": dict(spec.labels), "default_route": spec.default_route, "multicast_route": spec.multicast_route,
-        "addresses": [str(request.interface) for request in spec.requests if isinstance(request, SpecificAddress)]}
+        "container": spec.container,
+        "interface": spec.interface,
+        "fqdns": list(spec.fqdns),
+        "labels": dict(spec.labels),
+        "default_route": spec.default_route,
+        "multicast_route": spec.multicast_route,
+        "addresses": [str(request.interface) for request in spec.requests if isinstance(request, SpecificAddress)],
+    }
     body |= {} if spec.mac is None else {"mac": spec.mac}
     body |= {} if spec.mtu is None else {"mtu": spec.mtu}
     return pack(body)
@@ -152,15 +170,24 @@ def decode_spec(row: bytes) -> AttachSpec:
     """Decode an attach request from the state file; raise `WeaveError` if it is invalid."""
     body = expect_map(unpack(row), "an attachment")
     mac, mtu = body.get("mac"), body.get("mtu")
-    addresses = [parse_interface(without_zone(expect_str(item, "address")))
-                 for item in expect_list(body.get("addresses"), "addresses")]
+    addresses = [
+        parse_interface(without_zone(expect_str(item, "address")))
+        for item in expect_list(body.get("addresses"), "addresses")
+    ]
     if not addresses:
         raise LocalError("invalid attachment in the state file: no addresses")
     return AttachSpec(
-        container=expect_str(body.get("container"), "container"), netns=Path(),
-        interface=expect_str(body.get("interface"), "interface"), requests=tuple(map(SpecificAddress, addresses)),
+        container=expect_str(body.get("container"), "container"),
+        netns=Path(),
+        interface=expect_str(body.get("interface"), "interface"),
+        requests=tuple(map(SpecificAddress, addresses)),
         fqdns=tuple(expect_str(item, "name") for item in expect_list(body.get("fqdns"), "names")),
-        mac=mac if isinstance(mac, str) else None, mtu=mtu if isinstance(mtu, int) else None,
-        default_route=body.get("default_route") is True, multicast_route=body.get("multicast_route") is True,
-        labels={expect_str(key, "label"): expect_str(value, "label")
-                for key, value in expect_map(body.get("labels"), "labels").items()})
+        mac=mac if isinstance(mac, str) else None,
+        mtu=mtu if isinstance(mtu, int) else None,
+        default_route=body.get("default_route") is True,
+        multicast_route=body.get("multicast_route") is True,
+        labels={
+            expect_str(key, "label"): expect_str(value, "label")
+            for key, value in expect_map(body.get("labels"), "labels").items()
+        },
+    )

@@ -22,20 +22,29 @@ async def remove_networks(daemon: Daemon, networks: Networks, *, force: bool) ->
         if names and not force:
             raise Conflict(f"{problem}; start Docker, or use --force")
         return [f"{problem}; remove them with `docker network rm`"] if names else []
-    users = {network.name: sorted(item.name for item in containers if network.name in item.networks)
-             for network in listed}
+    users = {
+        network.name: sorted(item.name for item in containers if network.name in item.networks) for network in listed
+    }
     if any(users.values()) and not force:
         in_use = ", ".join(f"{name} ({' '.join(names)})" for name, names in sorted(users.items()) if names)
-        raise Conflict(f"containers still use these Docker networks: {in_use}; remove the containers with "
-                       "`docker compose down` or `docker rm`, or disconnect them with `weave reset --force`")
+        raise Conflict(
+            f"containers still use these Docker networks: {in_use}; remove the containers with "
+            "`docker compose down` or `docker rm`, or disconnect them with `weave reset --force`"
+        )
     return [await _remove(daemon, network.identity, network.name, users[network.name]) for network in listed]
 
 
 async def _remove(daemon: Daemon, identity: str, name: str, containers: list[str]) -> str:
     try:
         for container in containers:
-            await daemon.engine.call("POST", "networks", name, "disconnect", deadline_s=START_DEADLINE_S,
-                                     body={"Container": container, "Force": True})
+            await daemon.engine.call(
+                "POST",
+                "networks",
+                name,
+                "disconnect",
+                deadline_s=START_DEADLINE_S,
+                body={"Container": container, "Force": True},
+            )
         await daemon.engine.call("DELETE", "networks", identity, deadline_s=START_DEADLINE_S)
     except EnvironmentFailure as exc:
         raise EnvironmentFailure(f"cannot remove the Docker network {name}: {exc}") from exc

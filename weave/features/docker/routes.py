@@ -24,9 +24,22 @@ async def _remove(remove: RemoveNetworks, call: ApiCall) -> ApiReply:
 def operations(reports: ListNetworks, remove: RemoveNetworks) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
-        Operation("GET", "/networks", "List the networks of all hosts", partial(_list, reports),
-                  "the networks, as text or as JSON", subject="networks"),
-        Operation("DELETE", "/networks", "Remove this host's Docker networks", partial(_remove, remove),
-                  "one line for each network", subject="networks", deadline_s=REMOVAL_DEADLINE_S, fields=(
-                      Field("force", FieldShape.FLAG, "Disconnect the containers that use the networks.", True),)),
+        Operation(
+            "GET",
+            "/networks",
+            "List the networks of all hosts",
+            partial(_list, reports),
+            "the networks, as text or as JSON",
+            subject="networks",
+        ),
+        Operation(
+            "DELETE",
+            "/networks",
+            "Remove this host's Docker networks",
+            partial(_remove, remove),
+            "one line for each network",
+            subject="networks",
+            deadline_s=REMOVAL_DEADLINE_S,
+            fields=(Field("force", FieldShape.FLAG, "Disconnect the containers that use the networks.", True),),
+        ),
     )

@@ -52,8 +52,15 @@ class ServiceLabels:
             await self._define_of(container)
 
     async def _define_of(self, container: str) -> None:
-        networks = sorted({address.network for attachment in self._containers.attachments()
-                           if attachment.container == container for address in attachment.addresses}, key=str)
+        networks = sorted(
+            {
+                address.network
+                for attachment in self._containers.attachments()
+                if attachment.container == container
+                for address in attachment.addresses
+            },
+            key=str,
+        )
         if not networks:
             return
         found = await self._engine.inspect("containers", container, "json")
@@ -67,5 +74,7 @@ class ServiceLabels:
         except WeaveError as exc:
             name = display_name(found, container)
             self._failures[container] = f"the label {LABEL}={label[:80]!r} of container {name} has no effect: {exc}"
-            log.warning("cannot create the service declared in a container's label", extra=fields(
-                container=name, label=LABEL, reason=exc))
+            log.warning(
+                "cannot create the service declared in a container's label",
+                extra=fields(container=name, label=LABEL, reason=exc),
+            )

@@ -107,9 +107,21 @@ class BypassDetector:
 class Egress:
     """Owns this peer's entries in the channel `egress`, and this host's egress tables."""
 
-    def __init__(self, settings: Settings, *, mesh: MeshService, me: PeerName, store: Store, synced: Synced,
-                 datapath: Datapath, announcer: Announcer, exposure: HostExposure, containers: Containers,
-                 remote_endpoints: Callable[[], Iterable[Endpoint]], vips: VipController) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        mesh: MeshService,
+        me: PeerName,
+        store: Store,
+        synced: Synced,
+        datapath: Datapath,
+        announcer: Announcer,
+        exposure: HostExposure,
+        containers: Containers,
+        remote_endpoints: Callable[[], Iterable[Endpoint]],
+        vips: VipController,
+    ) -> None:
         self._mesh, self._me, self._synced, self._datapath, self._vips = mesh, me, synced, datapath, vips
         self._announcer, self._exposure, self._containers = announcer, exposure, containers
         self._remote_endpoints, self._ranges = remote_endpoints, settings.container_ranges
@@ -131,29 +143,46 @@ class Egress:
         """The content of the tables; None if there are no tables."""
         self._flushed: Mapping[IPAddress, IPAddress | None] = {}
         """The egress IP of each client at the last conntrack flush."""
-        self._tables = ManagedTable("egress", TABLES, self._desired, debounce_s=DEBOUNCE_S,
-                                    impact="egress rules are not applied on this host")
+        self._tables = ManagedTable(
+            "egress", TABLES, self._desired, debounce_s=DEBOUNCE_S, impact="egress rules are not applied on this host"
+        )
         self._tables.on_applied = self._on_applied
         datapath.masquerade_after(self._tables)
-        self._conntrack = Reconciler("egress-conntrack", self._flush_conntrack,
-                                     impact="connections that were opened before an egress rule may hang")
-        self._routes = Reconciler("egress-routes", self._reconcile_routes,
-                                  impact="this host cannot route replies to the containers of its egress IPs")
-        self._compaction = Reconciler("egress-compaction", self._replica.compact, debounce_s=COMPACT_INTERVAL_S,
-                                      impact="conflicting egress rule changes are not resolved")
+        self._conntrack = Reconciler(
+            "egress-conntrack",
+            self._flush_conntrack,
+            impact="connections that were opened before an egress rule may hang",
+        )
+        self._routes = Reconciler(
+            "egress-routes",
+            self._reconcile_routes,
+            impact="this host cannot route replies to the containers of its egress IPs",
+        )
+        self._compaction = Reconciler(
+            "egress-compaction",
+            self._replica.compact,
+            debounce_s=COMPACT_INTERVAL_S,
+            impact="conflicting egress rule changes are not resolved",
+        )
         vips.subscribe(self.trigger)
         vips.require(FEATURE, self._tables.reconciler)
 
     @property
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for egress IPs."""
-        return Part(name="egress", leave=self.shut_down,
-                    tasks=(self._tables.run, self._conntrack.run, self._routes.run, self._run_after_sync),
-                    channels={RULES.channel: self._replica.receive, ENDPOINTS: self._endpoints_changed},
-                    peers_changed=lambda _reachable: self.trigger(), features={FEATURE: True}, warnings=self._warnings,
-                    virtual_servers=lambda: [VirtualServer("an egress IP", ip_address(row["Address"]), is_external=True)
-                                             for row in self.reports()],
-                    refused=lambda: +Counter({"malformed egress rule": self._replica.refused}))
+        return Part(
+            name="egress",
+            leave=self.shut_down,
+            tasks=(self._tables.run, self._conntrack.run, self._routes.run, self._run_after_sync),
+            channels={RULES.channel: self._replica.receive, ENDPOINTS: self._endpoints_changed},
+            peers_changed=lambda _reachable: self.trigger(),
+            features={FEATURE: True},
+            warnings=self._warnings,
+            virtual_servers=lambda: [
+                VirtualServer("an egress IP", ip_address(row["Address"]), is_external=True) for row in self.reports()
+            ],
+            refused=lambda: +Counter({"malformed egress rule": self._replica.refused}),
+        )
 
     # --- operations ----------------------------------------------------------------------------------------------
 
@@ -166,19 +195,24 @@ class Egress:
                 raise Conflict(f"limit of {MAX_RULES} egress IPs reached; remove one with `weave egress rm`")
             await self._vips.check_available(rule.address)
             if self._has_bgp and not await self._vips.is_on_lan(rule.address):
-                raise LocalError(f"no host has an interface in the subnet of {rule.address}, and egress IPs are not "
-                                 "advertised by BGP; choose an unused address of the hosts' LAN")
+                raise LocalError(
+                    f"no host has an interface in the subnet of {rule.address}, and egress IPs are not "
+                    "advertised by BGP; choose an unused address of the hosts' LAN"
+                )
         if self._rules.get(rule.address) != rule:
             await self._replica.put(rule.address, rule)
-            log.info("egress rule set", extra=fields(
-                address=rule.address, selectors=" ".join(member.text for member in rule.members)))
+            log.info(
+                "egress rule set",
+                extra=fields(address=rule.address, selectors=" ".join(member.text for member in rule.members)),
+            )
         await self._apply_stored(f"the egress rule for {rule.address}")
         await self._vips.wait_for_owners([rule.address])
         if (report := next((item for item in self.reports() if item["Address"] == str(rule.address)), None)) is None:
             raise Conflict(f"the egress rule for {rule.address} was removed by a concurrent command")
         report["Problems"] += duplicate_selectors(rule, self._rules.current().values())
-        report["Problems"] += request_warnings([vip for vip in self._vips.reports()
-                                                if vip["Address"] == report["Address"]])
+        report["Problems"] += request_warnings(
+            [vip for vip in self._vips.reports() if vip["Address"] == report["Address"]]
+        )
         return report
 
     async def remove(self, address: IPAddress) -> None:
@@ -194,10 +228,20 @@ class Egress:
         if not self._is_used:
             return []
         core = self._mesh.core
-        outdated = {peer.name for peer in core.peers() if peer.reachable and not peer.is_self
-                    and peer.features.get(FEATURE) is not True}
-        return egress_reports(self._rules.current().values(), self._clients(), self._vips.owner, core.nicknames(),
-                              self._me, outdated, self._bypass.containers)
+        outdated = {
+            peer.name
+            for peer in core.peers()
+            if peer.reachable and not peer.is_self and peer.features.get(FEATURE) is not True
+        }
+        return egress_reports(
+            self._rules.current().values(),
+            self._clients(),
+            self._vips.owner,
+            core.nicknames(),
+            self._me,
+            outdated,
+            self._bypass.containers,
+        )
 
     async def prepare(self, attachment: ContainerAttachment) -> None:
         """Add a container to the egress tables before it is attached; raise `EnvironmentFailure` if that fails."""
@@ -207,8 +251,11 @@ class Egress:
         self._attaching[attachment.container, attachment.interface] = endpoint, trio.current_time() + ATTACH_TIMEOUT_S
         await self._tables.apply()
         if self._is_frozen:
-            await self._tables.kernel.load(block_clients(address.ip for address in endpoint.addresses),
-                                           "add the container to the egress tables", ADVICE)
+            await self._tables.kernel.load(
+                block_clients(address.ip for address in endpoint.addresses),
+                "add the container to the egress tables",
+                ADVICE,
+            )
 
     def trigger(self) -> None:
         """Reconcile the egress tables, because a container, a peer or the owner of a VIP has changed."""
@@ -228,8 +275,10 @@ class Egress:
         try:
             await self._tables.apply()
         except WeaveError as exc:
-            log.warning("cannot switch local containers to the new owners of their egress IPs before shutdown",
-                        extra=fields(reason=exc))
+            log.warning(
+                "cannot switch local containers to the new owners of their egress IPs before shutdown",
+                extra=fields(reason=exc),
+            )
 
     async def _apply_stored(self, change: str) -> None:
         try:
@@ -260,8 +309,11 @@ class Egress:
     # --- reconciliation ------------------------------------------------------------------------------------------
 
     def _desired(self) -> list[Table] | None:
-        self._is_frozen = self._is_frozen and not self._synced.is_set() and all(
-            self._tables.kernel.outline(table) for table in TABLES)
+        self._is_frozen = (
+            self._is_frozen
+            and not self._synced.is_set()
+            and all(self._tables.kernel.outline(table) for table in TABLES)
+        )
         found = self._clients() if self._is_used else []
         self._described = self._state(found) if found or self._rules.current() else None
         self._requests = vip_requests(self._rules.current().values(), found, self._me)
@@ -293,14 +345,23 @@ class Egress:
             return peer_mac(_MAC_PURPOSE, owner if owner is not None and owner in reachable else self._me)
 
         return EgressState(
-            gateways={client.address.ip: gateway(client) for client in found
-                      if client.endpoint.peer in (None, self._me)},
-            snat={client.address.ip: client.egress_ip for client in found
-                  if client.egress_ip is not None and client.egress_ip in owned},
+            gateways={
+                client.address.ip: gateway(client) for client in found if client.endpoint.peer in (None, self._me)
+            },
+            snat={
+                client.address.ip: client.egress_ip
+                for client in found
+                if client.egress_ip is not None and client.egress_ip in owned
+            },
             egress_ips={client.address.ip: client.egress_ip for client in found},
-            internal=internal_networks(self._ranges, [*self._announcer.local(), *self._remote_endpoints()],
-                                       {*self._datapath.host_addresses(), *self._vips.requested()}, core.peers(),
-                                       core.connections()))
+            internal=internal_networks(
+                self._ranges,
+                [*self._announcer.local(), *self._remote_endpoints()],
+                {*self._datapath.host_addresses(), *self._vips.requested()},
+                core.peers(),
+                core.connections(),
+            ),
+        )
 
     async def _flush_conntrack(self) -> None:
         state = self._applied or EgressState()
@@ -319,8 +380,11 @@ class Egress:
         with trio.fail_after(EXPOSE_TIMEOUT_S):
             for subnet in sorted({client.address.network for client in found if client.egress_ip in owned}, key=str):
                 await self._exposure.gateway(subnet, masquerade=False)
-        local = {client.endpoint.container: client.egress_ip for client in found
-                 if client.endpoint.peer == self._me and client.egress_ip is not None}
+        local = {
+            client.endpoint.container: client.egress_ip
+            for client in found
+            if client.endpoint.peer == self._me and client.egress_ip is not None
+        }
         await self._bypass.check(local, self._containers.attachments() if local else ())
         if self._bypass.containers:
             self._routes.trigger_at(trio.current_time() + BYPASS_RECHECK_S)
@@ -330,14 +394,23 @@ class Egress:
         local, now = self._announcer.local(), trio.current_time()
         attached = {(endpoint.container, endpoint.interface) for endpoint in local}
         self._attaching = {key: item for key, item in self._attaching.items() if key not in attached and now < item[1]}
-        return clients(self._rules.current().values(),
-                       [*local, *(endpoint for endpoint, _ in self._attaching.values()), *self._remote_endpoints()])
+        return clients(
+            self._rules.current().values(),
+            [*local, *(endpoint for endpoint, _ in self._attaching.values()), *self._remote_endpoints()],
+        )
 
     @property
     def _is_used(self) -> bool:
         """Return whether any egress rule, egress label or egress table may exist, so that a reconcile is needed."""
-        return bool(self._is_frozen or self._described or self._applied or self._attaching or self._labelled
-                    or self._rules.all_keys() or self._announcer.has_label(LABEL))
+        return bool(
+            self._is_frozen
+            or self._described
+            or self._applied
+            or self._attaching
+            or self._labelled
+            or self._rules.all_keys()
+            or self._announcer.has_label(LABEL)
+        )
 
     def _warnings(self) -> Iterable[str]:
         for report in self.reports():
@@ -349,6 +422,12 @@ def _delete_stale_connections(sources: Collection[IPAddress], state: EgressState
     """Delete the conntrack entries of `sources` that are SNATed to an IP other than the current egress IP."""
     with Netlink(NETLINK_NETFILTER) as netlink:
         entries = filter(None, map(read_masqueraded, netlink.dump(dump_masqueraded(), "list SNATed connections")))
-        netlink.attempt([delete_entry(entry) for entry in entries
-                         if entry.client in sources and entry.source != state.egress_ips[entry.client]
-                         and not any(entry.server in network for network in state.internal)])
+        netlink.attempt(
+            [
+                delete_entry(entry)
+                for entry in entries
+                if entry.client in sources
+                and entry.source != state.egress_ips[entry.client]
+                and not any(entry.server in network for network in state.internal)
+            ]
+        )

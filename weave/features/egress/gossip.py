@@ -28,8 +28,10 @@ def decode_rule(address: IPAddress, value: bytes) -> Versioned[EgressRule]:
     version = expect_int(body.get("v"), "the version of an egress rule", 1)
     if "f" not in body:
         return Versioned(version, None)
-    selectors = [expect_str(item, "a selector", most=MAX_SELECTOR_CHARACTERS)
-                 for item in expect_list(body["f"], "selectors", most=MAX_SELECTORS)]
+    selectors = [
+        expect_str(item, "a selector", most=MAX_SELECTOR_CHARACTERS)
+        for item in expect_list(body["f"], "selectors", most=MAX_SELECTORS)
+    ]
     try:
         return Versioned(version, egress_rule(str(address), selectors, decode_owners(body)))
     except LocalError as exc:
@@ -37,4 +39,5 @@ def decode_rule(address: IPAddress, value: bytes) -> Versioned[EgressRule]:
 
 
 RULES: Codec[IPAddress, Versioned[EgressRule]] = Codec(
-    "egress", lambda address: address.packed, decode_vip, encode_rule, decode_rule)
+    "egress", lambda address: address.packed, decode_vip, encode_rule, decode_rule
+)

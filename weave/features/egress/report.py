@@ -9,14 +9,21 @@ from weave.features.egress.state import Client, sort_key
 from weave.names import PeerName
 
 
-def egress_reports(rules: Iterable[EgressRule], clients: Sequence[Client],
-                   owner_of: Callable[[IPAddress], PeerName | None], nicknames: Mapping[PeerName, str], me: PeerName,
-                   outdated: Collection[PeerName] = (), bypassing: Collection[str] = ()) -> list[EgressReport]:
+def egress_reports(
+    rules: Iterable[EgressRule],
+    clients: Sequence[Client],
+    owner_of: Callable[[IPAddress], PeerName | None],
+    nicknames: Mapping[PeerName, str],
+    me: PeerName,
+    outdated: Collection[PeerName] = (),
+    bypassing: Collection[str] = (),
+) -> list[EgressReport]:
     """Return a report for each egress IP, sorted by address.
 
     `outdated` are the hosts whose router is too old to support egress IPs. `bypassing` are the containers whose default
     route does not use the weave interface.
     """
+
     def name(peer: PeerName) -> str:
         return nicknames.get(peer) or peer
 
@@ -26,21 +33,34 @@ def egress_reports(rules: Iterable[EgressRule], clients: Sequence[Client],
         for host in sorted({client.endpoint.peer or me for client in users} & {*outdated}):
             yield f"containers on {name(host)} do not use this egress IP; upgrade weave on {name(host)}"
         for container in sorted({client.endpoint.container for client in users} & {*bypassing}):
-            yield (f"{short_id(container)} does not send outside through this network, so not by this address; attach "
-                   "it with `weave attach --default-route`")  # released output of `weave egress ls`
+            yield (
+                f"{short_id(container)} does not send outside through this network, so not by this address; attach "
+                "it with `weave attach --default-route`"
+            )  # released output of `weave egress ls`
 
     selectors = {rule.address: [member.text for member in rule.members] for rule in rules}
     reports = []
     for address in sorted(selectors.keys() | {item.egress_ip for item in clients if item.egress_ip}, key=sort_key):
         users, owner = [client for client in clients if client.egress_ip == address], owner_of(address)
         labelled = [LABEL] if any(LABEL in client.endpoint.labels for client in users) else []
-        reports.append(EgressReport({
-            "Address": str(address), "From": [*selectors.get(address, ()), *labelled],
-            "Holder": "" if owner is None else name(owner),
-            "Clients": [{"ContainerID": client.endpoint.container, "Address": str(client.address.ip),
-                         "NickName": name(client.endpoint.peer or me)}
-                        for client in sorted(users, key=lambda client: sort_key(client.address.ip))],
-            "Problems": list(problems(owner, users))}))
+        reports.append(
+            EgressReport(
+                {
+                    "Address": str(address),
+                    "From": [*selectors.get(address, ()), *labelled],
+                    "Holder": "" if owner is None else name(owner),
+                    "Clients": [
+                        {
+                            "ContainerID": client.endpoint.container,
+                            "Address": str(client.address.ip),
+                            "NickName": name(client.endpoint.peer or me),
+                        }
+                        for client in sorted(users, key=lambda client: sort_key(client.address.ip))
+                    ],
+                    "Problems": list(problems(owner, users)),
+                }
+            )
+        )
     return reports
 
 
@@ -49,6 +69,9 @@ def duplicate_selectors(rule: EgressRule, rules: Iterable[EgressRule]) -> Iterat
     for other in rules:
         if other.address != rule.address and other.address.version == rule.address.version:
             winner = min(rule.address, other.address, key=sort_key)
-            yield from (f"the rule for {other.address} also has the selector {mine.text}, so the selected containers "
-                        f"use the lower egress IP, {winner}; remove the selector from one rule" for mine in rule.members
-                        if any((mine.labels, mine.subnet) == (item.labels, item.subnet) for item in other.members))
+            yield from (
+                f"the rule for {other.address} also has the selector {mine.text}, so the selected containers "
+                f"use the lower egress IP, {winner}; remove the selector from one rule"
+                for mine in rule.members
+                if any((mine.labels, mine.subnet) == (item.labels, item.subnet) for item in other.members)
+            )

@@ -28,12 +28,38 @@ async def _remove(controller: Egress, call: ApiCall) -> ApiReply:
 def operations(controller: Egress) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
-        Operation("GET", "/egress", "List the egress IPs and their containers", partial(_list, controller),
-                  "the egress IPs, as text or as JSON", subject="egress"),
-        Operation("PUT", "/egress/{address}", "Add or change an egress rule", partial(_add, controller),
-                  "the egress IP and its containers", subject="egress", fields=(
-                      Field("from", FieldShape.TEXTS, "The containers to SNAT: label:KEY=VALUE, or a subnet.",
-                            ("label:app=bank",), required=True), *OWNER_FIELDS)),
-        Operation("DELETE", "/egress/{address}", "Remove an egress rule", partial(_remove, controller), "nothing",
-                  subject="egress"),
+        Operation(
+            "GET",
+            "/egress",
+            "List the egress IPs and their containers",
+            partial(_list, controller),
+            "the egress IPs, as text or as JSON",
+            subject="egress",
+        ),
+        Operation(
+            "PUT",
+            "/egress/{address}",
+            "Add or change an egress rule",
+            partial(_add, controller),
+            "the egress IP and its containers",
+            subject="egress",
+            fields=(
+                Field(
+                    "from",
+                    FieldShape.TEXTS,
+                    "The containers to SNAT: label:KEY=VALUE, or a subnet.",
+                    ("label:app=bank",),
+                    required=True,
+                ),
+                *OWNER_FIELDS,
+            ),
+        ),
+        Operation(
+            "DELETE",
+            "/egress/{address}",
+            "Remove an egress rule",
+            partial(_remove, controller),
+            "nothing",
+            subject="egress",
+        ),
     )

@@ -35,8 +35,9 @@ from weave.nft.hooks import (
 )
 from weave.nft.table import IP, Chain, NftSet, Table, Updates, base_chain, element_command
 
-NOT_ROUTABLE = tuple(map(ip_network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/127",
-                                      "fe80::/10", "ff00::/8")))
+NOT_ROUTABLE = tuple(
+    map(ip_network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/127", "fe80::/10", "ff00::/8"))
+)
 """Loopback, link-local and multicast destinations, to which egress rules never apply."""
 _FLOW_SETS = (("inbound", "1d", "called"), ("short_lived", SHORT_TIMEOUT, "brief"), ("outbound_udp", "5m", "opened"))
 """The name, timeout and former name of the sets for: inbound TCP connections; closing inbound TCP connections and
@@ -78,21 +79,36 @@ def egress_tables(state: EgressState, bridge: Bridge) -> list[Table]:
         gateways = {ip: mac for ip, mac in state.gateways.items() if ip.version == version}
         snat = [(ip, source) for ip, source in state.snat.items() if ip.version == version]
         networks = [net for net in (*NOT_ROUTABLE, *state.internal) if net.version == version]
-        internal = _set(f"internal{version}", f"type {kind}; flags interval;",
-                        collapse_addresses(networks))  # type: ignore[type-var]
+        internal = _set(f"internal{version}", f"type {kind}; flags interval;", collapse_addresses(networks))  # type: ignore[type-var]
         flow = f"type {kind} . {kind} . inet_proto . inet_service . inet_service; size {MAX_CONNECTIONS};"
         redirect_sets += [
-            internal, _set(f"clients{version}", f"type {kind};", gateways),
+            internal,
+            _set(f"clients{version}", f"type {kind};", gateways),
             _set(f"gateways{version}", f"type {kind} : ether_addr;", (f"{ip} : {mac}" for ip, mac in gateways.items())),
-            *(NftSet(f"{name}{version}", f"{flow} flags dynamic,timeout; timeout {timeout};", updates=Updates.DYNAMIC,
-                     former_names=(f"{former}{version}",)) for name, timeout, former in _FLOW_SETS)]
+            *(
+                NftSet(
+                    f"{name}{version}",
+                    f"{flow} flags dynamic,timeout; timeout {timeout};",
+                    updates=Updates.DYNAMIC,
+                    former_names=(f"{former}{version}",),
+                )
+                for name, timeout, former in _FLOW_SETS
+            ),
+        ]
         snat_sets += [
-            internal, _set(f"egress_ips{version}", f"type {kind};", (
-                ip for ip in state.egress_ips.values() if ip is not None and ip.version == version)),
+            internal,
+            _set(
+                f"egress_ips{version}",
+                f"type {kind};",
+                (ip for ip in state.egress_ips.values() if ip is not None and ip.version == version),
+            ),
             _set(f"snat_to{version}", f"type {kind} : {kind};", (f"{ip} : {source}" for ip, source in snat)),
-            _set(f"allowed{version}", f"type {kind} . {kind};", (f"{ip} . {source}" for ip, source in snat))]
-    return [Table(EGRESS_REDIRECT, redirect_sets, _redirect_chains(bridge)),
-            Table(EGRESS, snat_sets, _snat_chains(bridge))]
+            _set(f"allowed{version}", f"type {kind} . {kind};", (f"{ip} . {source}" for ip, source in snat)),
+        ]
+    return [
+        Table(EGRESS_REDIRECT, redirect_sets, _redirect_chains(bridge)),
+        Table(EGRESS, snat_sets, _snat_chains(bridge)),
+    ]
 
 
 def block_clients(addresses: Iterable[IPAddress]) -> str:
@@ -114,47 +130,95 @@ def _redirect_chains(bridge: Bridge) -> list[Chain]:
     for version, ip in IP.items():
         sent = f"{ip} saddr . {ip} daddr . meta l4proto . th sport . th dport"
         received = f"{ip} daddr . {ip} saddr . meta l4proto . th dport . th sport"
-        chains.append(Chain(f"from_container{version}", [
-            f"{ip} daddr @internal{version} return", f"{ip} saddr != @clients{version} return",
-            f"{_ECHO_REPLY[version]} {_MARK_REPLY} return", _expire_on_close(sent, version),
-            *(f"{sent} @{name}{version} update @{name}{version} {{ {sent} }} {_MARK_REPLY} return"
-              for name in ("inbound", "short_lived")),
-            f"meta l4proto udp update @outbound_udp{version} {{ {sent} }}", _MARK_EGRESS,
-            f"ether daddr set {ip} saddr map @gateways{version}"]))
-        chains.append(Chain(f"to_container{version}", [
-            f"{ip} saddr @internal{version} return", f"{ip} daddr != @clients{version} return",
-            _expire_on_close(received, version),
-            f"tcp flags & (syn | ack) == syn update @inbound{version} {{ {received} }}",
-            f"meta l4proto udp {received} != @outbound_udp{version} update @short_lived{version} {{ {received} }}"]))
-    return [*chains, base_chain(EGRESS_REDIRECT, "redirect_egress", [
-        f'iifname {ports} meta mark & {FROM_PROXY:#x} != 0 accept comment "goes to the HTTP proxy first"',
-        *_per_family(*(f"iifname {port} ether type {{ip}} jump from_container{{v}}"
-                       for port in (ports, f'"{HTTP_PROXY}"')),
-                     f"meta iifgroup {TUNNELS} {{ip}} saddr != @internal{{v}} {_MARK_EGRESS}"),
-        f"ether daddr {bridge.egress_mac} ether daddr set {bridge.mac} meta pkttype set host {_MARK_EGRESS}",
-    ]), base_chain(EGRESS_REDIRECT, "track_inbound", [
-        f"oifname != {ports} accept", *_per_family("ether type {ip} jump to_container{v}")])]
+        chains.append(
+            Chain(
+                f"from_container{version}",
+                [
+                    f"{ip} daddr @internal{version} return",
+                    f"{ip} saddr != @clients{version} return",
+                    f"{_ECHO_REPLY[version]} {_MARK_REPLY} return",
+                    _expire_on_close(sent, version),
+                    *(
+                        f"{sent} @{name}{version} update @{name}{version} {{ {sent} }} {_MARK_REPLY} return"
+                        for name in ("inbound", "short_lived")
+                    ),
+                    f"meta l4proto udp update @outbound_udp{version} {{ {sent} }}",
+                    _MARK_EGRESS,
+                    f"ether daddr set {ip} saddr map @gateways{version}",
+                ],
+            )
+        )
+        chains.append(
+            Chain(
+                f"to_container{version}",
+                [
+                    f"{ip} saddr @internal{version} return",
+                    f"{ip} daddr != @clients{version} return",
+                    _expire_on_close(received, version),
+                    f"tcp flags & (syn | ack) == syn update @inbound{version} {{ {received} }}",
+                    f"meta l4proto udp {received} != @outbound_udp{version} "
+                    f"update @short_lived{version} {{ {received} }}",
+                ],
+            )
+        )
+    return [
+        *chains,
+        base_chain(
+            EGRESS_REDIRECT,
+            "redirect_egress",
+            [
+                f'iifname {ports} meta mark & {FROM_PROXY:#x} != 0 accept comment "goes to the HTTP proxy first"',
+                *_per_family(
+                    *(
+                        f"iifname {port} ether type {{ip}} jump from_container{{v}}"
+                        for port in (ports, f'"{HTTP_PROXY}"')
+                    ),
+                    f"meta iifgroup {TUNNELS} {{ip}} saddr != @internal{{v}} {_MARK_EGRESS}",
+                ),
+                f"ether daddr {bridge.egress_mac} ether daddr set {bridge.mac} meta pkttype set host {_MARK_EGRESS}",
+            ],
+        ),
+        base_chain(
+            EGRESS_REDIRECT,
+            "track_inbound",
+            [f"oifname != {ports} accept", *_per_family("ether type {ip} jump to_container{v}")],
+        ),
+    ]
 
 
 def _expire_on_close(flow: str, version: int) -> str:
     """Return the rule that shortens a tracked inbound connection's timeout after a TCP FIN or RST."""
-    return (f"{IS_CLOSING} {flow} @inbound{version} update @short_lived{version} {{ {flow} }} "
-            f"delete @inbound{version} {{ {flow} }}")
+    return (
+        f"{IS_CLOSING} {flow} @inbound{version} update @short_lived{version} {{ {flow} }} "
+        f"delete @inbound{version} {{ {flow} }}"
+    )
 
 
 def _snat_chains(bridge: Bridge) -> list[Chain]:
     name, to_internal = f'"{bridge.name}"', "{ip} daddr @internal{v} accept"
-    return [base_chain(EGRESS, chain, rules) for chain, rules in {
-        "set_zone": [f"meta mark & {VIA_EGRESS_IP | FROM_EXTERNAL:#x} != {VIA_EGRESS_IP:#x} accept",
-                     f"iifname {name} ether daddr != {bridge.mac} ct original zone set {TRANSIT_ZONE}"],
-        "snat_egress": [f"{_IS_UNMARKED} accept", f"oifname {name} ct status dnat accept",
-                        *(f'oifname {name} snat {ip} to {ip} saddr comment "in transit"' for ip in IP.values()),
-                        *_per_family(to_internal, "snat {ip} to {ip} saddr map @snat_to{v}")],
-        "check_source": [f"meta mark & {VIA_EGRESS_IP | INBOUND_REPLY:#x} == 0 accept",
-                         f'oifname {{ "lo", {name} }} accept',
-                         f"meta mark & {INBOUND_REPLY:#x} != 0 ct direction reply accept",
-                         *_per_family(to_internal, "ct original {ip} saddr . {ip} saddr @allowed{v} accept"),
-                         'counter drop comment "source is not the egress IP"'],
-        "drop_misrouted": [f'iifname != {name} {ip} daddr @egress_ips{version} drop comment "not a reply"'
-                           for version, ip in IP.items()],
-    }.items()]
+    return [
+        base_chain(EGRESS, chain, rules)
+        for chain, rules in {
+            "set_zone": [
+                f"meta mark & {VIA_EGRESS_IP | FROM_EXTERNAL:#x} != {VIA_EGRESS_IP:#x} accept",
+                f"iifname {name} ether daddr != {bridge.mac} ct original zone set {TRANSIT_ZONE}",
+            ],
+            "snat_egress": [
+                f"{_IS_UNMARKED} accept",
+                f"oifname {name} ct status dnat accept",
+                *(f'oifname {name} snat {ip} to {ip} saddr comment "in transit"' for ip in IP.values()),
+                *_per_family(to_internal, "snat {ip} to {ip} saddr map @snat_to{v}"),
+            ],
+            "check_source": [
+                f"meta mark & {VIA_EGRESS_IP | INBOUND_REPLY:#x} == 0 accept",
+                f'oifname {{ "lo", {name} }} accept',
+                f"meta mark & {INBOUND_REPLY:#x} != 0 ct direction reply accept",
+                *_per_family(to_internal, "ct original {ip} saddr . {ip} saddr @allowed{v} accept"),
+                'counter drop comment "source is not the egress IP"',
+            ],
+            "drop_misrouted": [
+                f'iifname != {name} {ip} daddr @egress_ips{version} drop comment "not a reply"'
+                for version, ip in IP.items()
+            ],
+        }.items()
+    ]

@@ -40,8 +40,9 @@ def egress_ips(rules: Iterable[EgressRule], endpoint: Endpoint) -> dict[int, IPA
     The container's label overrides all rules. If several rules match, the lowest egress IP wins.
     """
     labelled, addresses = labelled_addresses(endpoint.labels), [address.ip for address in endpoint.addresses]
-    chosen = [rule.address for rule in rules if rule.selects(endpoint.labels, addresses)
-              ] if labelled is None else labelled
+    chosen = (
+        [rule.address for rule in rules if rule.selects(endpoint.labels, addresses)] if labelled is None else labelled
+    )
     if labelled is None and not chosen:
         return None
     return {address.version: address for address in sorted(chosen, key=sort_key, reverse=True)}
@@ -54,20 +55,32 @@ def vip_requests(rules: Iterable[EgressRule], found: Iterable[Client], me: PeerN
     for client in found:
         if client.egress_ip is not None:
             hosts.setdefault(client.egress_ip, set()).add(client.endpoint.peer or me)
-    return requests | {address: replace(requests.get(address, _REQUEST), backend_hosts=frozenset(peers))
-                       for address, peers in hosts.items()}
+    return requests | {
+        address: replace(requests.get(address, _REQUEST), backend_hosts=frozenset(peers))
+        for address, peers in hosts.items()
+    }
 
 
-def internal_networks(ranges: Iterable[IPNetwork], endpoints: Iterable[Endpoint], addresses: Iterable[IPAddress],
-                      peers: Iterable[PeerView], connections: Iterable[ConnectionView]) -> frozenset[IPNetwork]:
+def internal_networks(
+    ranges: Iterable[IPNetwork],
+    endpoints: Iterable[Endpoint],
+    addresses: Iterable[IPAddress],
+    peers: Iterable[PeerView],
+    connections: Iterable[ConnectionView],
+) -> frozenset[IPNetwork]:
     """Return the destinations that are exempt from egress rules: the container subnets and all host IPs.
 
     `addresses` are this host's addresses and the VIPs.
     """
     advertised = (parse_address(word) for peer in peers for word in peer.addresses if is_address(word))
     connected = (address for view in connections if (address := host_of(view.address)) is not None)
-    return frozenset([*ranges, *(address.network for endpoint in endpoints for address in endpoint.addresses),
-                      *map(ip_network, {*addresses, *advertised, *connected})])
+    return frozenset(
+        [
+            *ranges,
+            *(address.network for endpoint in endpoints for address in endpoint.addresses),
+            *map(ip_network, {*addresses, *advertised, *connected}),
+        ]
+    )
 
 
 def sort_key(address: IPAddress) -> tuple[int, bytes]:

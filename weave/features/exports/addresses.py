@@ -67,8 +67,10 @@ class ClusterSetIps:
         await self._release_unused()
         for key in missing if is_leader else ():
             with trio.fail_after(ALLOCATION_TIMEOUT_S):
-                addresses = [(await self._addressing.fulfil(IDENT + key, request)).ip
-                             for request in self._addressing.expand([DEFAULT_REQUEST])]
+                addresses = [
+                    (await self._addressing.fulfil(IDENT + key, request)).ip
+                    for request in self._addressing.expand([DEFAULT_REQUEST])
+                ]
             if key not in self._addresses:
                 await self.replica.put(key, tuple(addresses))
 
@@ -80,7 +82,8 @@ class ClusterSetIps:
 
     def _is_leader(self) -> bool:
         return self.can_allocate and not any(
-            peer.reachable and ALLOCATES in peer.features and peer.name < self._me for peer in self._mesh.core.peers())
+            peer.reachable and ALLOCATES in peer.features and peer.name < self._me for peer in self._mesh.core.peers()
+        )
 
     async def _release_unused(self) -> None:
         for ident, addresses in sorted(self._addressing.owned().items()):

@@ -11,11 +11,13 @@ from weave.system.reconciler import Reconciler
 
 def cleanup_part(addresses: ClusterSetIps, store: Store) -> Part:
     """Return the task that removes this host's state of exported services."""
+
     async def clean_up() -> None:
         await addresses.withdraw()
         if rows := await store.read(TABLE):
             await store.commit([Delete(TABLE, key) for key in sorted(rows)])
 
     reconciler = Reconciler("exports-cleanup", clean_up, impact="cannot release the IPs of imported services")
-    return Part(name="former exports", tasks=(reconciler.run,),
-                channels={CLUSTERSET_IPS.channel: addresses.replica.receive})
+    return Part(
+        name="former exports", tasks=(reconciler.run,), channels={CLUSTERSET_IPS.channel: addresses.replica.receive}
+    )

@@ -68,8 +68,9 @@ class Exports:
         self._host, self._addresses = host, addresses
         self._entries = PeerTable[str, Export]()
         self.table = GossipTable(host.inter_cluster, host.me, EXPORTS, self._entries, self._services_changed)
-        self.publisher = Publisher(self.table, host.store, host.cluster.name, host.default_subnets, host.services,
-                                   host.attached)
+        self.publisher = Publisher(
+            self.table, host.store, host.cluster.name, host.default_subnets, host.services, host.attached
+        )
         self._imports: dict[str, Import] = {}
         self._hosts = ClusterSet(host.me, {}, frozenset())
         self._peers = RecentPeers()
@@ -77,11 +78,20 @@ class Exports:
         self._over_limit: set[str] = set()
         self._zone = ClusterZone(CLUSTERSET_DOMAIN, (), is_clusterset=True)
         self._is_connected, self._is_synced = trio.Event(), trio.Event()
-        self._reconciler = Reconciler("service-imports", self._reconcile, debounce_s=DEBOUNCE_S,
-                                      impact="cannot import the services of other clusters")
-        self._allocation = Reconciler("clusterset-ips", self._allocate, debounce_s=DEBOUNCE_S,
-                                      resync_s=COMPACT_INTERVAL_S, on_resync=self._request_compaction,
-                                      impact="cannot allocate IPs for imported services (see `weave status ipam`)")
+        self._reconciler = Reconciler(
+            "service-imports",
+            self._reconcile,
+            debounce_s=DEBOUNCE_S,
+            impact="cannot import the services of other clusters",
+        )
+        self._allocation = Reconciler(
+            "clusterset-ips",
+            self._allocate,
+            debounce_s=DEBOUNCE_S,
+            resync_s=COMPACT_INTERVAL_S,
+            on_resync=self._request_compaction,
+            impact="cannot allocate IPs for imported services (see `weave status ipam`)",
+        )
         self._must_compact = False
         addresses.on_changed = self._services_changed
         if host.catalogue is not None:
@@ -92,13 +102,18 @@ class Exports:
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this feature."""
         replica = self._addresses.replica
-        return Part(name="exported services", recover=self.publisher.recover,
-                    tasks=(self.publisher.reconciler.run, self._reconciler.run, self._run_allocation),
-                    channels={CLUSTERSET_IPS.channel: replica.receive}, warnings=self._warnings,
-                    virtual_servers=self._virtual_servers, explain=self._explain,
-                    features={ALLOCATES: True} if self._addresses.can_allocate else {},
-                    peers_changed=lambda _reachable: self.hosts_changed(),
-                    refused=lambda: +Counter({"malformed export": self.table.refused + replica.refused}))
+        return Part(
+            name="exported services",
+            recover=self.publisher.recover,
+            tasks=(self.publisher.reconciler.run, self._reconciler.run, self._run_allocation),
+            channels={CLUSTERSET_IPS.channel: replica.receive},
+            warnings=self._warnings,
+            virtual_servers=self._virtual_servers,
+            explain=self._explain,
+            features={ALLOCATES: True} if self._addresses.can_allocate else {},
+            peers_changed=lambda _reachable: self.hosts_changed(),
+            refused=lambda: +Counter({"malformed export": self.table.refused + replica.refused}),
+        )
 
     @property
     def is_synced(self) -> bool:
@@ -112,8 +127,10 @@ class Exports:
 
     def reports(self) -> list[ImportReport]:
         """Return the imported services, sorted by name."""
-        return [state.report(key, service, self._addresses_of(key, service), self._hosts)
-                for key, service in sorted(self._imports.items())]
+        return [
+            state.report(key, service, self._addresses_of(key, service), self._hosts)
+            for key, service in sorted(self._imports.items())
+        ]
 
     def hosts_changed(self) -> None:
         """Reconcile, because a cluster has joined or left, or the reachability of a host has changed."""
@@ -212,5 +229,7 @@ class Exports:
         for key, reason in sorted(self.publisher.refused.items()):
             yield f"cannot export the service {key}: {reason}; change the service or its ServiceExport"
         if self._over_limit:
-            yield (f"limit of {MAX_SERVICES} imported services reached: {len(self._over_limit)} services, such as "
-                   f"{min(self._over_limit)}, do not work on this host; export fewer services")
+            yield (
+                f"limit of {MAX_SERVICES} imported services reached: {len(self._over_limit)} services, such as "
+                f"{min(self._over_limit)}, do not work on this host; export fewer services"
+            )

@@ -18,15 +18,23 @@ def virtual_server(key: str, address: IPAddress, pools: Pools) -> VirtualServer:
     served = [(ports[frontend], set(pool.backends)) for frontend, pool in pools.items() if pool.backends]
     addresses = sorted({target.address for _, targets in served for target in targets})
     return VirtualServer(
-        key, address, {(frontend.protocol, frontend.port): port for frontend, port in ports.items()},
+        key,
+        address,
+        {(frontend.protocol, frontend.port): port for frontend, port in ports.items()},
         tuple((frontend.protocol, range(frontend.port, frontend.last + 1)) for frontend in pools if frontend.last),
         tuple(item for item in addresses if all(Target(item, port) in targets for port, targets in served)),
-        is_pinned=any(pool.is_sticky for pool in pools.values()), is_imported=True)
+        is_pinned=any(pool.is_sticky for pool in pools.values()),
+        is_imported=True,
+    )
 
 
 def explain(key: str, clusters: Sequence[str], pools: Pools) -> Iterator[StepReport]:
     """Yield a failed step if the imported service `key`, which `clusters` export, has no backend in `pools`."""
     if not any(pool.backends for pool in pools.values()):
-        yield step("service", BROKEN, f"the imported service {key} has no ready backend that this host can use",
-                   f"check the backends in the exporting clusters ({', '.join(clusters)}), and the state of those "
-                   "clusters", "weave cluster ls")
+        yield step(
+            "service",
+            BROKEN,
+            f"the imported service {key} has no ready backend that this host can use",
+            f"check the backends in the exporting clusters ({', '.join(clusters)}), and the state of those clusters",
+            "weave cluster ls",
+        )

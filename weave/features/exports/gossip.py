@@ -88,10 +88,18 @@ def is_kubernetes(key: str) -> bool:
 
 def encode_export(export: Export) -> bytes:
     """Encode a host's export of one service."""
-    return pack({"created": export.created, "headless": export.is_headless, "families": export.families,
-                 "ports": [list[Plain](port) for port in export.ports], "properties": export.properties,
-                 "labels": export.labels, "annotations": export.annotations,
-                 "backends": [[str(item.address), item.hostname, item.targets] for item in export.backends]})
+    return pack(
+        {
+            "created": export.created,
+            "headless": export.is_headless,
+            "families": export.families,
+            "ports": [list[Plain](port) for port in export.ports],
+            "properties": export.properties,
+            "labels": export.labels,
+            "annotations": export.annotations,
+            "backends": [[str(item.address), item.hostname, item.targets] for item in export.backends],
+        }
+    )
 
 
 def read_export(value: object) -> Export:
@@ -103,12 +111,18 @@ def read_export(value: object) -> Export:
         raise WireError("invalid service export: the IP families should be [4], [6] or [4, 6]")
     properties = _texts(body, "properties")
     return Export(
-        ports, tuple(expect_int(version, "an IP family") for version in families),
-        expect_int(body.get("created"), "the creation time"), expect_bool(body.get("headless"), "headless"),
+        ports,
+        tuple(expect_int(version, "an IP family") for version in families),
+        expect_int(body.get("created"), "the creation time"),
+        expect_bool(body.get("headless"), "headless"),
         {name: properties[name] for name in PROPERTIES if name in properties},
-        _texts(body, "labels"), _texts(body, "annotations"),
-        tuple(_backend(item, len(ports))
-              for item in expect_list(body.get("backends"), "the backends on one host", most=MAX_BACKENDS)))
+        _texts(body, "labels"),
+        _texts(body, "annotations"),
+        tuple(
+            _backend(item, len(ports))
+            for item in expect_list(body.get("backends"), "the backends on one host", most=MAX_BACKENDS)
+        ),
+    )
 
 
 def _port(value: object) -> Port:
@@ -116,15 +130,24 @@ def _port(value: object) -> Port:
     if protocol not in ("tcp", "udp", "sctp"):
         raise WireError("invalid service export: the protocol of a port should be tcp, udp or sctp")
     first = expect_int(number, "a port", 1, MAX_PORT)
-    return Port(_label(name, "the name of a port"), str(protocol), first,
-                0 if last == 0 else expect_int(last, "the last port of a range", first + 1, MAX_PORT),
-                expect_str(app_protocol, "an application protocol"))
+    return Port(
+        _label(name, "the name of a port"),
+        str(protocol),
+        first,
+        0 if last == 0 else expect_int(last, "the last port of a range", first + 1, MAX_PORT),
+        expect_str(app_protocol, "an application protocol"),
+    )
 
 
 def _backend(value: object, port_count: int) -> Backend:
     address, hostname, targets = expect_list(value, "a backend", size=3)
-    return Backend(_address(address), _label(hostname, "the hostname of a backend"), tuple(
-        expect_int(port, "a target port", 0, MAX_PORT) for port in expect_list(targets, "targets", size=port_count)))
+    return Backend(
+        _address(address),
+        _label(hostname, "the hostname of a backend"),
+        tuple(
+            expect_int(port, "a target port", 0, MAX_PORT) for port in expect_list(targets, "targets", size=port_count)
+        ),
+    )
 
 
 def _address(value: object) -> IPAddress:
@@ -147,9 +170,12 @@ def _texts(body: Mapping[str, object], key: str) -> dict[str, str]:
     found = expect_map(body.get(key, {}), f"the {key}")
     if len(found) > MAX_METADATA_ENTRIES:
         raise WireError(f"{len(found)} {key} exceed the limit of {MAX_METADATA_ENTRIES}")
-    return {expect_str(name, f"a key of the {key}", most=MAX_METADATA_CHARACTERS):
-            expect_str(text, f"a value of the {key}", most=MAX_METADATA_CHARACTERS)
-            for name, text in sorted(found.items())}
+    return {
+        expect_str(name, f"a key of the {key}", most=MAX_METADATA_CHARACTERS): expect_str(
+            text, f"a value of the {key}", most=MAX_METADATA_CHARACTERS
+        )
+        for name, text in sorted(found.items())
+    }
 
 
 def encode_addresses(entry: Versioned[tuple[IPAddress, ...]]) -> bytes:
@@ -160,8 +186,10 @@ def encode_addresses(entry: Versioned[tuple[IPAddress, ...]]) -> bytes:
 def decode_addresses(_key: str, value: bytes) -> Versioned[tuple[IPAddress, ...]]:
     """Decode the ClusterSet IPs of a service, or their tombstone; raise `WireError` if they are invalid."""
     body = expect_map(unpack(value), "an import")
-    return Versioned(expect_int(body.get("v"), "the version of an import", 1, MAX_VERSION),
-                     tuple(map(_address, expect_list(body.get("a", []), "ClusterSet IPs", most=2))) or None)
+    return Versioned(
+        expect_int(body.get("v"), "the version of an import", 1, MAX_VERSION),
+        tuple(map(_address, expect_list(body.get("a", []), "ClusterSet IPs", most=2))) or None,
+    )
 
 
 def _decode_key(key: bytes) -> str:
@@ -169,6 +197,8 @@ def _decode_key(key: bytes) -> str:
 
 
 EXPORTS: Codec[str, Export] = Codec(
-    EXPORTS_CHANNEL, str.encode, _decode_key, encode_export, lambda _key, value: read_export(unpack(value)))
+    EXPORTS_CHANNEL, str.encode, _decode_key, encode_export, lambda _key, value: read_export(unpack(value))
+)
 CLUSTERSET_IPS: Codec[str, Versioned[tuple[IPAddress, ...]]] = Codec(
-    "imports", str.encode, _decode_key, encode_addresses, decode_addresses)
+    "imports", str.encode, _decode_key, encode_addresses, decode_addresses
+)

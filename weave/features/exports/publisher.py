@@ -35,14 +35,22 @@ LocalServices = Callable[[], Mapping[str, tuple[Service, Sequence[IPAddress]]]]
 class Publisher:
     """Owns this host's entries in the channel `exports`."""
 
-    def __init__(self, table: GossipTable[str, Export], store: Store, cluster: str, subnets: Sequence[IPNetwork],
-                 services: LocalServices, attached: Callable[[], Collection[IPAddress]]) -> None:
+    def __init__(
+        self,
+        table: GossipTable[str, Export],
+        store: Store,
+        cluster: str,
+        subnets: Sequence[IPNetwork],
+        services: LocalServices,
+        attached: Callable[[], Collection[IPAddress]],
+    ) -> None:
         """Create the publisher of this host's exports.
 
         Only backends in `subnets` (weave's default subnets) are exported. `attached` returns the local container IPs.
         """
-        self.reconciler = Reconciler("service-exports", self._publish, debounce_s=DEBOUNCE_S,
-                                     impact="cannot export services to other clusters")
+        self.reconciler = Reconciler(
+            "service-exports", self._publish, debounce_s=DEBOUNCE_S, impact="cannot export services to other clusters"
+        )
         self.refused: dict[str, str] = {}
         """The reason why each invalid export of the agent is not published."""
         self._table, self._store, self._cluster, self._subnets = table, store, cluster, subnets
@@ -81,8 +89,10 @@ class Publisher:
         return {"complete": self._is_complete, "refused": dict(self.refused)}
 
     async def _replace(self, documents: Mapping[str, Mapping[str, object]], gone: Collection[str]) -> None:
-        exports, refused = ({key: value for key, value in self._exports.items() if key not in gone},
-                            {key: reason for key, reason in self.refused.items() if key not in gone})
+        exports, refused = (
+            {key: value for key, value in self._exports.items() if key not in gone},
+            {key: reason for key, reason in self.refused.items() if key not in gone},
+        )
         for key, document in documents.items():
             exports.pop(key, None)
             refused.pop(key, None)
@@ -90,8 +100,11 @@ class Publisher:
                 exports[key] = _read(key, document, len(exports))
             except WireError as exc:
                 refused[key] = str(exc)
-        rows: list[Change] = [Put(TABLE, key.encode(), EXPORTS.encode(exports[key])) for key in sorted(exports)
-                              if exports[key] != self._exports.get(key)]
+        rows: list[Change] = [
+            Put(TABLE, key.encode(), EXPORTS.encode(exports[key]))
+            for key in sorted(exports)
+            if exports[key] != self._exports.get(key)
+        ]
         rows += [Delete(TABLE, key.encode()) for key in sorted(self._exports.keys() - exports.keys())]
         if rows:
             await self._store.commit(rows)
@@ -119,10 +132,17 @@ class Publisher:
             if families := sorted({item.version for item in service.addresses if self._is_shared(item.ip)}):
                 ports = service.spec.ports
                 targets = tuple(port.target for port in ports)
-                yield f"{name}.{self._cluster}", Export(
-                    tuple(Port("", port.protocol, port.port, port.last if port.is_range else 0) for port in ports),
-                    tuple(families), properties={api.SESSION_AFFINITY: "ClientIP"} if service.spec.is_sticky else {},
-                    backends=tuple(Backend(address, "", targets) for address in backends if self._is_shared(address)))
+                yield (
+                    f"{name}.{self._cluster}",
+                    Export(
+                        tuple(Port("", port.protocol, port.port, port.last if port.is_range else 0) for port in ports),
+                        tuple(families),
+                        properties={api.SESSION_AFFINITY: "ClientIP"} if service.spec.is_sticky else {},
+                        backends=tuple(
+                            Backend(address, "", targets) for address in backends if self._is_shared(address)
+                        ),
+                    ),
+                )
 
     def _is_shared(self, address: IPAddress) -> bool:
         return any(address in subnet for subnet in self._subnets)

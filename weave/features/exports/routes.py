@@ -32,9 +32,21 @@ async def _list(controller: "Exports | None", _call: ApiCall) -> ApiReply:
 def operations(controller: "Exports | None") -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without `--cluster-name`."""
     return (
-        Operation("POST", "/exports", "Sync the exported Kubernetes services", partial(_sync, controller),
-                  "`complete`: the router has all exports; `refused`: why exports are invalid", subject="clusters",
-                  takes_raw_body=True),
-        Operation("GET", "/imports", "List the imported services", partial(_list, controller),
-                  "the services that clusters export, as text or as JSON", subject="clusters"),
+        Operation(
+            "POST",
+            "/exports",
+            "Sync the exported Kubernetes services",
+            partial(_sync, controller),
+            "`complete`: the router has all exports; `refused`: why exports are invalid",
+            subject="clusters",
+            takes_raw_body=True,
+        ),
+        Operation(
+            "GET",
+            "/imports",
+            "List the imported services",
+            partial(_list, controller),
+            "the services that clusters export, as text or as JSON",
+            subject="clusters",
+        ),
     )

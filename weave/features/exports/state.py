@@ -80,17 +80,27 @@ def merge(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSet) -> Im
     A dead host cannot withdraw its export. So its export counts only while its whole cluster is unreachable, which
     keeps the service's type and ports stable during a partition.
     """
-    peers = sorted((peer for peer in entries if _may_export(key, peer, hosts)),
-                   key=lambda peer: (peer not in hosts.reachable, peer))
+    peers = sorted(
+        (peer for peer in entries if _may_export(key, peer, hosts)),
+        key=lambda peer: (peer not in hosts.reachable, peer),
+    )
     by_cluster = {hosts.clusters[peer].name: entries[peer] for peer in reversed(peers)}
     if not by_cluster:
         return None
     clusters = sorted(by_cluster, key=lambda name: (by_cluster[name].created, name))
     exports = [by_cluster[name] for name in clusters]
-    settings = replace(exports[0], ports=_union(port for export in exports for port in export.ports), backends=(),
-                       families=tuple(sorted({version for export in exports for version in export.families})))
-    backends = (backend for peer in peers if hosts.is_alive(peer)
-                for backend in _backends(peer, hosts.clusters[peer], entries[peer]))
+    settings = replace(
+        exports[0],
+        ports=_union(port for export in exports for port in export.ports),
+        backends=(),
+        families=tuple(sorted({version for export in exports for version in export.families})),
+    )
+    backends = (
+        backend
+        for peer in peers
+        if hosts.is_alive(peer)
+        for backend in _backends(peer, hosts.clusters[peer], entries[peer])
+    )
     return Import(settings, tuple(clusters), tuple(_conflicts(exports)), tuple(islice(backends, MAX_IMPORTED_BACKENDS)))
 
 
@@ -103,6 +113,7 @@ def _may_export(key: str, peer: PeerName, hosts: ClusterSet) -> bool:
 
 def _union(ports: Iterable[Port]) -> tuple[Port, ...]:
     """Return the ports in order, skipping each port whose name, or protocol and number, an earlier port uses."""
+
     def collide(first: Port, second: Port) -> bool:
         overlaps = max(first.number, second.number) <= min(first.last or first.number, second.last or second.number)
         return (overlaps and first.protocol == second.protocol) or (first.name == second.name != "")
@@ -116,9 +127,14 @@ def _union(ports: Iterable[Port]) -> tuple[Port, ...]:
 
 def _conflicts(exports: Sequence[Export]) -> Iterator[str]:
     def compared(export: Export) -> dict[str, object]:
-        return {"Type": export.is_headless, "Port": frozenset(export.ports), "IPFamily": export.families,
-                **{name: export.properties.get(name) for name in api.PROPERTIES},
-                "Labels": export.labels, "Annotations": export.annotations}
+        return {
+            "Type": export.is_headless,
+            "Port": frozenset(export.ports),
+            "IPFamily": export.families,
+            **{name: export.properties.get(name) for name in api.PROPERTIES},
+            "Labels": export.labels,
+            "Annotations": export.annotations,
+        }
 
     oldest, *others = map(compared, exports)
     return (f"{name}Conflict" for name, value in oldest.items() if any(other[name] != value for other in others))
@@ -128,8 +144,13 @@ def _backends(peer: PeerName, cluster: Cluster, export: Export) -> Iterator[Impo
     ports = [(port.protocol, port.number) for port in export.ports]
     for backend in export.backends:
         if any(backend.address in range_ for range_ in cluster.ranges):
-            yield ImportedBackend(peer, cluster.name, backend.address, backend.hostname,
-                                  {port: target for port, target in zip(ports, backend.targets, strict=True) if target})
+            yield ImportedBackend(
+                peer,
+                cluster.name,
+                backend.address,
+                backend.hostname,
+                {port: target for port, target in zip(ports, backend.targets, strict=True) if target},
+            )
 
 
 def _eligible(service: Import, backends: Sequence[ImportedBackend], hosts: ClusterSet) -> list[ImportedBackend]:
@@ -151,12 +172,15 @@ def pools(service: Import, addresses: Iterable[IPAddress], hosts: ClusterSet) ->
     for address in addresses:
         for port in (each for each in service.settings.ports if each.protocol in PROTOCOL_NUMBERS):
             key = port.protocol, port.number
-            serving = [item for item in service.backends if item.address.version == address.version
-                       and key in item.targets]
+            serving = [
+                item for item in service.backends if item.address.version == address.version and key in item.targets
+            ]
             ready = {Target(item.address, item.targets[key]) for item in _eligible(service, serving, hosts)}
             found[Frontend(address, *key, port.last)] = Pool(
-                tuple(sorted(ready)), is_sticky,
-                frozenset(Target(item.address, item.targets[key]) for item in serving) - ready)
+                tuple(sorted(ready)),
+                is_sticky,
+                frozenset(Target(item.address, item.targets[key]) for item in serving) - ready,
+            )
     return found
 
 
@@ -165,14 +189,33 @@ def dns_data(key: str, service: Import, addresses: Sequence[IPAddress], hosts: C
     namespace, _, name = key.partition("/")
     ports = service.settings.ports
     if not service.settings.is_headless:
-        return ClusterService(namespace, name, tuple(addresses), tuple(
-            PublishedPort(port.name, port.protocol, port.number) for port in ports)) if addresses else None
+        return (
+            ClusterService(
+                namespace,
+                name,
+                tuple(addresses),
+                tuple(PublishedPort(port.name, port.protocol, port.number) for port in ports),
+            )
+            if addresses
+            else None
+        )
     backends = [item for item in service.backends if item.peer in hosts.reachable] or service.backends
-    return ClusterService(namespace, name, endpoints=tuple(
-        ServiceEndpoint(f"{item.hostname or as_dns_label(str(item.address))}.{item.cluster}", (item.address,), tuple(
-            PublishedPort(port.name, port.protocol, target) for port in ports
-            if (target := item.targets.get((port.protocol, port.number)))))
-        for item in backends[:MAX_SERVICE_RECORDS // (1 + len(ports))]))
+    return ClusterService(
+        namespace,
+        name,
+        endpoints=tuple(
+            ServiceEndpoint(
+                f"{item.hostname or as_dns_label(str(item.address))}.{item.cluster}",
+                (item.address,),
+                tuple(
+                    PublishedPort(port.name, port.protocol, target)
+                    for port in ports
+                    if (target := item.targets.get((port.protocol, port.number)))
+                ),
+            )
+            for item in backends[: MAX_SERVICE_RECORDS // (1 + len(ports))]
+        ),
+    )
 
 
 def report(key: str, service: Import, addresses: Sequence[IPAddress], hosts: ClusterSet) -> ImportReport:
@@ -180,9 +223,23 @@ def report(key: str, service: Import, addresses: Sequence[IPAddress], hosts: Clu
     settings, counts = service.settings, dict.fromkeys(service.clusters, 0)
     for backend in service.backends:
         counts[backend.cluster] += backend.peer in hosts.reachable
-    return {"Name": key, "Headless": settings.is_headless, "Addresses": list(map(str, addresses)),
-            "Ports": [{"Name": port.name, "Protocol": port.protocol, "Port": port.number, "Last": port.last,
-                       "AppProtocol": port.app_protocol} for port in settings.ports],
-            "Clusters": [{"Name": name, "Backends": count} for name, count in counts.items()],
-            "Conflicts": list(service.conflicts), "Properties": dict(settings.properties),
-            "Labels": dict(settings.labels), "Annotations": dict(settings.annotations)}
+    return {
+        "Name": key,
+        "Headless": settings.is_headless,
+        "Addresses": list(map(str, addresses)),
+        "Ports": [
+            {
+                "Name": port.name,
+                "Protocol": port.protocol,
+                "Port": port.number,
+                "Last": port.last,
+                "AppProtocol": port.app_protocol,
+            }
+            for port in settings.ports
+        ],
+        "Clusters": [{"Name": name, "Backends": count} for name, count in counts.items()],
+        "Conflicts": list(service.conflicts),
+        "Properties": dict(settings.properties),
+        "Labels": dict(settings.labels),
+        "Annotations": dict(settings.annotations),
+    }

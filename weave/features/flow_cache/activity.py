@@ -34,11 +34,18 @@ class PortActivity:
         """
         elapsed_s = max(now - self._polled_at, 1.0)
         rates = {port: (count - self._packets.get(port, count)) / elapsed_s for port, count in packets.items()}
-        busy = sorted((port for port, rate in rates.items() if rate >= BUSY_PACKETS),
-                      key=lambda port: (-rates[port] * (2 if port in self._busy_at else 1), port))
-        idle = sorted((port for port, at in self._busy_at.items()
-                       if port in rates and rates[port] < BUSY_PACKETS and now - at < IDLE_PORT_S),
-                      key=lambda port: (-self._busy_at[port], port))
+        busy = sorted(
+            (port for port, rate in rates.items() if rate >= BUSY_PACKETS),
+            key=lambda port: (-rates[port] * (2 if port in self._busy_at else 1), port),
+        )
+        idle = sorted(
+            (
+                port
+                for port, at in self._busy_at.items()
+                if port in rates and rates[port] < BUSY_PACKETS and now - at < IDLE_PORT_S
+            ),
+            key=lambda port: (-self._busy_at[port], port),
+        )
         selected = [*((port, now) for port in busy), *((port, self._busy_at[port]) for port in idle)]
         self._packets, self._busy_at = packets, dict(selected[:MAX_PORTS])
         self._polled_at, self.poll_at = now, round(now) + 1 + len(packets) // POLLED_PORTS_PER_S

@@ -38,8 +38,11 @@ def relax(netfilter: Netlink, flows: Sequence[Flow]) -> None:
 
 def restore_timeouts(netfilter: Netlink, flows: Sequence[Flow]) -> None:
     """Reset the conntrack timeout of the established TCP connections among `flows`, after they leave the cache."""
-    established = [flow for flow in flows if flow.protocol == TCP
-                   and conntrack.is_established(_get(netfilter, flow.five_tuple, _PURPOSE))]
+    established = [
+        flow
+        for flow in flows
+        if flow.protocol == TCP and conntrack.is_established(_get(netfilter, flow.five_tuple, _PURPOSE))
+    ]
     if established:
         seconds = int(ESTABLISHED_TIMEOUT.read_text(encoding="ascii"))
         _update(netfilter, [conntrack.set_timeout(flow.five_tuple, seconds) for flow in established])

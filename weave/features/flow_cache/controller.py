@@ -58,8 +58,13 @@ class FlowCache:
         self._reason = reason_unsupported() if enabled else DISABLED
         """Why the cache is off; empty while it is on."""
         self._activity = PortActivity()
-        self._reconciler = Reconciler("flow-cache", self._reconcile, impact="the flow cache admits no new flows",
-                                      debounce_s=DEBOUNCE_S, watch=self._wait_for_proposal)
+        self._reconciler = Reconciler(
+            "flow-cache",
+            self._reconcile,
+            impact="the flow cache admits no new flows",
+            debounce_s=DEBOUNCE_S,
+            watch=self._wait_for_proposal,
+        )
         self.part = Part(name="flow cache", tasks=() if self._reason else (self._run,), metrics=self._metrics)
 
     def containers_changed(self) -> None:
@@ -77,10 +82,18 @@ class FlowCache:
 
     def _metrics(self) -> Iterator[Sample]:
         if (report := self.report())["Enabled"]:
-            yield Sample("weave_flow_cache_flows", "Flows in the flow cache, one for each direction of a connection.",
-                         SampleKind.GAUGE, report["Flows"])
-            yield Sample("weave_flow_cache_packets_total", "Packets that the flow cache has forwarded.",
-                         SampleKind.COUNTER, report["Packets"])
+            yield Sample(
+                "weave_flow_cache_flows",
+                "Flows in the flow cache, one for each direction of a connection.",
+                SampleKind.GAUGE,
+                report["Flows"],
+            )
+            yield Sample(
+                "weave_flow_cache_packets_total",
+                "Packets that the flow cache has forwarded.",
+                SampleKind.COUNTER,
+                report["Packets"],
+            )
 
     async def _run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         try:
@@ -103,8 +116,10 @@ class FlowCache:
             if self._active is not None:
                 await self._active.reconcile(self._ports(), self._activity.selected, trio.current_time())
         except OSError as exc:
-            raise EnvironmentFailure(f"cannot update the eBPF maps and links: {exc.strerror}; to run without the flow "
-                                     "cache, start the router with --no-flow-cache") from exc
+            raise EnvironmentFailure(
+                f"cannot update the eBPF maps and links: {exc.strerror}; to run without the flow "
+                "cache, start the router with --no-flow-cache"
+            ) from exc
         if self._ports().containers or self._activity.selected:
             self._reconciler.trigger_at(self._activity.poll_at)
         if self._active is not None and self._active.entries:
@@ -113,8 +128,13 @@ class FlowCache:
     def _poll_ports(self) -> None:
         if (now := trio.current_time()) >= self._activity.poll_at:
             counts = read_packet_counts(DEVICE_COUNTERS.read_text(encoding="utf-8", errors="replace"))
-            self._activity.update({index: counts.get(veth.attachment.host_interface, 0)
-                                   for index, veth in self._ports().containers.items()}, now)
+            self._activity.update(
+                {
+                    index: counts.get(veth.attachment.host_interface, 0)
+                    for index, veth in self._ports().containers.items()
+                },
+                now,
+            )
 
     async def _load(self) -> None:
         from weave.features.flow_cache.cache import ActiveCache  # imported late: an idle host needs none of it

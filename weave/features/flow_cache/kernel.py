@@ -36,13 +36,18 @@ _MAPS = {
     "changes": (MapType.ARRAY, 4, state.CHANGES.size, 1),
     "tunnel": (MapType.ARRAY, 4, state.TUNNEL.size, 1),
 }
-_PROGRAMS = {**dict.fromkeys(("port_ingress", "port_egress", "nic_ingress", "nic_egress"), ProgramType.TC),
-             **dict.fromkeys(("invalidate", "revoke"), ProgramType.SOCKET_FILTER)}
+_PROGRAMS = {
+    **dict.fromkeys(("port_ingress", "port_egress", "nic_ingress", "nic_egress"), ProgramType.TC),
+    **dict.fromkeys(("invalidate", "revoke"), ProgramType.SOCKET_FILTER),
+}
 RTNLGRP_TC, XFRMNLGRP_SA, XFRMNLGRP_POLICY = 4, 3, 4
 _SUBSCRIPTIONS = (
     ("invalidate", nl.NETLINK_NETFILTER, (nl.NFNLGRP_NFTABLES,)),
-    ("invalidate", nl.NETLINK_ROUTE, (nl.RTNLGRP_LINK, nl.RTNLGRP_NEIGH, nl.RTNLGRP_IPV4_IFADDR, nl.RTNLGRP_IPV4_ROUTE,
-                                      nl.RTNLGRP_IPV4_RULE)),
+    (
+        "invalidate",
+        nl.NETLINK_ROUTE,
+        (nl.RTNLGRP_LINK, nl.RTNLGRP_NEIGH, nl.RTNLGRP_IPV4_IFADDR, nl.RTNLGRP_IPV4_ROUTE, nl.RTNLGRP_IPV4_RULE),
+    ),
     ("invalidate", nl.NETLINK_XFRM, (XFRMNLGRP_SA, XFRMNLGRP_POLICY)),
     ("revoke", nl.NETLINK_ROUTE, (RTNLGRP_TC,)),
 )
@@ -63,8 +68,9 @@ class KernelCache:
             self._resources = stack.pop_all()
 
     def _load(self, stack: ExitStack, bytecode: Path) -> None:
-        self._maps = {name: stack.enter_context(closing(bpf.Map(f"weave_{name}", *layout)))
-                      for name, layout in _MAPS.items()}
+        self._maps = {
+            name: stack.enter_context(closing(bpf.Map(f"weave_{name}", *layout))) for name, layout in _MAPS.items()
+        }
         self._ring = stack.enter_context(closing(bpf.RingReader(self._maps["proposals"], RING_BYTES)))
         compiled = json.loads(bytecode.read_text(encoding="utf-8"))
         self._programs: dict[str, int] = {}
@@ -105,8 +111,12 @@ class KernelCache:
 
     @staticmethod
     def _desired_links(ports: Collection[int], nics: Collection[int]) -> dict[tuple[int, str], Hook]:
-        return {(device, f"{role}_{hook.name.lower()}"): hook for role, devices in (("port", ports), ("nic", nics))
-                for device in sorted(devices) for hook in Hook}
+        return {
+            (device, f"{role}_{hook.name.lower()}"): hook
+            for role, devices in (("port", ports), ("nic", nics))
+            for device in sorted(devices)
+            for hook in Hook
+        }
 
     def set_tunnel(self, index: int, udp_port: int) -> None:
         """Set the ifindex and the UDP port of the VXLAN device for IPv4 underlays."""
@@ -127,8 +137,9 @@ class KernelCache:
 
     def admit(self, key: bytes, target: Target, qdisc_changes: int) -> None:
         """Add a flow to the cache. The fast path starts only after the bridge has forwarded the flow's next frame."""
-        self._maps["flows"].put(key, state.ADMISSION.pack(target.port, target.is_to_tunnel, target.vtep or b"",
-                                                          qdisc_changes))
+        self._maps["flows"].put(
+            key, state.ADMISSION.pack(target.port, target.is_to_tunnel, target.vtep or b"", qdisc_changes)
+        )
 
     def usage(self, key: bytes) -> Usage:
         """Read the counters of a cached flow."""

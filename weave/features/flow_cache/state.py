@@ -50,8 +50,16 @@ class Flow(NamedTuple):
         """Decode a key of the map `flows`."""
         port, to_mac, from_mac, source, destination, from_port, to_port, version, protocol = FLOW.unpack(key)
         size = _ADDRESS_BYTES[version]
-        return cls(port, from_mac, to_mac, source[:size], destination[:size], protocol, int.from_bytes(from_port),
-                   int.from_bytes(to_port))
+        return cls(
+            port,
+            from_mac,
+            to_mac,
+            source[:size],
+            destination[:size],
+            protocol,
+            int.from_bytes(from_port),
+            int.from_bytes(to_port),
+        )
 
     @property
     def five_tuple(self) -> FiveTuple:
@@ -106,8 +114,11 @@ class Qdiscs:
     @classmethod
     def of(cls, changes: int, qdiscs: Collection[Qdisc]) -> Self:
         """Classify the network devices by whether they have qdiscs or tc filters that the cache must not bypass."""
-        return cls(changes, frozenset(item.device for item in qdiscs if item.kind != "noqueue"),
-                   frozenset(item.device for item in qdiscs if item.kind in ("ingress", "clsact")))
+        return cls(
+            changes,
+            frozenset(item.device for item in qdiscs if item.kind != "noqueue"),
+            frozenset(item.device for item in qdiscs if item.kind in ("ingress", "clsact")),
+        )
 
 
 def target_of(flow: Flow, egress: int, ports: BridgePorts, qdiscs: Qdiscs) -> Target | None:
@@ -143,5 +154,9 @@ def is_retired(entry: Admitted, usage: Usage, ports: BridgePorts, qdiscs: Qdiscs
     Call this once each time that the counters are read.
     """
     is_slow = entry.swept_packets is not None and usage.packets - entry.swept_packets < BUSY_PACKETS
-    return (bool(usage.is_closed) or is_slow or entry.qdisc_changes != qdiscs.changes
-            or target_of(entry.flow, entry.target.port, ports, qdiscs) != entry.target)
+    return (
+        bool(usage.is_closed)
+        or is_slow
+        or entry.qdisc_changes != qdiscs.changes
+        or target_of(entry.flow, entry.target.port, ports, qdiscs) != entry.target
+    )

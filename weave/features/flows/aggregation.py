@@ -28,11 +28,15 @@ WIDTH = 3
 
 def resolve_services(query: FlowQuery, services: Sequence[ServiceReport], domain: str) -> FlowQuery:
     """Replace the services in a query by their backends and target port, because flows are counted after DNAT."""
-    client, server = (find_service(services, word, domain) if word else None
-                      for word in (query.source, query.destination))
-    return replace(query, clients=None if client is None else containers_of(client),
-                   servers=None if server is None else containers_of(server),
-                   port=query.port if server is None else _target(server, query.port))
+    client, server = (
+        find_service(services, word, domain) if word else None for word in (query.source, query.destination)
+    )
+    return replace(
+        query,
+        clients=None if client is None else containers_of(client),
+        servers=None if server is None else containers_of(server),
+        port=query.port if server is None else _target(server, query.port),
+    )
 
 
 def _target(service: ServiceReport, port: str) -> str:
@@ -132,10 +136,20 @@ class FlowStore:
                 continue
             connections, byte_count = flow.since(now - since_s)
             _, _, protocol, port = read_key(flow.key)
-            found.append({
-                "From": flow.client, "To": flow.server, "Protocol": PROTOCOLS[protocol], "Port": port,
-                "Connections": connections, "Bytes": None if flow.is_served else byte_count,
-                "SecondsAgo": round(now - flow.last, 1), "Verdict": "allowed", "Policy": "", "Host": host})
+            found.append(
+                {
+                    "From": flow.client,
+                    "To": flow.server,
+                    "Protocol": PROTOCOLS[protocol],
+                    "Port": port,
+                    "Connections": connections,
+                    "Bytes": None if flow.is_served else byte_count,
+                    "SecondsAgo": round(now - flow.last, 1),
+                    "Verdict": "allowed",
+                    "Policy": "",
+                    "Host": host,
+                }
+            )
         return found
 
     def _count(self, what: str, key: bytes, now: float, number: int, *, is_new: bool) -> None:

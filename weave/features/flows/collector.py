@@ -66,15 +66,25 @@ async def denied_flows(socket: Path, ends: EndpointNames, since_s: int, host: st
 
     The result is empty if weave-npc is not running.
     """
-    request = partial(Client(socket).value, "GET", "policy", "denials", query={"since": str(since_s)},
-                      timeout_s=TIMEOUT_S)
+    request = partial(
+        Client(socket).value, "GET", "policy", "denials", query={"since": str(since_s)}, timeout_s=TIMEOUT_S
+    )
     try:
         answer = await trio.to_thread.run_sync(request)
         if not isinstance(answer, dict):
             return PolicyVerdicts(missing_reason=OLD)
-        return PolicyVerdicts([_flow(row, ends, host) for row in answer["denials"]],
-                      [{"Policy": str(row["policy"]), "Allowed": int(row["allowed"]), "Refused": int(row["refused"]),
-                        "Host": host} for row in answer.get("requests", ())])
+        return PolicyVerdicts(
+            [_flow(row, ends, host) for row in answer["denials"]],
+            [
+                {
+                    "Policy": str(row["policy"]),
+                    "Allowed": int(row["allowed"]),
+                    "Refused": int(row["refused"]),
+                    "Host": host,
+                }
+                for row in answer.get("requests", ())
+            ],
+        )
     except (Refused, KeyError, TypeError, ValueError):
         return PolicyVerdicts(missing_reason=OLD)
     except NotRunning:
@@ -88,9 +98,17 @@ def _flow(row: Mapping[str, str | int | float], ends: EndpointNames, host: str) 
     direction = f" ({row['direction']})" if row["direction"] else ""
     request = f": {row['request']}" if row.get("request") else ""
     return {
-        "From": client, "To": server, "Protocol": str(row["protocol"]), "Port": int(row["port"]),
-        "Connections": int(row["connections"]), "Bytes": None, "SecondsAgo": float(row["seconds_ago"]),
-        "Verdict": "denied", "Policy": f"{row['policy']}{direction}{request}", "Host": host}
+        "From": client,
+        "To": server,
+        "Protocol": str(row["protocol"]),
+        "Port": int(row["port"]),
+        "Connections": int(row["connections"]),
+        "Bytes": None,
+        "SecondsAgo": float(row["seconds_ago"]),
+        "Verdict": "denied",
+        "Policy": f"{row['policy']}{direction}{request}",
+        "Host": host,
+    }
 
 
 def flows_file(control_socket: Path) -> Path:
@@ -101,10 +119,18 @@ def flows_file(control_socket: Path) -> Path:
 class FlowCollector:
     """Polls the nftables counters of this host's flows, and adds them to the flow store."""
 
-    def __init__(self, *, ends: EndpointNames, endpoints: Callable[[], Sequence[EndpointReport]],
-                 changes: ChangeCounter,
-                 nickname: str, file: Path, memory: HistoryFile,
-                 policy_socket: Path, cached: Callable[[], Mapping[FiveTuple, int]] = dict) -> None:
+    def __init__(
+        self,
+        *,
+        ends: EndpointNames,
+        endpoints: Callable[[], Sequence[EndpointReport]],
+        changes: ChangeCounter,
+        nickname: str,
+        file: Path,
+        memory: HistoryFile,
+        policy_socket: Path,
+        cached: Callable[[], Mapping[FiveTuple, int]] = dict,
+    ) -> None:
         """Create the collector of this host's flows.
 
         `endpoints` returns the endpoints of all hosts, and `changes` counts endpoint changes. `cached`
@@ -119,8 +145,13 @@ class FlowCollector:
         self._history = memory
         self._policy_socket = policy_socket
         self._store: FlowStore | None = None
-        self._table = ManagedTable("flows", (FLOWS,), lambda: None if self._store is None else [flow_table()],
-                                   impact="connections are not counted", advice=ADVICE)
+        self._table = ManagedTable(
+            "flows",
+            (FLOWS,),
+            lambda: None if self._store is None else [flow_table()],
+            impact="connections are not counted",
+            advice=ADVICE,
+        )
         self._table.on_damaged = self._table_damaged
         self._is_reset = False
         """Another program has deleted the table since the last reading, so the counters have restarted at zero."""
@@ -254,10 +285,19 @@ def read_counters() -> Totals | None:
     """Return the flow counters; None if the table does not exist. Reading 20,000 flows takes about 0.1 s."""
     try:
         with Netlink(NETLINK_NETFILTER) as netlink:
-            return {name: read_totals(name, (
-                element for body in netlink.dump(dump_elements(NFPROTO_BRIDGE, FLOWS.name, name),
-                                                 f"read the flow counters in the set {name}")
-                for element in read_elements(body))) for name in SETS}
+            return {
+                name: read_totals(
+                    name,
+                    (
+                        element
+                        for body in netlink.dump(
+                            dump_elements(NFPROTO_BRIDGE, FLOWS.name, name), f"read the flow counters in the set {name}"
+                        )
+                        for element in read_elements(body)
+                    ),
+                )
+                for name in SETS
+            }
     except NetlinkFailure as exc:
         if exc.code in NOT_FOUND:
             return None
@@ -268,5 +308,5 @@ def delete_elements(name: str, keys: Sequence[bytes]) -> None:
     """Delete the counters of these flows from the nftables set `name`, to make room when the set is nearly full."""
     with Netlink(NETLINK_NETFILTER) as netlink:
         for start in range(0, len(keys), DELETE_BATCH):
-            elements = [Element(NFPROTO_BRIDGE, FLOWS.name, name, key) for key in keys[start:start + DELETE_BATCH]]
+            elements = [Element(NFPROTO_BRIDGE, FLOWS.name, name, key) for key in keys[start : start + DELETE_BATCH]]
             netlink.transact(transaction(elements, []), "delete the counters of idle flows")

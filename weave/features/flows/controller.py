@@ -30,8 +30,14 @@ OFF = "does not count connections (--no-flows)"
 class Flows:
     """Queries all hosts for their flows, and answers the queries of other hosts."""
 
-    def __init__(self, mesh: MeshService, nickname: str, counting: FlowCollector | None, domain: str,
-                 services: Callable[[], Sequence[ServiceReport]]) -> None:
+    def __init__(
+        self,
+        mesh: MeshService,
+        nickname: str,
+        counting: FlowCollector | None,
+        domain: str,
+        services: Callable[[], Sequence[ServiceReport]],
+    ) -> None:
         """Create the controller. `counting` is None if flow counting is disabled on this host."""
         self.calls = RpcChannel(mesh, KIND, self._respond)
         self._mesh = mesh
@@ -43,8 +49,9 @@ class Flows:
     @property
     def part(self) -> Part:
         """Return the hooks that the router registers for flow collection."""
-        return Part(name="flows", tasks=(self.run,),
-                    messages={KIND: self.calls.message}, refused=lambda: self.calls.refused)
+        return Part(
+            name="flows", tasks=(self.run,), messages={KIND: self.calls.message}, refused=lambda: self.calls.refused
+        )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Collect flows and answer the queries of other routers until cancelled."""
@@ -81,9 +88,12 @@ class Flows:
 
         answers, unanswered = await call_all(counting, query_peer, RPC_TIMEOUT_S)
         missing |= unanswered | {host: reason for host, (_, _, reason, _) in answers.items() if reason}
-        return merged([*flows, *(flow for found, *_ in answers.values() for flow in found)], missing,
-                      sum(more for _, more, *_ in answers.values()),
-                      [*requests, *(row for *_, found in answers.values() for row in found)])
+        return merged(
+            [*flows, *(flow for found, *_ in answers.values() for flow in found)],
+            missing,
+            sum(more for _, more, *_ in answers.values()),
+            [*requests, *(row for *_, found in answers.values() for row in found)],
+        )
 
     async def _respond(self, request: Body) -> Mapping[str, Plain]:
         if self._collector is None:

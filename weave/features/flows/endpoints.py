@@ -22,8 +22,9 @@ UPDATE_BATCH = 128
 class EndpointNames:
     """Maps the IP addresses in flows to the names of containers and hosts."""
 
-    def __init__(self, ranges: Sequence[IPNetwork], domain: str,
-                 names: Callable[[IPAddress], Sequence[str]] | None) -> None:
+    def __init__(
+        self, ranges: Sequence[IPNetwork], domain: str, names: Callable[[IPAddress], Sequence[str]] | None
+    ) -> None:
         """`names` returns the registered names of an address; None if this router runs without DNS."""
         self.joined_names: Callable[[IPAddress], Sequence[str]] = lambda _address: ()
         """Returns the qualified names of an address in a joined cluster."""
@@ -120,8 +121,12 @@ class EndpointNames:
             name = known["Name"]  # the DNS record of a removed container can be withdrawn before its endpoint
         else:
             name = endpoint["ContainerID"][:SHORT_ID]
-        return {"Name": name, "Address": str(address), "NickName": endpoint["NickName"],
-                "ContainerID": endpoint["ContainerID"]}
+        return {
+            "Name": name,
+            "Address": str(address),
+            "NickName": endpoint["NickName"],
+            "ContainerID": endpoint["ContainerID"],
+        }
 
 
 def _addresses(row: EndpointReport) -> list[IPAddress]:

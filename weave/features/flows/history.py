@@ -71,12 +71,22 @@ class FlowHistory:
         for key, flow in self.flows.items():
             seconds_ago = max(0.0, now - flow.last)  # the clock may have been set back
             if key not in listed and seconds_ago <= since_s:
-                yield {"From": flow.client, "To": flow.server, "Protocol": flow.protocol, "Port": flow.port,
-                       "Connections": 0, "Bytes": None, "SecondsAgo": round(seconds_ago, 1), "Verdict": "allowed",
-                       "Policy": "", "Host": host}
+                yield {
+                    "From": flow.client,
+                    "To": flow.server,
+                    "Protocol": flow.protocol,
+                    "Port": flow.port,
+                    "Connections": 0,
+                    "Bytes": None,
+                    "SecondsAgo": round(seconds_ago, 1),
+                    "Verdict": "allowed",
+                    "Policy": "",
+                    "Host": host,
+                }
 
 
 # The file
+
 
 def encode_history(flows: Iterable[HistoryEntry]) -> Iterator[str]:
     """Encode the history file line by line, so that other threads can run in between."""

@@ -78,8 +78,9 @@ class HistoryFile:
             self._saved, self._error = flows, ""
         except OSError as exc:
             if self._error != str(exc):
-                log.warning("cannot save the flow history; unsaved flows would be lost at a reboot",
-                            extra=fields(reason=exc))
+                log.warning(
+                    "cannot save the flow history; unsaved flows would be lost at a reboot", extra=fields(reason=exc)
+                )
             self._error = str(exc)
 
     def _write(self, flows: Sequence[HistoryEntry]) -> None:

@@ -30,37 +30,59 @@ TENTHS = 10
 
 def encode_query(query: FlowQuery) -> Mapping[str, Plain]:
     """Encode a flow query for an RPC message."""
-    return {"f": query.source, "t": query.destination, "p": query.port, "s": query.since_s,
-            "d": query.denied}
+    return {"f": query.source, "t": query.destination, "p": query.port, "s": query.since_s, "d": query.denied}
 
 
 def decode_query(body: Mapping[str, object]) -> FlowQuery:
     """Decode the query of a peer; raise `WireError` if it is invalid."""
     source, destination, port = (expect_str(body.get(name, ""), "a filter", most=MAX_TEXT) for name in "ftp")
     try:
-        return FlowQuery(source, destination, port, expect_int(body.get("s"), "seconds", 1),
-                         expect_bool(body.get("d", False), "the flag for denied flows"))
+        return FlowQuery(
+            source,
+            destination,
+            port,
+            expect_int(body.get("s"), "seconds", 1),
+            expect_bool(body.get("d", False), "the flag for denied flows"),
+        )
     except LocalError as exc:
         raise WireError(str(exc)) from exc
 
 
-def encode_flows(flows: Sequence[FlowReport], why: str,
-                 requests: Sequence[RequestCountReport] = ()) -> Mapping[str, Plain]:
+def encode_flows(
+    flows: Sequence[FlowReport], why: str, requests: Sequence[RequestCountReport] = ()
+) -> Mapping[str, Plain]:
     """Encode as many of the latest flows as fit into one RPC reply."""
-    counts: list[Plain] = [[row["Policy"][:MAX_TEXT], row["Allowed"], row["Refused"]] for row in sorted(
-        requests, key=lambda row: -row["Allowed"] - row["Refused"])[:MAX_REQUEST_COUNTS]]
+    counts: list[Plain] = [
+        [row["Policy"][:MAX_TEXT], row["Allowed"], row["Refused"]]
+        for row in sorted(requests, key=lambda row: -row["Allowed"] - row["Refused"])[:MAX_REQUEST_COUNTS]
+    ]
     included = sorted(flows, key=lambda flow: flow["SecondsAgo"])[:MAX_FLOWS]
     while True:
         ends: dict[tuple[str, ...], int] = {}
-        rows: list[Plain] = [[
-            _number(flow["From"], ends), _number(flow["To"], ends), flow["Protocol"], flow["Port"],
-            flow["Connections"], flow["Bytes"], int(flow["SecondsAgo"] * TENTHS),
-            flow["Verdict"] == "denied", flow["Policy"][:MAX_TEXT]] for flow in included]
-        answer: Mapping[str, Plain] = {"e": [list(end) for end in ends], "f": rows, "r": counts,
-                                       "n": len(flows) - len(included), "w": why[:MAX_TEXT]}
+        rows: list[Plain] = [
+            [
+                _number(flow["From"], ends),
+                _number(flow["To"], ends),
+                flow["Protocol"],
+                flow["Port"],
+                flow["Connections"],
+                flow["Bytes"],
+                int(flow["SecondsAgo"] * TENTHS),
+                flow["Verdict"] == "denied",
+                flow["Policy"][:MAX_TEXT],
+            ]
+            for flow in included
+        ]
+        answer: Mapping[str, Plain] = {
+            "e": [list(end) for end in ends],
+            "f": rows,
+            "r": counts,
+            "n": len(flows) - len(included),
+            "w": why[:MAX_TEXT],
+        }
         if len(pack(answer)) <= MAX_BYTES:
             return answer
-        included = included[:len(included) * 3 // 4]
+        included = included[: len(included) * 3 // 4]
 
 
 def _number(end: FlowEndReport, ends: dict[tuple[str, ...], int]) -> int:
@@ -70,10 +92,19 @@ def _number(end: FlowEndReport, ends: dict[tuple[str, ...], int]) -> int:
 
 def decode_requests(body: Mapping[str, object], host: str) -> list[RequestCountReport]:
     """Decode a host's HTTP request counts, which older versions omit; raise `WireError` if they are invalid."""
-    rows = [expect_list(row, "a number of requests", size=3)
-            for row in expect_list(body.get("r", []), "numbers of requests", most=MAX_REQUEST_COUNTS)]
-    return [{"Policy": _text(policy), "Allowed": expect_int(allowed, "allowed requests"),
-             "Refused": expect_int(refused, "refused requests"), "Host": host} for policy, allowed, refused in rows]
+    rows = [
+        expect_list(row, "a number of requests", size=3)
+        for row in expect_list(body.get("r", []), "numbers of requests", most=MAX_REQUEST_COUNTS)
+    ]
+    return [
+        {
+            "Policy": _text(policy),
+            "Allowed": expect_int(allowed, "allowed requests"),
+            "Refused": expect_int(refused, "refused requests"),
+            "Host": host,
+        }
+        for policy, allowed, refused in rows
+    ]
 
 
 def decode_flows(body: Mapping[str, object], host: str) -> tuple[list[FlowReport], int, str]:
@@ -101,10 +132,14 @@ def _flow(value: object, ends: Sequence[FlowEndReport], host: str) -> FlowReport
     if max(numbers) >= len(ends):
         raise WireError("invalid flow: it refers to an endpoint missing from the reply's endpoint list")
     return {
-        "From": ends[numbers[0]], "To": ends[numbers[1]], "Protocol": _text(protocol),
+        "From": ends[numbers[0]],
+        "To": ends[numbers[1]],
+        "Protocol": _text(protocol),
         "Port": expect_int(port, "a port", high=MAX_PORT),
         "Connections": expect_int(connections, "a number of connections"),
         "Bytes": None if count is None else expect_int(count, "a number of bytes"),
         "SecondsAgo": expect_int(tenths, "an age") / TENTHS,
-        "Verdict": "denied" if expect_bool(denied, "whether it was denied") else "allowed", "Policy": _text(policy),
-        "Host": host}
+        "Verdict": "denied" if expect_bool(denied, "whether it was denied") else "allowed",
+        "Policy": _text(policy),
+        "Host": host,
+    }

@@ -10,9 +10,15 @@ from weave.features.flows.controller import Flows
 
 async def _flows(controller: Flows, call: ApiCall) -> ApiReply:
     since_s = call.number("since")
-    report = await controller.report(FlowQuery(
-        call.text("from") or "", call.text("to") or "", call.text("port") or "",
-        DEFAULT_SINCE_S if since_s is None else since_s, call.flag("denied")))
+    report = await controller.report(
+        FlowQuery(
+            call.text("from") or "",
+            call.text("to") or "",
+            call.text("port") or "",
+            DEFAULT_SINCE_S if since_s is None else since_s,
+            call.flag("denied"),
+        )
+    )
     return ApiReply(render_flows(report), report)
 
 
@@ -22,12 +28,26 @@ _END = "An address, a subnet, a name, a service, NAMESPACE/POD, a host, or the b
 def operations(controller: Flows) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
-        Operation("GET", "/flows", "List recent connections on all hosts",
-                  partial(_flows, controller), "flows, the latest first, as text or as JSON", subject="status", fields=(
-                      Field("from", FieldShape.TEXT, f"Only these clients. {_END}", "web"),
-                      Field("to", FieldShape.TEXT, f"Only these servers. {_END}", "10.32.0.0/16"),
-                      Field("port", FieldShape.TEXT, "Only this port of the server.", "tcp/5432"),
-                      Field("denied", FieldShape.FLAG, "Only what network policy denied.", example=True),
-                      Field("since", FieldShape.NUMBER, f"The period in seconds; default {DEFAULT_SINCE_S}.", 60,
-                            minimum=1, maximum=MAX_SINCE_S))),
+        Operation(
+            "GET",
+            "/flows",
+            "List recent connections on all hosts",
+            partial(_flows, controller),
+            "flows, the latest first, as text or as JSON",
+            subject="status",
+            fields=(
+                Field("from", FieldShape.TEXT, f"Only these clients. {_END}", "web"),
+                Field("to", FieldShape.TEXT, f"Only these servers. {_END}", "10.32.0.0/16"),
+                Field("port", FieldShape.TEXT, "Only this port of the server.", "tcp/5432"),
+                Field("denied", FieldShape.FLAG, "Only what network policy denied.", example=True),
+                Field(
+                    "since",
+                    FieldShape.NUMBER,
+                    f"The period in seconds; default {DEFAULT_SINCE_S}.",
+                    60,
+                    minimum=1,
+                    maximum=MAX_SINCE_S,
+                ),
+            ),
+        ),
     )

@@ -38,21 +38,35 @@ _TOO_MANY = "limit rate over 300/second burst 3000 packets accept"
 _CHAINS = {
     "opened_tcp": ("update @opened{version} {{ {reply} counter }} update @carried{version} {{ {reply} counter }}",),
     "served_tcp": ("update @served{version} {{ {reply} counter }}",),
-    "opened_udp": (_TOO_MANY,
-                   "update @opened{version} {{ {request} counter }} update @carried{version} {{ {request} counter }}"),
-    "served_udp": ("{request} @served{version} update @served{version} {{ {request} counter }} accept", _TOO_MANY,
-                   "update @served{version} {{ {request} counter }}"),
+    "opened_udp": (
+        _TOO_MANY,
+        "update @opened{version} {{ {request} counter }} update @carried{version} {{ {request} counter }}",
+    ),
+    "served_udp": (
+        "{request} @served{version} update @served{version} {{ {request} counter }} accept",
+        _TOO_MANY,
+        "update @served{version} {{ {request} counter }}",
+    ),
     "sent_udp": ("{reply} @served{version} accept", "goto opened_udp"),
     "outbound": ("{request} @carried{version} accept", f"{_ACCEPTED} goto served_tcp", f"{_IS_UDP} goto sent_udp"),
     "from_proxy": (f"{_ACCEPTED} goto opened_tcp", "{reply} @carried{version} accept"),
-    "same_host": (f"meta iifgroup {HTTP_PROXY_GROUP} goto from_proxy", f'iifname != "{HOST_PREFIX}*" accept',
-                f"{_ACCEPTED} goto opened_tcp",
-                "{request} @carried{version} accept", "{reply} @carried{version} accept", f"{_IS_UDP} goto opened_udp"),
+    "same_host": (
+        f"meta iifgroup {HTTP_PROXY_GROUP} goto from_proxy",
+        f'iifname != "{HOST_PREFIX}*" accept',
+        f"{_ACCEPTED} goto opened_tcp",
+        "{request} @carried{version} accept",
+        "{reply} @carried{version} accept",
+        f"{_IS_UDP} goto opened_udp",
+    ),
 }
 _ARRIVING = (f"{_ACCEPTED} goto opened_tcp", "{reply} @carried{version} accept", f"{_IS_UDP} goto served_udp")
 _HOOKS = {
-    "forward": (f"meta oifgroup {TUNNELS} goto outbound", f"meta oifgroup {HTTP_PROXY_GROUP} accept",
-                f"meta iifgroup != {TUNNELS} goto same_host", *_ARRIVING),
+    "forward": (
+        f"meta oifgroup {TUNNELS} goto outbound",
+        f"meta oifgroup {HTTP_PROXY_GROUP} accept",
+        f"meta iifgroup != {TUNNELS} goto same_host",
+        *_ARRIVING,
+    ),
     "input": (f'iifname != "{HOST_PREFIX}*" accept', "goto outbound"),
     "output": (f'oifname != "{HOST_PREFIX}*" accept', f"meta mark & {FROM_PROXY} == {FROM_PROXY} accept", *_ARRIVING),
 }
@@ -78,12 +92,24 @@ class FlowKey(NamedTuple):
 
 def flow_table() -> Table:
     """Return the table that counts connections."""
-    sets = [NftSet(name, f"type ipv{name[-1]}_addr . ipv{name[-1]}_addr . inet_proto . inet_service; "
-                   f"size {MAX_ELEMENTS}; flags dynamic,timeout; "
-                   f"timeout {BYTES_TIMEOUT if name.startswith('carried') else IDLE_TIMEOUT};",
-                   updates=Updates.DYNAMIC) for name in SETS]
-    return Table(FLOWS, sets, [*(Chain(name, tuple(_for_both_families(rules))) for name, rules in _CHAINS.items()),
-                               *(base_chain(FLOWS, name, _for_both_families(rules)) for name, rules in _HOOKS.items())])
+    sets = [
+        NftSet(
+            name,
+            f"type ipv{name[-1]}_addr . ipv{name[-1]}_addr . inet_proto . inet_service; "
+            f"size {MAX_ELEMENTS}; flags dynamic,timeout; "
+            f"timeout {BYTES_TIMEOUT if name.startswith('carried') else IDLE_TIMEOUT};",
+            updates=Updates.DYNAMIC,
+        )
+        for name in SETS
+    ]
+    return Table(
+        FLOWS,
+        sets,
+        [
+            *(Chain(name, tuple(_for_both_families(rules))) for name, rules in _CHAINS.items()),
+            *(base_chain(FLOWS, name, _for_both_families(rules)) for name, rules in _HOOKS.items()),
+        ],
+    )
 
 
 def _for_both_families(rules: Iterable[str]) -> Iterator[str]:
@@ -93,8 +119,11 @@ def _for_both_families(rules: Iterable[str]) -> Iterator[str]:
             yield rule
             continue
         for family, version, protocol in (("ip", "4", "ip protocol"), ("ip6", "6", "meta l4proto")):
-            yield rule.format(request=f"{family} saddr . {family} daddr . {protocol} . th dport",
-                              reply=f"{family} daddr . {family} saddr . {protocol} . th sport", version=version)
+            yield rule.format(
+                request=f"{family} saddr . {family} daddr . {protocol} . th dport",
+                reply=f"{family} daddr . {family} saddr . {protocol} . th sport",
+                version=version,
+            )
 
 
 def read_totals(name: str, elements: Iterable[Counted]) -> dict[bytes, int]:
@@ -107,8 +136,7 @@ def read_totals(name: str, elements: Iterable[Counted]) -> dict[bytes, int]:
 def read_key(key: bytes) -> FlowKey:
     """Decode a flow's nftables set key: client IP, server IP, protocol (padded to 4 bytes) and port (likewise)."""
     size = (len(key) - 8) // 2
-    return FlowKey(ip_address(key[:size]), ip_address(key[size:2 * size]), key[2 * size],
-                   int.from_bytes(key[-4:-2]))
+    return FlowKey(ip_address(key[:size]), ip_address(key[size : 2 * size]), key[2 * size], int.from_bytes(key[-4:-2]))
 
 
 def write_key(client: bytes, server: bytes, protocol: int, port: int) -> bytes:
@@ -121,6 +149,8 @@ def idle_elements(totals: Totals, before: Totals) -> dict[str, list[bytes]]:
 
     An element is evicted if its counter is the same as in the previous poll, `before`.
     """
-    return {name: [key for key, total in counted.items() if before.get(name, {}).get(key) == total]
-            for name, counted in totals.items() if len(counted) > HIGH_WATER}
-
+    return {
+        name: [key for key, total in counted.items() if before.get(name, {}).get(key) == total]
+        for name, counted in totals.items()
+        if len(counted) > HIGH_WATER
+    }

@@ -22,8 +22,10 @@ def encode_store(store: FlowStore) -> str:
     def number(end: FlowEndReport) -> int:
         return ends.setdefault((end["Name"], end["Address"], end["NickName"], end["ContainerID"]), len(ends))
 
-    flows = [[flow.key.hex(), number(flow.client), number(flow.server), int(flow.is_served), flow.last,
-              flow.slots.tolist()] for flow in (*store.past, *store.flows.values())]
+    flows = [
+        [flow.key.hex(), number(flow.client), number(flow.server), int(flow.is_served), flow.last, flow.slots.tolist()]
+        for flow in (*store.past, *store.flows.values())
+    ]
     seen = {name: {key.hex(): total for key, total in totals.items()} for name, totals in store.seen.items()}
     return json.dumps({"format": FORMAT, "seen": seen, "ends": list(ends), "flows": flows})
 
@@ -37,17 +39,21 @@ def decode_store(text: str, ends: EndpointNames) -> FlowStore:
             raise ValueError(f"flow snapshot format {document['format']!r} is not supported")
         known: list[FlowEndReport] = [
             {"Name": str(name), "Address": str(address), "NickName": str(nickname), "ContainerID": str(container)}
-            for name, address, nickname, container in document["ends"]]
+            for name, address, nickname, container in document["ends"]
+        ]
         for text_key, client, server, is_served, last, slots in document["flows"]:
             key = bytes.fromhex(text_key)
             if read_key(key).protocol not in PROTOCOLS or len(slots) % WIDTH:
                 raise ValueError("invalid flow")
             if key in store.flows:
                 store.past.append(store.flows[key])
-            store.flows[key] = CountedFlow(known[client], known[server], key, bool(is_served), float(last),
-                                          array("Q", slots))
-        store.seen = {name: {bytes.fromhex(key): int(total) for key, total in document["seen"].get(name, {}).items()}
-                     for name in SETS}
+            store.flows[key] = CountedFlow(
+                known[client], known[server], key, bool(is_served), float(last), array("Q", slots)
+            )
+        store.seen = {
+            name: {bytes.fromhex(key): int(total) for key, total in document["seen"].get(name, {}).items()}
+            for name in SETS
+        }
     except (KeyError, TypeError, IndexError, AttributeError, OverflowError, RecursionError) as exc:
         raise ValueError(f"a field of the flow snapshot is missing or has the wrong type: {exc!r}") from exc
     return store

@@ -36,9 +36,19 @@ IPVS_DEVICE = "kube-ipvs0"
 class Hosts:
     """Keeps the addresses of all hosts up to date."""
 
-    def __init__(self, mesh: MeshService, me: PeerName, bridge: str, *, targets: Sequence[str], store: Store,
-                 persister: Persister, synced: Synced, ring_owners: Callable[[], Collection[PeerName]],
-                 on_changed: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        mesh: MeshService,
+        me: PeerName,
+        bridge: str,
+        *,
+        targets: Sequence[str],
+        store: Store,
+        persister: Persister,
+        synced: Synced,
+        ring_owners: Callable[[], Collection[PeerName]],
+        on_changed: Callable[[], None],
+    ) -> None:
         self._mesh, self._me, self._bridge, self._targets = mesh, me, bridge, targets
         self._store, self._persister, self._synced = store, persister, synced
         self._ring_owners, self._on_changed = ring_owners, on_changed
@@ -47,18 +57,32 @@ class Hosts:
         self._report: list[HostAddresses] = []
         self._is_complete = False
         self._started_at = trio.current_time()
-        self._publisher = Reconciler("host addresses", self._publish, debounce_s=DEBOUNCE_S, resync_s=RESYNC_S,
-                                     impact="network policy does not know this host's current addresses")
-        self._merger = Reconciler("hosts", self._merge, debounce_s=DEBOUNCE_S, resync_s=RESYNC_S,
-                                  impact="network policy does not know the current addresses of other hosts")
+        self._publisher = Reconciler(
+            "host addresses",
+            self._publish,
+            debounce_s=DEBOUNCE_S,
+            resync_s=RESYNC_S,
+            impact="network policy does not know this host's current addresses",
+        )
+        self._merger = Reconciler(
+            "hosts",
+            self._merge,
+            debounce_s=DEBOUNCE_S,
+            resync_s=RESYNC_S,
+            impact="network policy does not know the current addresses of other hosts",
+        )
 
     @property
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this feature."""
-        return Part(name="host addresses", recover=self._recover, warnings=self._warnings,
-                    tasks=(self._watch_kernel, self._publisher.run, self._merger.run, self._await_sync),
-                    features={FEATURE: encode_addresses(self._own)},
-                    peers_changed=lambda _reachable: self._merger.trigger())
+        return Part(
+            name="host addresses",
+            recover=self._recover,
+            warnings=self._warnings,
+            tasks=(self._watch_kernel, self._publisher.run, self._merger.run, self._await_sync),
+            features={FEATURE: encode_addresses(self._own)},
+            peers_changed=lambda _reachable: self._merger.trigger(),
+        )
 
     def report(self) -> tuple[list[HostAddresses], bool]:
         """Return the addresses of all hosts, and whether the list is complete."""
@@ -69,9 +93,14 @@ class Hosts:
         return {name: host.nickname for name, host in self._directory.hosts.items()}
 
     def _warnings(self) -> list[str]:
-        return [] if len(self._own) <= MAX_ADDRESSES else [
-            f"this host has {len(self._own)} IP addresses, but publishes only {MAX_ADDRESSES}; network policy on "
-            "other hosts treats the remaining addresses as external"]
+        return (
+            []
+            if len(self._own) <= MAX_ADDRESSES
+            else [
+                f"this host has {len(self._own)} IP addresses, but publishes only {MAX_ADDRESSES}; network policy on "
+                "other hosts treats the remaining addresses as external"
+            ]
+        )
 
     async def _recover(self) -> None:
         stored = {}
@@ -97,8 +126,10 @@ class Hosts:
         if rows:
             self._persister.enqueue(rows)
         if rows or was_complete != self._is_complete or not self._report:
-            self._report = [HostAddresses(name, host.nickname, name == self._me, host.texts)
-                            for name, host in sorted(self._directory.with_targets(self._targets).items())]
+            self._report = [
+                HostAddresses(name, host.nickname, name == self._me, host.texts)
+                for name, host in sorted(self._directory.with_targets(self._targets).items())
+            ]
             self._on_changed()
 
     async def _publish(self) -> None:
@@ -115,7 +146,8 @@ class Hosts:
                 await trio.lowlevel.wait_readable(listener)
                 notifications = receive_notifications(listener)
                 if notifications is None or any(
-                        (address := read_address(one.body)) and self._is_relevant(address) for one in notifications):
+                    (address := read_address(one.body)) and self._is_relevant(address) for one in notifications
+                ):
                     self._publisher.trigger()
 
     def _read_addresses(self) -> frozenset[IPAddress]:

@@ -83,8 +83,9 @@ class HostDirectory:
             host = Host(peer.nickname, _decode_addresses([*peer.addresses, *items]))
             if self.hosts.get(peer.name) != host:
                 self.hosts[peer.name] = host
-                rows.append(Put(TABLE, peer.name.encode(),
-                                pack({"a": encode_addresses(host.addresses), "n": host.nickname})))
+                rows.append(
+                    Put(TABLE, peer.name.encode(), pack({"a": encode_addresses(host.addresses), "n": host.nickname}))
+                )
         return rows
 
     def with_targets(self, targets: Iterable[str]) -> Mapping[str, Host]:

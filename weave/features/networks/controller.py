@@ -53,8 +53,15 @@ UseGateways = Callable[[Path, str, Sequence[IPAddress]], Awaitable[None]]
 class ExtraInterfaces:
     """Manages the secondary interfaces of this host's containers."""
 
-    def __init__(self, store: Store, builtin: Mapping[str, Plugin], use_gateways: UseGateways, socket: Path,
-                 links: SecondaryLinks, mount_namespace: Path | None = None) -> None:
+    def __init__(
+        self,
+        store: Store,
+        builtin: Mapping[str, Plugin],
+        use_gateways: UseGateways,
+        socket: Path,
+        links: SecondaryLinks,
+        mount_namespace: Path | None = None,
+    ) -> None:
         """`socket` is the router's API socket.
 
         The plugins in `builtin` run in-process. All other plugins run in `mount_namespace`, if it is set.
@@ -78,8 +85,9 @@ class ExtraInterfaces:
     @property
     def part(self) -> Part:
         """Return the garbage collection task and the warnings that the router registers."""
-        return Part(name="interfaces of other networks", recover=self.recover,
-                    tasks=(self.sweep,), warnings=self._stuck.values)
+        return Part(
+            name="interfaces of other networks", recover=self.recover, tasks=(self.sweep,), warnings=self._stuck.values
+        )
 
     async def recover(self) -> None:
         """Load the stored records of the secondary interfaces after a router restart."""
@@ -114,12 +122,16 @@ class ExtraInterfaces:
                 if before is not None and before.is_dead:  # the container has started again
                     await self._remove(before)
                 elif before is not None:
-                    raise Conflict(f"{extra.interface} of container {short_id(place.container)} exists already; "
-                                   "detach it first, or choose another interface name")
+                    raise Conflict(
+                        f"{extra.interface} of container {short_id(place.container)} exists already; "
+                        "detach it first, or choose another interface name"
+                    )
                 record = ExtraRecord(place, extra, _checked_namespace(place.netns), self._next_number())
                 if await self._links.exists(Path(place.netns), extra.interface):  # a rollback would delete it
-                    raise Conflict(f"container {short_id(place.container)} already has an interface "
-                                   f"{extra.interface}; choose another interface name")
+                    raise Conflict(
+                        f"container {short_id(place.container)} already has an interface "
+                        f"{extra.interface}; choose another interface name"
+                    )
                 undo.push_async_callback(self._delete_leftover, record)
                 undo.push_async_callback(self._remove, record)
                 made.append(await self._add_one(record))
@@ -136,9 +148,15 @@ class ExtraInterfaces:
         _check_mac(record)
         if extra.gateways:
             await self._use_gateways(Path(record.place.netns), extra.interface, extra.gateways)
-        log.info("created a secondary interface", extra=fields(
-            container=record.place.container, interface=extra.interface, network=extra.network,
-            addresses=",".join(record.addresses)))
+        log.info(
+            "created a secondary interface",
+            extra=fields(
+                container=record.place.container,
+                interface=extra.interface,
+                network=extra.network,
+                addresses=",".join(record.addresses),
+            ),
+        )
         return record
 
     # -- later requests -------------------------------------------------------------------------------------------
@@ -149,9 +167,12 @@ class ExtraInterfaces:
         If a deletion fails, the remaining interfaces are still deleted, and the first error is raised.
         """
         async with self._locks.hold(container):
-            found = [record for record in reversed(self._records.values())
-                     if (record.place.container, record.place.owner) == (container, owner)
-                     and interface in (None, record.extra.interface)]
+            found = [
+                record
+                for record in reversed(self._records.values())
+                if (record.place.container, record.place.owner) == (container, owner)
+                and interface in (None, record.extra.interface)
+            ]
             failures: list[WeaveError] = []
             for record in found:
                 try:
@@ -166,8 +187,11 @@ class ExtraInterfaces:
         """Run CNI CHECK for the interfaces of one CNI request. Raise `CniError` if a plugin's check fails."""
         for record in self.records():
             chain = record.extra.chain
-            if (record.place.container, record.place.owner) == (container, owner) and chain.is_checked \
-                    and supports_check(chain.version or OLDEST):
+            if (
+                (record.place.container, record.place.owner) == (container, owner)
+                and chain.is_checked
+                and supports_check(chain.version or OLDEST)
+            ):
                 for plugin in chain.plugins:
                     await self._call(Verb.CHECK, record, plugin, record.result)
 
@@ -178,11 +202,14 @@ class ExtraInterfaces:
             await sleep_about(SWEEP_INTERVAL_S)
             for record in self._expired(trio.current_time()):
                 try:
-                    await self.remove(record.place.container, owner=record.place.owner,
-                                      interface=record.extra.interface)
+                    await self.remove(
+                        record.place.container, owner=record.place.owner, interface=record.extra.interface
+                    )
                 except WeaveError as exc:
-                    log.warning("cannot delete a secondary interface of a container that has exited; retrying",
-                                extra=fields(container=record.place.container, reason=exc))
+                    log.warning(
+                        "cannot delete a secondary interface of a container that has exited; retrying",
+                        extra=fields(container=record.place.container, reason=exc),
+                    )
 
     def _expired(self, now: float) -> list[ExtraRecord]:
         dead = [record for record in self._records.values() if record.is_dead]
@@ -211,8 +238,10 @@ class ExtraInterfaces:
             self._stuck[record.key] = f"cannot remove an interface of container {name}: {failures[0]}"
             raise failures[0]
         if failures:
-            log.warning("cannot roll back a secondary interface whose creation failed", extra=fields(
-                container=record.place.container, interface=record.extra.interface, reason=failures[0]))
+            log.warning(
+                "cannot roll back a secondary interface whose creation failed",
+                extra=fields(container=record.place.container, interface=record.extra.interface, reason=failures[0]),
+            )
         await self._store.commit([Delete(TABLE, record_key(record))])
         self._records.pop(record.key, None)
         self._stuck.pop(record.key, None)
@@ -234,16 +263,27 @@ class ExtraInterfaces:
         extra, place = record.extra, record.place
         stdin = input_for(extra.chain, plugin, extra.capabilities, extra.args, previous)
         environment = {
-            "CNI_COMMAND": verb.value, "CNI_CONTAINERID": place.container, "CNI_IFNAME": extra.interface,
+            "CNI_COMMAND": verb.value,
+            "CNI_CONTAINERID": place.container,
+            "CNI_IFNAME": extra.interface,
             "CNI_NETNS": "" if verb is Verb.DEL and record.is_dead else place.netns,
-            "CNI_PATH": ":".join(place.path), "CNI_ARGS": extra.cni_args(place.args)}
+            "CNI_PATH": ":".join(place.path),
+            "CNI_ARGS": extra.cni_args(place.args),
+        }
         kind = str(plugin["type"])
         try:
             if kind in self._builtin:
                 return await _call_in_process(self._builtin[kind], Request(environment, stdin))
             async with self._plugin_slots:
-                return (await run_plugin(kind, place.path, {**environment, "WEAVE_SOCKET": str(self._socket)},
-                                         stdin, self._mount_namespace)).values
+                return (
+                    await run_plugin(
+                        kind,
+                        place.path,
+                        {**environment, "WEAVE_SOCKET": str(self._socket)},
+                        stdin,
+                        self._mount_namespace,
+                    )
+                ).values
         except WeaveError as exc:
             error = to_cni_error(exc)
             raise CniError(error.code, f"{extra.interface} in network {extra.network}: {error}", error.details) from exc
@@ -254,8 +294,10 @@ def _check_mac(record: ExtraRecord) -> None:
     requested, actual = record.extra.mac or record.extra.capabilities.get("mac"), record.attachment.mac
     if not requested or not actual or requested == actual.lower():
         return
-    message = (f"the plugins of network {record.extra.network} gave {record.extra.interface} the MAC {actual} instead "
-               f"of {requested}; append the plugin tuning to the configuration, or request no MAC")
+    message = (
+        f"the plugins of network {record.extra.network} gave {record.extra.interface} the MAC {actual} instead "
+        f"of {requested}; append the plugin tuning to the configuration, or request no MAC"
+    )
     if not record.place.owner:
         raise invalid(message)
     log.warning("%s", message, extra=fields(container=record.place.container))

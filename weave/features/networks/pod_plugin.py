@@ -99,20 +99,29 @@ def _with_keys(call: CniCall, keys: Mapping[str, object]) -> CniCall:
     if not keys:
         return call
     conf, more = decode(call.request.stdin), Fields(keys)
-    merged: dict[str, object] = {**conf.values, "ipam": {**conf.fields("ipam").values, **more.fields("ipam").values},
-                                 "runtimeConfig": {**more.fields("runtimeConfig").values,
-                                                   **conf.fields("runtimeConfig").values}}
+    merged: dict[str, object] = {
+        **conf.values,
+        "ipam": {**conf.fields("ipam").values, **more.fields("ipam").values},
+        "runtimeConfig": {**more.fields("runtimeConfig").values, **conf.fields("runtimeConfig").values},
+    }
     labels = more.fields("args").fields("cni").objects("labels")
     if labels:
         args = conf.fields("args").fields("cni")
-        merged["args"] = {**conf.fields("args").values, "cni": {
-            **args.values, "labels": [item.values for item in (*labels, *args.objects("labels"))]}}
+        merged["args"] = {
+            **conf.fields("args").values,
+            "cni": {**args.values, "labels": [item.values for item in (*labels, *args.objects("labels"))]},
+        }
     return read_call(replace(call.request, stdin=json.dumps(merged).encode()))
 
 
 def _place(call: CniCall) -> Place:
     """Return the container and CNI parameters for secondary interfaces, with `IgnoreUnknown` set in `CNI_ARGS`."""
     args = call.request.environment.get("CNI_ARGS", "")
-    return Place(call.container, call.netns, call.interface, call.conf.name,
-                 tuple(dict.fromkeys((*call.path, *PLUGIN_DIRECTORIES))),
-                 args if "IgnoreUnknown" in call.args else f"IgnoreUnknown=1;{args}")
+    return Place(
+        call.container,
+        call.netns,
+        call.interface,
+        call.conf.name,
+        tuple(dict.fromkeys((*call.path, *PLUGIN_DIRECTORIES))),
+        args if "IgnoreUnknown" in call.args else f"IgnoreUnknown=1;{args}",
+    )

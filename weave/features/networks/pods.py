@@ -97,8 +97,10 @@ class PodInterfaces:
             try:
                 self._pods[key.decode()] = _read_selection(decode(rows[key]))
             except LocalError as exc:  # written by another version; the agent sends the pod again
-                log.warning("ignoring a pod's invalid network selection in the state file",
-                            extra=fields(pod=key.decode(), reason=exc))
+                log.warning(
+                    "ignoring a pod's invalid network selection in the state file",
+                    extra=fields(pod=key.decode(), reason=exc),
+                )
         self._update_labels(self._pods, set())
 
     async def update(self, data: bytes) -> bool:
@@ -120,8 +122,11 @@ class PodInterfaces:
         is_used = bool(top.flag("used"))
         selections = {pod: selection for pod, (selection, _) in changed.items()}
         self._update_labels(selections, gone)
-        await self._store_changes({pod: item for pod, (selection, item) in changed.items()
-                                   if selection != self._pods.get(pod)}, gone, is_used=is_used)
+        await self._store_changes(
+            {pod: item for pod, (selection, item) in changed.items() if selection != self._pods.get(pod)},
+            gone,
+            is_used=is_used,
+        )
         self._pods |= selections
         for pod in gone:
             self._pods.pop(pod, None)
@@ -142,8 +147,9 @@ class PodInterfaces:
             self._on_labels_changed()
 
     async def _store_changes(self, changed: Mapping[str, Fields], gone: set[str], *, is_used: bool) -> None:
-        rows: list[Change] = [Put(TABLE, pod.encode(), json.dumps(item.values).encode())
-                              for pod, item in sorted(changed.items())]
+        rows: list[Change] = [
+            Put(TABLE, pod.encode(), json.dumps(item.values).encode()) for pod, item in sorted(changed.items())
+        ]
         rows += [Delete(TABLE, pod.encode()) for pod in sorted(gone)]
         if is_used != self._is_used:
             rows.append(Put(TABLE, USED, b"") if is_used else Delete(TABLE, USED))
@@ -161,12 +167,17 @@ class PodInterfaces:
             while not self._is_settled(pod, uid):
                 await self._changed.wait()
         if trio.current_time() - started > LOG_WAIT_S:
-            log.info("a pod's start was delayed until the node agent reported the pod's networks",
-                     extra=fields(pod=pod, waited_s=round(trio.current_time() - started, 3)))
+            log.info(
+                "a pod's start was delayed until the node agent reported the pod's networks",
+                extra=fields(pod=pod, waited_s=round(trio.current_time() - started, 3)),
+            )
         selection = self._known(pod, uid)
         if selection is None and self._needs_report and not self._is_static(pod, uid):
-            raise CniError(Code.TRY_AGAIN, f"the node's agent has not reported the networks of pod {pod} yet; check "
-                           "that the `agent` container of weave-net is running and can reach the API server")
+            raise CniError(
+                Code.TRY_AGAIN,
+                f"the node's agent has not reported the networks of pod {pod} yet; check "
+                "that the `agent` container of weave-net is running and can reach the API server",
+            )
         if selection is not None and selection.problem:
             raise invalid(selection.problem)
         return selection or NOTHING
@@ -203,5 +214,10 @@ class PodInterfaces:
 
 def _read_selection(item: Fields) -> PodSelection:
     interfaces = tuple(read_extra(each) for each in item.objects("interfaces"))
-    return PodSelection(item.text("uid"), interfaces, item.fields("own").values, item.text("problem"),
-                        read_pod_labels(item.values.get("labels")))
+    return PodSelection(
+        item.text("uid"),
+        interfaces,
+        item.fields("own").values,
+        item.text("problem"),
+        read_pod_labels(item.values.get("labels")),
+    )

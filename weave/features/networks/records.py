@@ -66,8 +66,14 @@ class ExtraRecord:
         addresses, mac = addresses_in(self.result or {}, self.extra.interface)
         args = parse_args(self.place.args)
         namespace, pod = args.get("K8S_POD_NAMESPACE"), args.get("K8S_POD_NAME")
-        return ExtraAttachment(self.place.container, self.extra.interface, self.extra.network, mac, addresses,
-                               f"{namespace}/{pod}" if namespace and pod else "")
+        return ExtraAttachment(
+            self.place.container,
+            self.extra.interface,
+            self.extra.network,
+            mac,
+            addresses,
+            f"{namespace}/{pod}" if namespace and pod else "",
+        )
 
     def with_result(self, result: Mapping[str, object]) -> "ExtraRecord":
         """Return a copy of the record that includes the CNI result of the last plugin in the chain."""
@@ -82,21 +88,43 @@ def record_key(record: ExtraRecord) -> bytes:
 def encode_record(record: ExtraRecord) -> bytes:
     """Encode a secondary interface as a row of the state file."""
     place = record.place
-    return json.dumps({
-        "container": place.container, "netns": place.netns, "owner": place.owner, "owner_network": place.owner_network,
-        "path": place.path, "args": place.args, "namespace": record.namespace, "number": record.number,
-        "extra": record.extra.value, "result": record.result}).encode()
+    return json.dumps(
+        {
+            "container": place.container,
+            "netns": place.netns,
+            "owner": place.owner,
+            "owner_network": place.owner_network,
+            "path": place.path,
+            "args": place.args,
+            "namespace": record.namespace,
+            "number": record.number,
+            "extra": record.extra.value,
+            "result": record.result,
+        }
+    ).encode()
 
 
 def decode_record(row: bytes) -> ExtraRecord:
     """Decode a secondary interface from a row of the state file. Raise `LocalError` if the row is corrupt."""
     try:
         top = decode(row)
-        place = Place(top.text("container"), top.text("netns"), top.text("owner"), top.text("owner_network"),
-                      top.texts("path"), top.text("args"))
-        return ExtraRecord(place, read_extra(Fields(top.fields("extra").values)), top.text("namespace"),
-                           top.number("number", MAX_NUMBER) or 0,
-                           top.fields("result").values if top.has("result") else None)
+        place = Place(
+            top.text("container"),
+            top.text("netns"),
+            top.text("owner"),
+            top.text("owner_network"),
+            top.texts("path"),
+            top.text("args"),
+        )
+        return ExtraRecord(
+            place,
+            read_extra(Fields(top.fields("extra").values)),
+            top.text("namespace"),
+            top.number("number", MAX_NUMBER) or 0,
+            top.fields("result").values if top.has("result") else None,
+        )
     except WeaveError as exc:
-        raise LocalError(f"the record of a secondary interface in the state file is corrupt ({exc}); restore the "
-                         "file from a backup or run `weave reset`") from exc
+        raise LocalError(
+            f"the record of a secondary interface in the state file is corrupt ({exc}); restore the "
+            "file from a backup or run `weave reset`"
+        ) from exc

@@ -25,22 +25,33 @@ def networks_in_use(attachments: Iterable[ContainerAttachment], default_subnets:
     for attachment in attachments:
         if attachment.network is not None and attachment.network.startswith(NETWORK_PREFIX):
             found.setdefault(attachment.network.removeprefix(NETWORK_PREFIX), set()).update(
-                address.network for address in attachment.addresses
-                if not any(is_within(default, address.network) for default in default_subnets))
+                address.network
+                for address in attachment.addresses
+                if not any(is_within(default, address.network) for default in default_subnets)
+            )
     return {name: tuple(sorted(subnets, key=str)) for name, subnets in found.items()}
 
 
 class PodmanNetworks:
     """Keeps other hosts informed of the Podman networks that this host's attached containers use."""
 
-    def __init__(self, containers: Containers, announcer: Announcer, default_subnets: Sequence[IPNetwork],
-                 publish: Callable[[Subnets], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        containers: Containers,
+        announcer: Announcer,
+        default_subnets: Sequence[IPNetwork],
+        publish: Callable[[Subnets], Awaitable[None]],
+    ) -> None:
         self._containers = containers
         self._announcer = announcer
         self._default_subnets = default_subnets
         self._publish = publish
-        self.reconciler = Reconciler("podman-networks", self._reconcile, debounce_s=DEBOUNCE_S,
-                                     impact="other hosts do not know this host's Podman networks")
+        self.reconciler = Reconciler(
+            "podman-networks",
+            self._reconcile,
+            debounce_s=DEBOUNCE_S,
+            impact="other hosts do not know this host's Podman networks",
+        )
         self.part = Part(name="Podman networks", tasks=(self.reconciler.run,))
 
     async def _reconcile(self) -> None:

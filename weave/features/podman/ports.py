@@ -48,8 +48,12 @@ class PublishedPorts:
         self._mappings: dict[bytes, Sequence[PortMapping]] = {}
         """The mappings by row key, the latest last."""
         self._routes_loopback = False
-        self._table = ManagedTable("published-ports", (PUBLISHED,), self._desired,
-                                   impact="published ports of Podman containers are unreachable")
+        self._table = ManagedTable(
+            "published-ports",
+            (PUBLISHED,),
+            self._desired,
+            impact="published ports of Podman containers are unreachable",
+        )
         self._table.on_applied = self._enable_loopback
 
     @property
@@ -76,8 +80,9 @@ class PublishedPorts:
         if mappings:
             self._mappings[key] = mappings
         await self._table.apply()
-        udp_ports = {item.host_port + offset for item in mappings if item.protocol == "udp"
-                     for offset in range(item.count)}
+        udp_ports = {
+            item.host_port + offset for item in mappings if item.protocol == "udp" for offset in range(item.count)
+        }
         if udp_ports:
             await trio.to_thread.run_sync(_delete_udp_flows, udp_ports, set(self._datapath.host_addresses()))
 
@@ -96,8 +101,12 @@ class PublishedPorts:
 
     def _published(self) -> list[Published]:
         addresses = {_row_key(item.container, item.interface): item.addresses for item in self._announcer.local()}
-        return [(address.ip, mapping) for key, mappings in self._mappings.items()
-                for address in addresses.get(key, ()) for mapping in mappings]
+        return [
+            (address.ip, mapping)
+            for key, mappings in self._mappings.items()
+            for address in addresses.get(key, ())
+            for mapping in mappings
+        ]
 
     def _enable_loopback(self) -> None:
         if self._table.loaded(PUBLISHED) is not None:
@@ -109,8 +118,10 @@ class PublishedPorts:
         except OSError as exc:
             if not enabled:
                 raise EnvironmentFailure(f"cannot disable route_localnet on {self._bridge}: {exc.strerror}") from exc
-            log.warning("cannot enable route_localnet; published ports are unreachable at 127.0.0.1",
-                        extra=fields(bridge=self._bridge, reason=exc.strerror))
+            log.warning(
+                "cannot enable route_localnet; published ports are unreachable at 127.0.0.1",
+                extra=fields(bridge=self._bridge, reason=exc.strerror),
+            )
         else:
             self._routes_loopback = enabled
 
@@ -121,9 +132,20 @@ def _row_key(container: str, interface: str) -> bytes:
 
 def _encode(mappings: Sequence[PortMapping]) -> bytes:
     """Encode port mappings in netavark's format."""
-    return json.dumps({"port_mappings": [
-        {"protocol": item.protocol, "host_ip": str(item.host_ip or ""), "host_port": item.host_port,
-         "container_port": item.container_port, "range": item.count} for item in mappings]}).encode()
+    return json.dumps(
+        {
+            "port_mappings": [
+                {
+                    "protocol": item.protocol,
+                    "host_ip": str(item.host_ip or ""),
+                    "host_port": item.host_port,
+                    "container_port": item.container_port,
+                    "range": item.count,
+                }
+                for item in mappings
+            ]
+        }
+    ).encode()
 
 
 def _delete_udp_flows(ports: Collection[int], host: Collection[IPAddress]) -> None:
@@ -131,9 +153,16 @@ def _delete_udp_flows(ports: Collection[int], host: Collection[IPAddress]) -> No
     try:
         with Netlink(NETLINK_NETFILTER) as netlink:
             flows = filter(None, map(read_connection, netlink.dump(dump_all(), "list conntrack entries")))
-            netlink.attempt([delete_entry(flow) for flow in flows
-                             if flow.protocol == IPPROTO_UDP and flow.port in ports
-                             and (flow.address in host or flow.address.is_loopback)])
+            netlink.attempt(
+                [
+                    delete_entry(flow)
+                    for flow in flows
+                    if flow.protocol == IPPROTO_UDP
+                    and flow.port in ports
+                    and (flow.address in host or flow.address.is_loopback)
+                ]
+            )
     except WeaveError as exc:
-        log.warning("cannot update conntrack; existing UDP flows may not reach a published port",
-                    extra=fields(reason=exc))
+        log.warning(
+            "cannot update conntrack; existing UDP flows may not reach a published port", extra=fields(reason=exc)
+        )

@@ -28,22 +28,43 @@ Published = tuple[IPAddress, PortMapping]
 def published_table(published: Sequence[Published], ranges: Sequence[IPNetwork], bridge: str) -> Table:
     """Return the nftables table that publishes these ports. If a host port is listed twice, the later entry wins."""
     to_host = ["fib daddr type local jump published"]
-    return Table(PUBLISHED, [item for kind in KINDS for item in _sets(published, *kind)], [
-        Chain("published", (
-            rule("ip6 daddr ::1 return", "the kernel cannot route from ::1"),
-            *(text for kind in KINDS for text in _dnat_rules(*kind)))),
-        Chain("select_source", (
-            rule(f"fib saddr type local {MASQUERADE}", "from the host"),
-            *(rule(f"{IP[range_.version]} saddr {range_} {MASQUERADE}", "hairpin") for range_ in ranges),
-            *(rule(f"snat {ip} to {ip} saddr", "keep the client IP") for ip in IP.values()))),
-        base_chain(PUBLISHED, "guard_loopback", [
-            f'iifname "{bridge}" ip {field} 127.0.0.0/8 counter drop' for field in ("daddr", "saddr")]),
-        base_chain(PUBLISHED, "dnat_prerouting", to_host),
-        base_chain(PUBLISHED, "dnat_output", to_host),
-        base_chain(PUBLISHED, "snat_postrouting", [
-            f"ct status dnat {IP[version]} daddr . {protocol} dport @targets_{protocol}{version} goto select_source"
-            for protocol, version in KINDS]),
-    ])
+    return Table(
+        PUBLISHED,
+        [item for kind in KINDS for item in _sets(published, *kind)],
+        [
+            Chain(
+                "published",
+                (
+                    rule("ip6 daddr ::1 return", "the kernel cannot route from ::1"),
+                    *(text for kind in KINDS for text in _dnat_rules(*kind)),
+                ),
+            ),
+            Chain(
+                "select_source",
+                (
+                    rule(f"fib saddr type local {MASQUERADE}", "from the host"),
+                    *(rule(f"{IP[range_.version]} saddr {range_} {MASQUERADE}", "hairpin") for range_ in ranges),
+                    *(rule(f"snat {ip} to {ip} saddr", "keep the client IP") for ip in IP.values()),
+                ),
+            ),
+            base_chain(
+                PUBLISHED,
+                "guard_loopback",
+                [f'iifname "{bridge}" ip {field} 127.0.0.0/8 counter drop' for field in ("daddr", "saddr")],
+            ),
+            base_chain(PUBLISHED, "dnat_prerouting", to_host),
+            base_chain(PUBLISHED, "dnat_output", to_host),
+            base_chain(
+                PUBLISHED,
+                "snat_postrouting",
+                [
+                    f"ct status dnat {IP[version]} daddr . {protocol} dport @targets_{protocol}{version} "
+                    "goto select_source"
+                    for protocol, version in KINDS
+                ],
+            ),
+        ],
+    )
 
 
 def _dnat_rules(protocol: str, version: int) -> Iterator[str]:

@@ -124,8 +124,12 @@ class PolicyChanges:
         """The latest policy change, retained after completion so that the client can fetch the outcome."""
         self._lock = trio.Lock()
         """The lock that serialises writes of policy files and objects."""
-        self._reconciler = Reconciler("policy_rollback", self._reconcile, max_backoff_s=MAX_BACKOFF_S,
-                                      impact="an unconfirmed policy change is not rolled back")
+        self._reconciler = Reconciler(
+            "policy_rollback",
+            self._reconcile,
+            max_backoff_s=MAX_BACKOFF_S,
+            impact="an unconfirmed policy change is not rolled back",
+        )
 
     @property
     def part(self) -> Part:
@@ -165,8 +169,9 @@ class PolicyChanges:
                 pending = self._latest = _PendingChange(journal, Lease(now + change.watch_s, now))
                 try:
                     stored = {place: await backend.write(place, content) for place, content in contents.items()}
-                    pending.journal = replace(journal, written=[
-                        replace(one, after=stored[one.place]) for one in written])
+                    pending.journal = replace(
+                        journal, written=[replace(one, after=stored[one.place]) for one in written]
+                    )
                     await self._save(pending.journal)
                     pending.lease.client_until = trio.current_time() + RENEW_S
                 finally:  # after a failure the change is due at once
@@ -204,8 +209,9 @@ class PolicyChanges:
 
     def _named(self, name: str) -> _PendingChange:
         if self._latest is None or self._latest.journal.name != name:
-            raise NotFound("this policy change is not pending; it may have been rolled back before the router "
-                           "restarted")
+            raise NotFound(
+                "this policy change is not pending; it may have been rolled back before the router restarted"
+            )
         return self._latest
 
     # -- rollback -- ------------------------------------------------------------------------------------------------
@@ -238,9 +244,10 @@ def load_journal(file: Path) -> Journal | None:
     try:
         return None if content is None else decode_journal(content.decode())
     except ValueError as exc:
-        log.warning("cannot read the journal of an unconfirmed policy change, so the change stays in effect",
-                    extra=fields(
-            file=file, reason=exc))
+        log.warning(
+            "cannot read the journal of an unconfirmed policy change, so the change stays in effect",
+            extra=fields(file=file, reason=exc),
+        )
         return None
 
 
@@ -251,8 +258,9 @@ async def roll_back(file: Path) -> None:
         try:
             await restore(journal)
         except WeaveError as exc:
-            log.warning("cannot roll back an unconfirmed policy change, so the change stays in effect", extra=fields(
-                reason=exc))
+            log.warning(
+                "cannot roll back an unconfirmed policy change, so the change stays in effect", extra=fields(reason=exc)
+            )
 
 
 async def restore(journal: Journal) -> list[str]:

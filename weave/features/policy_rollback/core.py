@@ -85,6 +85,7 @@ def restoration(written: WrittenContent, current: bytes | None) -> Restoration:
 
 # The journal
 
+
 @dataclass(frozen=True, slots=True)
 class Journal:
     """The state that must survive a router crash so that a change can be rolled back."""
@@ -101,8 +102,15 @@ class Journal:
 def encode_journal(journal: Journal) -> str:
     """Return a journal as JSON."""
     rows = [[one.place, _text(one.before), _text(one.after)] for one in journal.written]
-    return json.dumps({"format": FORMAT, "name": journal.name, "deadline": journal.deadline, "written": rows,
-                       "access": journal.access})
+    return json.dumps(
+        {
+            "format": FORMAT,
+            "name": journal.name,
+            "deadline": journal.deadline,
+            "written": rows,
+            "access": journal.access,
+        }
+    )
 
 
 def decode_journal(text: str) -> Journal:
@@ -111,8 +119,9 @@ def decode_journal(text: str) -> Journal:
         document = json.loads(text)
         if document["format"] != FORMAT:
             raise ValueError(f"rollback journal format {document['format']!r} is not supported")
-        written = [WrittenContent(str(place), _bytes(before), _bytes(after))
-                   for place, before, after in document["written"]]
+        written = [
+            WrittenContent(str(place), _bytes(before), _bytes(after)) for place, before, after in document["written"]
+        ]
         return Journal(str(document["name"]), float(document["deadline"]), written, document["access"])
     except (KeyError, TypeError, AttributeError, RecursionError) as exc:
         raise ValueError(f"a field of the rollback journal is missing or has the wrong type: {exc!r}") from exc
@@ -135,8 +144,11 @@ _SERVER_FIELDS = frozenset({"uid", "resourceVersion", "generation", "creationTim
 def content_of(manifest: Mapping[str, object]) -> bytes:
     """Return the canonical JSON of a Kubernetes object, without its status and server-managed metadata."""
     metadata = manifest.get("metadata")
-    authored = {key: value for key, value in metadata.items() if key not in _SERVER_FIELDS} \
-        if isinstance(metadata, dict) else {}
+    authored = (
+        {key: value for key, value in metadata.items() if key not in _SERVER_FIELDS}
+        if isinstance(metadata, dict)
+        else {}
+    )
     kept = {key: value for key, value in manifest.items() if key != "status"}
     return json.dumps({**kept, "metadata": authored}, sort_keys=True, separators=(",", ":")).encode()
 
@@ -146,6 +158,9 @@ def replacing(manifest: Mapping[str, object], current: Mapping[str, object]) -> 
     old, new = current.get("metadata"), manifest.get("metadata")
     if not isinstance(old, dict) or not isinstance(new, dict):
         return manifest
-    merged = {key: {**(old.get(key) or {}), **(new.get(key) or {})} for key in ("labels", "annotations")
-              if old.get(key) or new.get(key)}
+    merged = {
+        key: {**(old.get(key) or {}), **(new.get(key) or {})}
+        for key in ("labels", "annotations")
+        if old.get(key) or new.get(key)
+    }
     return {**manifest, "metadata": {**new, **merged}}

@@ -55,8 +55,16 @@ class Tunnels:
 class Revocations:
     """Owns the passwords of a running router. A router without a password has no `Revocations`."""
 
-    def __init__(self, me: PeerName, passwords: Sequence[str], meshes: Sequence[MeshService], store: Store,
-                 tunnels: Tunnels, *, former_hosts: Callable[[], Mapping[PeerName, str]] = dict) -> None:
+    def __init__(
+        self,
+        me: PeerName,
+        passwords: Sequence[str],
+        meshes: Sequence[MeshService],
+        store: Store,
+        tunnels: Tunnels,
+        *,
+        former_hosts: Callable[[], Mapping[PeerName, str]] = dict,
+    ) -> None:
         """`meshes` are the cluster's own mesh and, if it exists, the inter-cluster mesh.
 
         `former_hosts` returns the nicknames of hosts, including hosts that the mesh has forgotten.
@@ -82,9 +90,12 @@ class Revocations:
 
         The router must start them after the tasks of the control connections and of the sleeve tunnel.
         """
-        return Part(name="revocation", tasks=(self._reconciler.run, self._merger.run),
-                    refused=lambda: self._gate.refused,
-                    peers_changed=self._publish_hidden_peer if len(self._meshes) > 1 else None)
+        return Part(
+            name="revocation",
+            tasks=(self._reconciler.run, self._merger.run),
+            refused=lambda: self._gate.refused,
+            peers_changed=self._publish_hidden_peer if len(self._meshes) > 1 else None,
+        )
 
     @property
     def passwords(self) -> tuple[str, ...]:
@@ -99,8 +110,10 @@ class Revocations:
         try:
             self._stored = Record.decode(rows[RECORD_KEY])
         except RemoteError as exc:
-            raise LocalError(f"the revocation record in the state file is damaged ({exc}); restore the file from a "
-                             "backup, or run `weave reset --force` and join the network again") from exc
+            raise LocalError(
+                f"the revocation record in the state file is damaged ({exc}); restore the file from a "
+                "backup, or run `weave reset --force` and join the network again"
+            ) from exc
         keyring = self._gate.keyring = replace(self._gate.keyring, record=self._stored)
         self._has_stale_tunnels = PENDING_KEY in rows
         self._tunnels.set_psks(keyring.psks)
@@ -113,8 +126,9 @@ class Revocations:
         """Resolve a nickname or a peer name to a peer name. A peer name is accepted even if the peer is unknown."""
         if word.count(":") > 1:
             return parse_peer_name(word)
-        found = sorted(peer for peer, nickname in self._nicknames().items()
-                       if nickname.removesuffix(".") == word.removesuffix("."))
+        found = sorted(
+            peer for peer, nickname in self._nicknames().items() if nickname.removesuffix(".") == word.removesuffix(".")
+        )
         found = [peer for peer in found if peer not in self._gate.keyring.revoked] or found  # a reinstalled host
         if not found:
             raise NotFound(f"there is no host {word}; `weave status peers` and `weave status ipam` list the hosts")
@@ -134,8 +148,12 @@ class Revocations:
         secret = await _new_secret()
         remaining = self._remaining(peers, keep)
         report = self._report(peers, remaining)  # before the eviction removes the nicknames
-        identities = [identity for mesh in self._meshes for peer in remaining
-                      if (identity := mesh.core.identity_of(peer)) is not None]
+        identities = [
+            identity
+            for mesh in self._meshes
+            for peer in remaining
+            if (identity := mesh.core.identity_of(peer)) is not None
+        ]
         self._gate.adopt(self._gate.keyring.revoke(peers, identities, secret, secrets.token_bytes(ID_BYTES)))
         with trio.move_on_after(CONFIRM_S):
             while remaining - self._confirmed():  # noqa: ASYNC110 - the meshes have no common event
@@ -153,16 +171,25 @@ class Revocations:
         views = self._views()
         unlisted = () if keep is None else {view.name for view in views} - {self._me, *keep}
         remaining = remaining_peers(self._me, views, {*peers, *unlisted})
-        outdated = sorted({f"{view.nickname} ({view.name})" for view in views
-                           if view.name in remaining and PASSWORD_ID not in view.features})
+        outdated = sorted(
+            {
+                f"{view.nickname} ({view.name})"
+                for view in views
+                if view.name in remaining and PASSWORD_ID not in view.features
+            }
+        )
         if outdated:
-            raise Conflict(f"the routers of these hosts are too old to receive a new password: {', '.join(outdated)}; "
-                           "upgrade them first, or revoke them too")
+            raise Conflict(
+                f"the routers of these hosts are too old to receive a new password: {', '.join(outdated)}; "
+                "upgrade them first, or revoke them too"
+            )
         own = self._meshes[0].core.reachable()
         for view in views:
             if view.name in remaining and view.name not in own and view.features.get(HIDDEN_PEER):
-                raise Conflict(f"{printable(str(view.features[HIDDEN_PEER]))} in the cluster of {view.nickname} cannot "
-                               "receive a new password; upgrade its router and set its --cluster-name first")
+                raise Conflict(
+                    f"{printable(str(view.features[HIDDEN_PEER]))} in the cluster of {view.nickname} cannot "
+                    "receive a new password; upgrade its router and set its --cluster-name first"
+                )
         return remaining
 
     def _publish_hidden_peer(self, _reachable: frozenset[PeerName]) -> None:
@@ -171,8 +198,14 @@ class Revocations:
         Other clusters cannot see that host, so a revocation in another cluster would lock the host out by mistake.
         """
         own, inter_cluster = self._meshes
-        hidden = next((f"{view.nickname} ({view.name})" for view in own.core.peers()
-                       if view.reachable and view.uid and INTER_CLUSTER not in view.features), "")
+        hidden = next(
+            (
+                f"{view.nickname} ({view.name})"
+                for view in own.core.peers()
+                if view.reachable and view.uid and INTER_CLUSTER not in view.features
+            ),
+            "",
+        )
         if hidden != self._hidden_peer:
             self._hidden_peer = hidden
             inter_cluster.set_feature(HIDDEN_PEER, hidden)
@@ -192,8 +225,10 @@ class Revocations:
         nicknames = self._nicknames()
 
         def hosts(peers: Collection[PeerName]) -> list[RevocationHost]:
-            return [{"Name": peer, "NickName": nicknames.get(peer, "")}
-                    for peer in sorted(peers, key=lambda peer: (nicknames.get(peer, ""), peer))]
+            return [
+                {"Name": peer, "NickName": nicknames.get(peer, "")}
+                for peer in sorted(peers, key=lambda peer: (nicknames.get(peer, ""), peer))
+            ]
 
         offline = nicknames.keys() - {*revoked, *remaining, *self._gate.keyring.revoked}
         return {"Revoked": hosts(revoked), "Remaining": hosts(remaining), "Offline": hosts(offline), "Unconfirmed": []}
@@ -224,8 +259,9 @@ class Revocations:
         failure = None
         try:
             if keyring.record != self._stored:
-                await self._store.commit([Put(TABLE, RECORD_KEY, keyring.record.encode()),
-                                          Put(TABLE, PENDING_KEY, b"")])
+                await self._store.commit(
+                    [Put(TABLE, RECORD_KEY, keyring.record.encode()), Put(TABLE, PENDING_KEY, b"")]
+                )
                 self._stored = keyring.record
         except CannotStore as exc:
             failure = exc

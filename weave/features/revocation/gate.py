@@ -126,10 +126,15 @@ class RevocationGate(Gate):
         before, self.keyring = self.keyring.psks, self.keyring.adopt(record)
         has_new_keys = self.keyring.psks != before
         if has_new_keys:
-            log.warning("password replaced by a revocation", extra=fields(
-                members=len(record.members), revoked=",".join(sorted(record.revoked))))
-            self._neighbours = {link: neighbour for link, neighbour in self._neighbours.items()
-                                if self._is_kept(neighbour.name, neighbour.identity)}
+            log.warning(
+                "password replaced by a revocation",
+                extra=fields(members=len(record.members), revoked=",".join(sorted(record.revoked))),
+            )
+            self._neighbours = {
+                link: neighbour
+                for link, neighbour in self._neighbours.items()
+                if self._is_kept(neighbour.name, neighbour.identity)
+            }
         self._send_record(list(self._neighbours))  # before the gossip that the eviction causes
         if has_new_keys:
             for mesh in self._meshes:

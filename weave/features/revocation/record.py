@@ -57,9 +57,16 @@ class Record:
 
     def encode(self) -> bytes:
         """Encode the revocation record for the wire and the state file."""
-        return pack({"i": b"".join(sorted(self.ids)), "p": self.secret.password, "k": self.secret.psk,
-                     "m": b"".join(sorted(self.members)), "o": b"".join(self.retired),
-                     "r": b"".join(map(peer_name_to_bytes, sorted(self.revoked)))})
+        return pack(
+            {
+                "i": b"".join(sorted(self.ids)),
+                "p": self.secret.password,
+                "k": self.secret.psk,
+                "m": b"".join(sorted(self.members)),
+                "o": b"".join(self.retired),
+                "r": b"".join(map(peer_name_to_bytes, sorted(self.revoked))),
+            }
+        )
 
     @classmethod
     def decode(cls, data: bytes) -> "Record":
@@ -67,13 +74,17 @@ class Record:
         body = expect_map(unpack(data, max_bytes=MAX_PAYLOAD_BYTES), "a revocation record")
         secret = Secret(expect_str(body.get("p"), "a password"), expect_bytes(body.get("k"), "a key", size=PSK_BYTES))
         record = cls(
-            ids=frozenset(_split(body.get("i"), "revocation IDs", ID_BYTES)), secret=secret,
+            ids=frozenset(_split(body.get("i"), "revocation IDs", ID_BYTES)),
+            secret=secret,
             members=frozenset(_split(body.get("m"), "members", ID_BYTES)),
             revoked=frozenset(map(peer_name_from_bytes, _split(body.get("r"), "revoked peers", PEER_NAME_BYTES))),
-            retired=_split(body.get("o"), "retired keys", PSK_BYTES))
+            retired=_split(body.get("o"), "retired keys", PSK_BYTES),
+        )
         if not (record.ids and secret.password.isalnum() and any(secret.psk) and secret.psk not in record.retired):
-            raise WireError("invalid revocation record: it has no revocation ID, its new password is not "
-                            "alphanumeric, or its new pre-shared key is all zeros or already retired")
+            raise WireError(
+                "invalid revocation record: it has no revocation ID, its new password is not "
+                "alphanumeric, or its new pre-shared key is all zeros or already retired"
+            )
         if not 1 <= len(record.retired) <= MAX_RETIRED or not record.has_room():
             raise WireError("invalid revocation record: it is too large, or lists no previous pre-shared key")
         return record
@@ -96,8 +107,9 @@ def compare(received: Record, local: Record) -> Order:
 
     If both records contain the same revocations, the record with the lower password ID counts as newer.
     """
-    if received.ids.isdisjoint(local.ids) and (local.retired[0] not in received.retired
-                                               or received.secret.psk in local.retired):
+    if received.ids.isdisjoint(local.ids) and (
+        local.retired[0] not in received.retired or received.secret.psk in local.retired
+    ):
         return Order.NOT_NEWER  # an outdated record, or the record of another network that is being joined
     if received.ids == local.ids and received.revoked == local.revoked:
         return Order.NEWER if received.secret.id < local.secret.id else Order.NOT_NEWER
@@ -114,8 +126,15 @@ def merge(local: Record, received: Record, secret: Secret) -> Record:
     """
     older, newer = sorted((local, received), key=lambda record: len(record.ids))
     retired = retire([older.retired[0], older.secret.psk, newer.secret.psk, *newer.retired, *older.retired], secret)
-    return check_size(Record(local.ids | received.ids, secret, local.members & received.members,
-                             local.revoked | received.revoked, retired))
+    return check_size(
+        Record(
+            local.ids | received.ids,
+            secret,
+            local.members & received.members,
+            local.revoked | received.revoked,
+            retired,
+        )
+    )
 
 
 def retire(keys: Iterable[bytes], secret: Secret) -> tuple[bytes, ...]:
@@ -129,8 +148,10 @@ def retire(keys: Iterable[bytes], secret: Secret) -> tuple[bytes, ...]:
 def check_size(record: Record) -> Record:
     """Return a revocation record unchanged; raise `LocalError` if it does not fit into a mesh message."""
     if not record.has_room():
-        raise LocalError(f"a revocation with {len(record.members)} remaining and {len(record.revoked)} revoked hosts "
-                         "is too large; change the password with rolling restarts instead")
+        raise LocalError(
+            f"a revocation with {len(record.members)} remaining and {len(record.revoked)} revoked hosts "
+            "is too large; change the password with rolling restarts instead"
+        )
     return record
 
 
@@ -147,4 +168,4 @@ def _split(value: object, what: str, size: int) -> tuple[bytes, ...]:
     data = expect_bytes(value, what)
     if len(data) % size:
         raise WireError(f"invalid revocation record: the {what} should have {size} bytes each")
-    return tuple(data[start:start + size] for start in range(0, len(data), size))
+    return tuple(data[start : start + size] for start in range(0, len(data), size))

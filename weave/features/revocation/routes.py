@@ -51,8 +51,10 @@ def _peers(controller: "Revocations", call: ApiCall, name: str) -> set[PeerName]
 
 async def _revoke(controller: "Revocations | None", clusters: JoinedClusters | None, call: ApiCall) -> ApiReply:
     if controller is None:
-        raise Conflict("this network has no password, so a revoked host could join again with a new identity; "
-                       "restart all other routers with --password-file instead")
+        raise Conflict(
+            "this network has no password, so a revoked host could join again with a new identity; "
+            "restart all other routers with --password-file instead"
+        )
     peers, keep = _peers(controller, call, "peer"), _peers(controller, call, "keep") or None
     cluster = call.text("cluster")
     if cluster is not None:
@@ -77,8 +79,9 @@ async def _password(controller: "Revocations | None", _call: ApiCall) -> ApiRepl
 
 
 async def _list_invitations(invitations: Invitations, _call: ApiCall) -> ApiReply:
-    rows: list[OpenInvitation] = [{"id": id_, "valid_s": round(valid_s)}
-                                  for id_, valid_s in invitations.remaining_s(trio.current_time()).items()]
+    rows: list[OpenInvitation] = [
+        {"id": id_, "valid_s": round(valid_s)} for id_, valid_s in invitations.remaining_s(trio.current_time()).items()
+    ]
     return ApiReply(render_invitations(rows), rows)
 
 
@@ -91,25 +94,54 @@ async def _revoke_invitations(invitations: Invitations, call: ApiCall) -> ApiRep
     return DONE
 
 
-def operations(controller: "Revocations | None", invitations: Invitations,
-               clusters: JoinedClusters | None) -> tuple[Operation, ...]:
+def operations(
+    controller: "Revocations | None", invitations: Invitations, clusters: JoinedClusters | None
+) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without a password."""
     revoke_invitations = partial(_revoke_invitations, invitations)
     return (
-        Operation("POST", "/revoke", "Revoke hosts", partial(_revoke, controller, clusters),
-                  "the revoked, remaining, offline and unconfirmed hosts", subject="mesh", deadline_s=WAIT_DEADLINE_S,
-                  fields=(Field("peer", FieldShape.TEXTS, f"The peers to revoke. {_PEERS}", ("host3",)),
-                          Field("cluster", FieldShape.TEXT, "Revoke all hosts of this cluster, and remove the cluster.",
-                                "east"),
-                          Field("keep", FieldShape.TEXTS, f"Send the new password only to these peers. {_PEERS}",
-                                ("host1,host2",)),
-                          Field("dry_run", FieldShape.FLAG, "Only report what would happen.", example=True))),
-        Operation("GET", "/password", "Read the password in use", partial(_password, controller),
-                  "the password, which is a secret", subject="mesh"),
-        Operation("GET", "/invite", "List the open invitations of this host", partial(_list_invitations, invitations),
-                  "the ID and the remaining lifetime of each invitation", subject="mesh"),
-        Operation("DELETE", "/invite", "Revoke all open invitations of this host", revoke_invitations, "nothing",
-                  subject="mesh"),
-        Operation("DELETE", "/invite/{invitation}", "Revoke an open invitation", revoke_invitations, "nothing",
-                  subject="mesh"),
+        Operation(
+            "POST",
+            "/revoke",
+            "Revoke hosts",
+            partial(_revoke, controller, clusters),
+            "the revoked, remaining, offline and unconfirmed hosts",
+            subject="mesh",
+            deadline_s=WAIT_DEADLINE_S,
+            fields=(
+                Field("peer", FieldShape.TEXTS, f"The peers to revoke. {_PEERS}", ("host3",)),
+                Field("cluster", FieldShape.TEXT, "Revoke all hosts of this cluster, and remove the cluster.", "east"),
+                Field(
+                    "keep", FieldShape.TEXTS, f"Send the new password only to these peers. {_PEERS}", ("host1,host2",)
+                ),
+                Field("dry_run", FieldShape.FLAG, "Only report what would happen.", example=True),
+            ),
+        ),
+        Operation(
+            "GET",
+            "/password",
+            "Read the password in use",
+            partial(_password, controller),
+            "the password, which is a secret",
+            subject="mesh",
+        ),
+        Operation(
+            "GET",
+            "/invite",
+            "List the open invitations of this host",
+            partial(_list_invitations, invitations),
+            "the ID and the remaining lifetime of each invitation",
+            subject="mesh",
+        ),
+        Operation(
+            "DELETE",
+            "/invite",
+            "Revoke all open invitations of this host",
+            revoke_invitations,
+            "nothing",
+            subject="mesh",
+        ),
+        Operation(
+            "DELETE", "/invite/{invitation}", "Revoke an open invitation", revoke_invitations, "nothing", subject="mesh"
+        ),
     )

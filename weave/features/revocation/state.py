@@ -111,8 +111,9 @@ class Keyring:
         """
         ids = frozenset({id_, *(() if (last := self.active) is None else last.ids)})
         retired = retire([*self.psks, *(() if last is None else last.retired)], secret)
-        return check_size(Record(ids, secret, frozenset(map(fingerprint, remaining)), self.revoked.union(peers),
-                                 retired))
+        return check_size(
+            Record(ids, secret, frozenset(map(fingerprint, remaining)), self.revoked.union(peers), retired)
+        )
 
 
 def remaining_peers(me: PeerName, peers: Iterable[PeerView], excluded: Collection[PeerName]) -> frozenset[PeerName]:

@@ -49,8 +49,12 @@ class Situation:
 class ClientBalancer:
     """Load-balances the connections of this host's containers, processes and routed clients."""
 
-    def __init__(self, state: ServiceState, containers: Callable[[], Sequence[Client]],
-                 container_addresses: Callable[[], Collection[IPAddress]]) -> None:
+    def __init__(
+        self,
+        state: ServiceState,
+        containers: Callable[[], Sequence[Client]],
+        container_addresses: Callable[[], Collection[IPAddress]],
+    ) -> None:
         """Create the load balancer for this host's clients.
 
         `containers` returns the local containers. `container_addresses` returns the IPs of all reachable containers.
@@ -58,8 +62,9 @@ class ClientBalancer:
         self._state, self._containers, self._container_addresses = state, containers, container_addresses
         self.tables = ClientTables()
         self.host = HostTable("services-host", SERVICES, impact="processes of this host cannot reach services")
-        self.inbound = HostTable("services-inbound", INBOUND,
-                                 impact="routed clients cannot reach services through this host")
+        self.inbound = HostTable(
+            "services-inbound", INBOUND, impact="routed clients cannot reach services through this host"
+        )
         self.backends = BackendTracker()
         self._situation: Situation | None = None
         self._all_pools, self._host_pools, self._routed_pools = PoolRegistry(), PoolRegistry(), PoolRegistry()
@@ -118,13 +123,20 @@ class ClientBalancer:
                 registry.set(name, pools_within(imported, subnets))
             return
         if not situation.is_complete:
-            self._reported.update(item.address.packed for peer, items in backends.items()
-                                  if peer in hosts.reachable or peer in hosts.recent for item in items)
+            self._reported.update(
+                item.address.packed
+                for peer, items in backends.items()
+                if peer in hosts.reachable or peer in hosts.recent
+                for item in items
+            )
         self._all_pools.set(name, internal_pools(service, backends, hosts) | external_pools(service, backends, hosts))
-        self._host_pools.set(name, client_pools(service, situation.host.subnets, backends, hosts,
-                                                has_external_ips=False))  # the table weave_outside has these
-        self._routed_pools.set(name, {} if situation.routed is None else
-                               internal_pools(service, backends, situation.routed, prefer_local=True))
+        self._host_pools.set(
+            name, client_pools(service, situation.host.subnets, backends, hosts, has_external_ips=False)
+        )  # the table weave_outside has these
+        self._routed_pools.set(
+            name,
+            {} if situation.routed is None else internal_pools(service, backends, situation.routed, prefer_local=True),
+        )
         for subnets, registry in self._container_pools.items():
             registry.set(name, client_pools(service, subnets, backends, hosts, has_external_ips=True))
 
@@ -133,8 +145,12 @@ class ClientBalancer:
             assert self._situation is not None
             registry = self._container_pools[subnets] = PoolRegistry()
             for name, service in self._state.services().items():
-                registry.set(name, client_pools(service, subnets, self._state.backends(name), self._situation.hosts,
-                                                has_external_ips=True))
+                registry.set(
+                    name,
+                    client_pools(
+                        service, subnets, self._state.backends(name), self._situation.hosts, has_external_ips=True
+                    ),
+                )
             for name, imported in self._state.imported.items():
                 registry.set(name, pools_within(imported, subnets))
         return self._container_pools[subnets]
@@ -159,9 +175,13 @@ class ClientBalancer:
         destinations = self.backends.take_scan(self._container_addresses, is_complete=self._situation.is_complete)
         if destinations is None:
             return
-        results = await in_each([self._situation.host, *self.tables.clients],
-                                lambda _client, netlink: end_stale_connections(netlink, destinations))
+        results = await in_each(
+            [self._situation.host, *self.tables.clients],
+            lambda _client, netlink: end_stale_connections(netlink, destinations),
+        )
         for client, result in results.items():
             if isinstance(result, WeaveError):
-                log.info("cannot close a client's connections to removed backends", extra=fields(
-                    client=short_id(client.container) or "this host", reason=result))
+                log.info(
+                    "cannot close a client's connections to removed backends",
+                    extra=fields(client=short_id(client.container) or "this host", reason=result),
+                )

@@ -25,22 +25,39 @@ class Hosts:
 
 def candidates(backends: Backends, network: IPNetwork, hosts: Hosts, *, prefer_local: bool) -> list[IPAddress]:
     """Return the sorted backends in a subnet that are eligible for new connections from this host."""
-    up = {peer: [item.address for item in items if item.state == State.UP and item.address in network]
-          for peer, items in backends.items()}
+    up = {
+        peer: [item.address for item in items if item.state == State.UP and item.address in network]
+        for peer, items in backends.items()
+    }
     for peers in ([hosts.me] if prefer_local else [], hosts.reachable, hosts.recent):
         if found := [address for peer in up if peer in peers for address in up[peer]]:
             return sorted(found, key=int)
     return []
 
 
-def pools(service: Service, vip: IPAddress, networks: Sequence[IPNetwork], backends: Backends, hosts: Hosts, *,
-          prefer_local: bool = False) -> dict[Frontend, Pool]:
+def pools(
+    service: Service,
+    vip: IPAddress,
+    networks: Sequence[IPNetwork],
+    backends: Backends,
+    hosts: Hosts,
+    *,
+    prefer_local: bool = False,
+) -> dict[Frontend, Pool]:
     """Return a backend pool for each port of the service IP or external IP `vip`, using backends in `networks`."""
     spec = service.spec
-    ready = [address for network in networks
-             for address in candidates(backends, network, hosts, prefer_local=prefer_local or spec.is_near)]
-    known = [item for peer, items in backends.items() if peer in hosts.reachable or peer in hosts.recent
-             for item in items if any(item.address in network for network in networks)]
+    ready = [
+        address
+        for network in networks
+        for address in candidates(backends, network, hosts, prefer_local=prefer_local or spec.is_near)
+    ]
+    known = [
+        item
+        for peer, items in backends.items()
+        if peer in hosts.reachable or peer in hosts.recent
+        for item in items
+        if any(item.address in network for network in networks)
+    ]
     standby = {item.address for item in known if item.state == State.UP}.difference(ready)
     draining = [item.address for item in known if item.state != State.UP]
     masqueraded = frozenset(item.address for item in known if item.is_masqueraded)
@@ -48,23 +65,40 @@ def pools(service: Service, vip: IPAddress, networks: Sequence[IPNetwork], backe
     def targets(addresses: Iterable[IPAddress], port: int) -> Iterable[Target]:
         return (Target(address, port) for address in addresses)
 
-    return {Frontend(vip, port.protocol, port.port, port.last if port.is_range else 0): Pool(
-        tuple(targets(ready, port.target)), spec.is_sticky, frozenset(targets(standby, port.target)),
-        frozenset(targets(draining, port.target)), masqueraded) for port in spec.ports}
+    return {
+        Frontend(vip, port.protocol, port.port, port.last if port.is_range else 0): Pool(
+            tuple(targets(ready, port.target)),
+            spec.is_sticky,
+            frozenset(targets(standby, port.target)),
+            frozenset(targets(draining, port.target)),
+            masqueraded,
+        )
+        for port in spec.ports
+    }
 
 
-def internal_pools(service: Service, backends: Backends, hosts: Hosts, *,
-                   prefer_local: bool = False) -> dict[Frontend, Pool]:
+def internal_pools(
+    service: Service, backends: Backends, hosts: Hosts, *, prefer_local: bool = False
+) -> dict[Frontend, Pool]:
     """Return the backend pools of all service IPs. Each pool is limited to its service IP's subnet."""
-    return {frontend: pool for address in service.addresses for frontend, pool in
-            pools(service, address.ip, [address.network], backends, hosts, prefer_local=prefer_local).items()}
+    return {
+        frontend: pool
+        for address in service.addresses
+        for frontend, pool in pools(
+            service, address.ip, [address.network], backends, hosts, prefer_local=prefer_local
+        ).items()
+    }
 
 
 def external_pools(service: Service, backends: Backends, hosts: Hosts) -> dict[Frontend, Pool]:
     """Return the backend pools of all external IPs. Each pool spans all subnets of the same IP version."""
-    return {frontend: pool for vip in service.external_ips for frontend, pool in pools(
-        service, vip, [item.network for item in service.addresses if item.version == vip.version], backends,
-        hosts).items()}
+    return {
+        frontend: pool
+        for vip in service.external_ips
+        for frontend, pool in pools(
+            service, vip, [item.network for item in service.addresses if item.version == vip.version], backends, hosts
+        ).items()
+    }
 
 
 def pools_within(found: Pools, subnets: Iterable[IPNetwork]) -> dict[Frontend, Pool]:
@@ -72,8 +106,9 @@ def pools_within(found: Pools, subnets: Iterable[IPNetwork]) -> dict[Frontend, P
     return {frontend: pool for frontend, pool in found.items() if any(frontend.address in item for item in subnets)}
 
 
-def client_pools(service: Service, subnets: Iterable[IPNetwork], backends: Backends, hosts: Hosts, *,
-                 has_external_ips: bool) -> dict[Frontend, Pool]:
+def client_pools(
+    service: Service, subnets: Iterable[IPNetwork], backends: Backends, hosts: Hosts, *, has_external_ips: bool
+) -> dict[Frontend, Pool]:
     """Return the backend pools for a client, limited to the backends in the client's subnets."""
     found: dict[Frontend, Pool] = {}
     for address in service.addresses:

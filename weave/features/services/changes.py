@@ -37,8 +37,10 @@ def _settings(service: Service) -> Settings:
         "health check timeout": _setting("--check-timeout", f"{check.timeout_s}s", f"{CHECK_TIMEOUT_S}s"),
         "sticky": ("on", "--sticky") if spec.is_sticky else ("off", ""),
         "near": ("on", "--near") if spec.is_near else ("off", ""),
-        "external IP": (",".join(map(str, service.external_ips)) or "none",
-                        " ".join(f"--external-ip {address}" for address in service.external_ips)),
+        "external IP": (
+            ",".join(map(str, service.external_ips)) or "none",
+            " ".join(f"--external-ip {address}" for address in service.external_ips),
+        ),
         "preferred hosts": _setting("--prefer-host", ",".join(spec.owners.preferred), ""),
         "excluded hosts": _setting("--exclude-host", ",".join(spec.owners.excluded), ""),
     }

@@ -23,8 +23,10 @@ async def clear_containers(attachments: Sequence[ContainerAttachment]) -> None:
     """
     for client, result in (await in_each(clients_of(attachments), _clear)).items():
         if isinstance(result, WeaveError):
-            log.info("cannot remove weave's nftables tables from a container", extra=fields(
-                container=client.container, reason=result))
+            log.info(
+                "cannot remove weave's nftables tables from a container",
+                extra=fields(container=client.container, reason=result),
+            )
 
 
 def _clear(_client: Client, netlink: Netlink) -> None:

@@ -17,19 +17,26 @@ def version_warnings(services: Mapping[str, Service], hosts: Iterable[tuple[str,
     """Yield a warning for each feature that a host lacks. `hosts` has each host's name and capabilities."""
     old = [(host, capabilities) for host, capabilities in hosts if HAS_SERVICES_V2 not in capabilities]
     if services and (unsupported := [host for host, capabilities in old if HAS_SERVICES not in capabilities]):
-        yield (f"services do not work on {_listed(unsupported)}: the weave version there has no services, so its "
-               "containers can neither call a service nor be backends; upgrade weave there")
+        yield (
+            f"services do not work on {_listed(unsupported)}: the weave version there has no services, so its "
+            "containers can neither call a service nor be backends; upgrade weave there"
+        )
     if not (limited := [host for host, capabilities in old if HAS_SERVICES in capabilities]):
         return
     specs = [service.spec for service in services.values()]
-    if names := [spec.name for spec in specs
-                 if sum(port.count for port in spec.ports) > len(fallback_ports(spec.ports))]:
-        yield (f"the port ranges of service {_listed(names)} do not work on {_listed(limited)}: the weave version "
-               "there forwards only the first ports of a range; upgrade weave there")
+    if names := [
+        spec.name for spec in specs if sum(port.count for port in spec.ports) > len(fallback_ports(spec.ports))
+    ]:
+        yield (
+            f"the port ranges of service {_listed(names)} do not work on {_listed(limited)}: the weave version "
+            "there forwards only the first ports of a range; upgrade weave there"
+        )
     if names := [spec.name for spec in specs if spec.check != fallback_check(spec.check)]:
-        yield (f"the health check of service {_listed(names)} is limited on {_listed(limited)}: the weave version "
-               "there checks only TCP instead of HTTPS or a Host header, and ignores the interval and timeout; upgrade "
-               "weave there")
+        yield (
+            f"the health check of service {_listed(names)} is limited on {_listed(limited)}: the weave version "
+            "there checks only TCP instead of HTTPS or a Host header, and ignores the interval and timeout; upgrade "
+            "weave there"
+        )
 
 
 def _listed(names: Collection[str]) -> str:

@@ -70,10 +70,24 @@ ATTACH_TIMEOUT_S = 5.0
 class Services:
     """Owns this peer's entries in the channels `services` and `backends`, and this host's service tables."""
 
-    def __init__(self, settings: Settings, *, mesh: MeshService, me: PeerName, store: Store, synced: Synced,
-                 datapath: Datapath, ipam: Allocators | None, addressing: Addressing, reserve: Reserve, naming: Naming,
-                 exposure: HostExposure, containers: Containers, endpoints: Callable[[], Iterable[Endpoint]],
-                 vips: Vips) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        mesh: MeshService,
+        me: PeerName,
+        store: Store,
+        synced: Synced,
+        datapath: Datapath,
+        ipam: Allocators | None,
+        addressing: Addressing,
+        reserve: Reserve,
+        naming: Naming,
+        exposure: HostExposure,
+        containers: Containers,
+        endpoints: Callable[[], Iterable[Endpoint]],
+        vips: Vips,
+    ) -> None:
         """`endpoints` returns the endpoints of this host and of all reachable hosts."""
         self._mesh, self._me, self._synced, self._datapath, self._ipam = mesh, me, synced, datapath, ipam
         self._naming, self._exposure, self._containers, self._endpoints = naming, exposure, containers, endpoints
@@ -84,13 +98,17 @@ class Services:
         """Returns once a restarted router has called `set_imported` for all imported services."""
         self.joined_addresses: Callable[[], Iterable[IPAddress]] = tuple
         """Returns the IPs of the reachable containers of joined clusters."""
-        self._definitions = ReplicatedMap(mesh, me, store, DEFINITIONS, self._state.definitions,
-                                          self._definitions_changed)
+        self._definitions = ReplicatedMap(
+            mesh, me, store, DEFINITIONS, self._state.definitions, self._definitions_changed
+        )
         self._backends = GossipTable(mesh, me, BACKENDS, self._state.backend_table, self._services_changed)
         self._external_ips = ExternalIps(self._state, vips, settings.external_range, settings.container_ranges)
         self._registry = Registry(self._state, self._definitions, me, addressing, reserve, self._external_ips)
-        self._balancer = ClientBalancer(self._state, lambda: clients_of(containers.attachments()),
-                                        lambda: {*self._container_addresses(), *self.joined_addresses()})
+        self._balancer = ClientBalancer(
+            self._state,
+            lambda: clients_of(containers.attachments()),
+            lambda: {*self._container_addresses(), *self.joined_addresses()},
+        )
         self._situation: tuple[Situation, frozenset[PeerName]] | None = None
         """The situation and the failed VIP owners at the last pass."""
         self._changed: set[str] = set()
@@ -111,33 +129,58 @@ class Services:
         self._selection = Reconciler("service-backends", self._select_backends, impact="backends are not published")
         self._drains = Drains(self._state, mesh, me, store, naming, endpoints, self._select_all)
         self._checks = Reconciler("health-checks", self._check_backends, impact="backend health is not published")
-        self._sync = Reconciler("services", self._reconcile, impact="services are not updated on this host",
-                                debounce_s=DEBOUNCE_S)
-        self._resync = Reconciler("services-resync", self._resync_all, resync_s=RESYNC_S,
-                                  impact="services are not resynced")
-        self._repair = Reconciler("services-repair", self._repair_containers,
-                                  impact="the service table of a container is not repaired")
-        self._garbage_collection = Reconciler("services-gc", self._collect_garbage,
-                                              resync_s=COMPACT_INTERVAL_S, impact="unused service IPs are not released")
+        self._sync = Reconciler(
+            "services", self._reconcile, impact="services are not updated on this host", debounce_s=DEBOUNCE_S
+        )
+        self._resync = Reconciler(
+            "services-resync", self._resync_all, resync_s=RESYNC_S, impact="services are not resynced"
+        )
+        self._repair = Reconciler(
+            "services-repair", self._repair_containers, impact="the service table of a container is not repaired"
+        )
+        self._garbage_collection = Reconciler(
+            "services-gc",
+            self._collect_garbage,
+            resync_s=COMPACT_INTERVAL_S,
+            impact="unused service IPs are not released",
+        )
         vips.controller.subscribe(self._sync.trigger)
 
     @property
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(name="services", tasks=(self.run,),
-                    channels={DEFINITIONS.channel: self._definitions.receive, BACKENDS.channel: self._backends.receive,
-                              DRAINS.channel: self._drains.replica.receive, ENDPOINTS: self.endpoints_changed},
-                    features={HAS_SERVICES: True, HAS_SERVICES_V2: True}, peers_changed=self._peers_changed,
-                    metrics=self._metrics, warnings=self._warnings, explain=self._explain,
-                    findings=lambda: findings.service_findings(self.reports()),
-                    virtual_servers=lambda: findings.virtual_servers(self.reports()),
-                    refused=lambda: +Counter({"malformed service": self._definitions.refused + self._backends.refused
-                                              + self._drains.replica.refused}))
+        return Part(
+            name="services",
+            tasks=(self.run,),
+            channels={
+                DEFINITIONS.channel: self._definitions.receive,
+                BACKENDS.channel: self._backends.receive,
+                DRAINS.channel: self._drains.replica.receive,
+                ENDPOINTS: self.endpoints_changed,
+            },
+            features={HAS_SERVICES: True, HAS_SERVICES_V2: True},
+            peers_changed=self._peers_changed,
+            metrics=self._metrics,
+            warnings=self._warnings,
+            explain=self._explain,
+            findings=lambda: findings.service_findings(self.reports()),
+            virtual_servers=lambda: findings.virtual_servers(self.reports()),
+            refused=lambda: (
+                +Counter(
+                    {
+                        "malformed service": self._definitions.refused
+                        + self._backends.refused
+                        + self._drains.replica.refused
+                    }
+                )
+            ),
+        )
 
     # --- operations ----------------------------------------------------------------------------------------------
 
-    async def add(self, spec: ServiceSpec, requests: Sequence[AddressRequest] = (), *,
-                  from_label: bool = False) -> ServiceReport:
+    async def add(
+        self, spec: ServiceSpec, requests: Sequence[AddressRequest] = (), *, from_label: bool = False
+    ) -> ServiceReport:
         """Add or update a service, and wait until it is stored.
 
         Once the router has completed its initial sync, also wait until the service works on this host.
@@ -154,8 +197,9 @@ class Services:
                 if service.external_ips:
                     await self._vips.dnat.reconciler.reconcile_now()
             except WeaveError as exc:
-                raise EnvironmentFailure(f"the service {spec.name} is stored, but does not work on this host: "
-                                         f"{exc}") from exc
+                raise EnvironmentFailure(
+                    f"the service {spec.name} is stored, but does not work on this host: {exc}"
+                ) from exc
         await self._vips.controller.wait_for_owners(() if service is None else service.external_ips)
         if (report := next(iter(self.reports(spec.name)), None)) is None:
             raise Conflict(f"the service {spec.name} was removed by a concurrent command")
@@ -189,31 +233,49 @@ class Services:
             return []
         containers = {item.ip: endpoint.container for endpoint in self._endpoints() for item in endpoint.addresses}
         vips = self._vips.controller.reports() if any(item.external_ips for item in services.values()) else []
-        return service_reports(self._state, services, self._mesh.core.reachable(), self._mesh.core.nicknames(),
-                               containers, {report["Address"]: report for report in vips},
-                               {key: trio.current_time() - self._down_since[key] for key in services
-                                if key in self._down_since})
+        return service_reports(
+            self._state,
+            services,
+            self._mesh.core.reachable(),
+            self._mesh.core.nicknames(),
+            containers,
+            {report["Address"]: report for report in vips},
+            {key: trio.current_time() - self._down_since[key] for key in services if key in self._down_since},
+        )
 
     def advertised(self) -> tuple[Collection[IPAddress], Collection[tuple[str, IPAddress]]]:
         """Return two lists: the service IPs to advertise by BGP, and (name, IP) of services with no local backend."""
         local = self._balancer.inbound.vips_with_backend(
-            backend.address for backends in self._state.backend_table.published_by(self._me).values()
-            for backend in backends)
-        return local, [(name, address.ip) for name, service in self._state.services().items()
-                       for address in service.addresses if address.ip not in local]
+            backend.address
+            for backends in self._state.backend_table.published_by(self._me).values()
+            for backend in backends
+        )
+        return local, [
+            (name, address.ip)
+            for name, service in self._state.services().items()
+            for address in service.addresses
+            if address.ip not in local
+        ]
 
     def draining_addresses(self) -> frozenset[IPAddress]:
         """Return the service IPs and external IPs of the services that have a draining backend on this host."""
-        services = [self._state.definitions.get(name)
-                    for name, backends in self._state.backend_table.published_by(self._me).items()
-                    if any(backend.state == State.DRAINING for backend in backends)]
-        return frozenset(address for service in filter(None, services)
-                         for address in (*service.external_ips, *(item.ip for item in service.addresses)))
+        services = [
+            self._state.definitions.get(name)
+            for name, backends in self._state.backend_table.published_by(self._me).items()
+            if any(backend.state == State.DRAINING for backend in backends)
+        ]
+        return frozenset(
+            address
+            for service in filter(None, services)
+            for address in (*service.external_ips, *(item.ip for item in service.addresses))
+        )
 
     def local_services(self) -> dict[str, tuple[Service, list[IPAddress]]]:
         """Return the services that have a backend on this host, each with the local backends that are up."""
-        return {name: (service, [item.address for item in self._published[name] if item.state == State.UP])
-                for name, service in self._state.subset(self._published).items()}
+        return {
+            name: (service, [item.address for item in self._published[name] if item.state == State.UP])
+            for name, service in self._state.subset(self._published).items()
+        }
 
     def set_imported(self, name: str, pools: Pools) -> None:
         """Set the backend pools of a service imported from joined clusters. If `pools` is empty, remove the service."""
@@ -298,8 +360,15 @@ class Services:
         names, self._unselected = self._unselected, set()
         services = self._state.subset(names)
         announced = self._container_addresses() if services else ()
-        attachments = [item for item in self._containers.attachments()
-                       if any(address.ip in announced for address in item.addresses)] if services else []
+        attachments = (
+            [
+                item
+                for item in self._containers.attachments()
+                if any(address.ip in announced for address in item.addresses)
+            ]
+            if services
+            else []
+        )
         self._local.select(names, services, attachments, self._names_of)
         self._checks.trigger_at(self._local.next_check)
         if self._has_checked:
@@ -330,8 +399,12 @@ class Services:
     async def _update_tables(self) -> None:
         hosts, failed, now = self._hosts(), self._vips.controller.failed_peers(), trio.current_time()
         routed = hosts if self._exposure.is_gateway else Hosts(self._me, frozenset({self._me}))  # cannot masquerade
-        situation = Situation(hosts, routed if self._exposure.is_exposed else None,
-                              Client("", "", "", tuple(self._datapath.bridge_addresses())), self._has_all_backends())
+        situation = Situation(
+            hosts,
+            routed if self._exposure.is_exposed else None,
+            Client("", "", "", tuple(self._datapath.bridge_addresses())),
+            self._has_all_backends(),
+        )
         names, self._changed = self._changed, set()
         if self._situation != (situation, failed):
             self._situation = situation, failed
@@ -393,24 +466,39 @@ class Services:
     def _warnings(self) -> Iterable[str]:
         reports = self.reports()
         yield from conflict_lines(reports)
-        yield from version_warnings(self._state.services(), (
-            (peer.nickname or peer.name, peer.features) for peer in self._mesh.core.peers()
-            if peer.reachable and peer.name != self._me))
+        yield from version_warnings(
+            self._state.services(),
+            (
+                (peer.nickname or peer.name, peer.features)
+                for peer in self._mesh.core.peers()
+                if peer.reachable and peer.name != self._me
+            ),
+        )
         for client, reason in self._balancer.tables.problems.items():
             yield f"{short_id(client.container)} cannot reach services: {reason}"
         for attachment in self._containers.attachments() if reports else ():
             if attachment.netns is None:
-                yield (f"{short_id(attachment.container)} cannot reach services: its network namespace is unknown; "
-                       "restart the container")
+                yield (
+                    f"{short_id(attachment.container)} cannot reach services: its network namespace is unknown; "
+                    "restart the container"
+                )
 
     def _explain(self, client: EndpointReport | None, destination: IPAddress) -> Iterable[StepReport]:
-        outdated = [peer.name for peer in self._mesh.core.peers()
-                    if peer.reachable and not peer.is_self and HAS_SERVICES not in peer.features]
+        outdated = [
+            peer.name
+            for peer in self._mesh.core.peers()
+            if peer.reachable and not peer.is_self and HAS_SERVICES not in peer.features
+        ]
         return findings.explain(self.reports(), outdated, client, destination)
 
     def _metrics(self) -> Iterable[Metric]:
         for name in self._state.services():
             counts = Counter(item.state for items in self._state.backends(name).values() for item in items)
             for state in State:
-                yield Sample("weave_service_containers", "Backends of a service by state, on all hosts.",
-                             SampleKind.GAUGE, counts[state], (("service", name), ("state", state.name.lower())))
+                yield Sample(
+                    "weave_service_containers",
+                    "Backends of a service by state, on all hosts.",
+                    SampleKind.GAUGE,
+                    counts[state],
+                    (("service", name), ("state", state.name.lower())),
+                )

@@ -45,22 +45,34 @@ def find_container(service: str, word: str, containers: Mapping[str, Collection[
     """
     if word in containers:
         return word
-    found = (sorted(container for container, aliases in containers.items() if word.lower() in aliases)
-             or sorted(container for container in containers if word and container.startswith(word)))
+    found = sorted(container for container, aliases in containers.items() if word.lower() in aliases) or sorted(
+        container for container in containers if word and container.startswith(word)
+    )
     if not found:
-        raise NotFound(f"the service {service} has no backend {word[:80]!r}; to list its backends, run "
-                       "`weave service ls`")
+        raise NotFound(
+            f"the service {service} has no backend {word[:80]!r}; to list its backends, run `weave service ls`"
+        )
     if len(found) > 1:
-        raise Conflict(f"{word[:80]!r} matches {len(found)} backends of the service {service}; specify one container "
-                       f"ID, such as {', '.join(map(short_id, found[:MAX_LISTED]))}")
+        raise Conflict(
+            f"{word[:80]!r} matches {len(found)} backends of the service {service}; specify one container "
+            f"ID, such as {', '.join(map(short_id, found[:MAX_LISTED]))}"
+        )
     return found[0]
 
 
 class Drains:
     """Drains and undrains the backends of services, and publishes each drain in the gossip channel `drains`."""
 
-    def __init__(self, state: ServiceState, mesh: MeshService, me: PeerName, store: Store, naming: Naming,
-                 endpoints: Callable[[], Iterable[Endpoint]], on_changed: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        state: ServiceState,
+        mesh: MeshService,
+        me: PeerName,
+        store: Store,
+        naming: Naming,
+        endpoints: Callable[[], Iterable[Endpoint]],
+        on_changed: Callable[[], None],
+    ) -> None:
         self._state, self._mesh, self._me, self._naming, self._endpoints = state, mesh, me, naming, endpoints
         self._drains = LwwMap[tuple[str, str], bool]()
         self.replica = ReplicatedMap(mesh, me, store, DRAINS, self._drains, lambda _keys: on_changed())
@@ -76,10 +88,15 @@ class Drains:
         if self._state.definitions.get(check_name(service)) is None:
             raise NotFound(f"there is no service {service}; to list the services, run `weave service ls`")
         owners = {item.ip: endpoint.container for endpoint in self._endpoints() for item in endpoint.addresses}
-        backends = [(peer, item.address) for peer, items in self._state.backends(service).items() for item in items
-                    if item.address in owners]
-        aliases: dict[str, set[str]] = {container: set() for name, container in self._drains.current()
-                                        if name == service and not is_drained}  # the container may be stopped
+        backends = [
+            (peer, item.address)
+            for peer, items in self._state.backends(service).items()
+            for item in items
+            if item.address in owners
+        ]
+        aliases: dict[str, set[str]] = {
+            container: set() for name, container in self._drains.current() if name == service and not is_drained
+        }  # the container may be stopped
         for _, address in backends:
             aliases.setdefault(owners[address], set()).update(self._aliases(address))
         container = find_container(service, word, aliases)
@@ -90,8 +107,10 @@ class Drains:
             if is_drained:
                 await self._make_room({*owners.values()})
             await self.replica.put((service, container), is_drained or None)
-            log.info("backend drained" if is_drained else "backend drain undone",
-                     extra=fields(service=service, container=short_id(container)))
+            log.info(
+                "backend drained" if is_drained else "backend drain undone",
+                extra=fields(service=service, container=short_id(container)),
+            )
         for peer, address in selected:
             await self._confirm(service, peer, address, is_drained=is_drained)
 
@@ -119,32 +138,41 @@ class Drains:
         for peer in self._mesh.core.peers():
             if peer.name in hosts and peer.name != self._me and HAS_SERVICES_V2 not in peer.features:
                 host = self._nickname(peer.name)
-                raise Conflict(f"cannot drain {word}: the weave version on its host {host} cannot drain backends; "
-                               f"upgrade weave on {host}")
+                raise Conflict(
+                    f"cannot drain {word}: the weave version on its host {host} cannot drain backends; "
+                    f"upgrade weave on {host}"
+                )
 
     async def _make_room(self, running: Collection[str]) -> None:
         drains = sorted(self._drains.current())
         if len(drains) < MAX_DRAINS:
             return
         if (stale := next((key for key in drains if key[1] not in running), None)) is None:
-            raise LocalError(f"limit of {MAX_DRAINS} drained backends reached; undo a drain with "
-                             "`weave service drain --undo`")
+            raise LocalError(
+                f"limit of {MAX_DRAINS} drained backends reached; undo a drain with `weave service drain --undo`"
+            )
         await self.replica.put(stale, None)
 
     async def _confirm(self, service: str, peer: PeerName, address: IPAddress, *, is_drained: bool) -> None:
         """Wait until a backend's host gossips that it applied a drain or undrain; on timeout raise `RemoteError`."""
         outdated = State.UP if is_drained else State.DRAINING
         with trio.move_on_after(CONFIRM_TIMEOUT_S):
-            while any((item.address, item.state) == (address, outdated)  # noqa: ASYNC110 - a rare, bounded wait
-                      for item in self._state.backends(service).get(peer, ())):
+            while any(  # noqa: ASYNC110 - a rare, bounded wait
+                (item.address, item.state) == (address, outdated)
+                for item in self._state.backends(service).get(peer, ())
+            ):
                 await trio.sleep(CONFIRM_POLL_S)
             return
         host = self._nickname(peer)
         if is_drained:
-            raise RemoteError(f"the drain request was saved, but the host {host} has not drained the backend {address} "
-                              f"within {CONFIRM_TIMEOUT_S:g} s; run `weave status` on {host}")
-        raise RemoteError(f"the drain request was removed, but the backend {address} is still draining; if the whole "
-                          f"host {host} is drained, run `weave drain --undo` on that host")
+            raise RemoteError(
+                f"the drain request was saved, but the host {host} has not drained the backend {address} "
+                f"within {CONFIRM_TIMEOUT_S:g} s; run `weave status` on {host}"
+            )
+        raise RemoteError(
+            f"the drain request was removed, but the backend {address} is still draining; if the whole "
+            f"host {host} is drained, run `weave drain --undo` on that host"
+        )
 
     def _nickname(self, peer: PeerName) -> str:
         return self._mesh.core.nicknames().get(peer) or peer

@@ -22,8 +22,9 @@ MAX_CONFLICTS = 10
 class ExternalIps:
     """Allocates the external IPs of services, and requests a VIP for each external IP."""
 
-    def __init__(self, state: ServiceState, vips: Vips, external_range: AddressRanges,
-                 container_ranges: Iterable[IPNetwork]) -> None:
+    def __init__(
+        self, state: ServiceState, vips: Vips, external_range: AddressRanges, container_ranges: Iterable[IPNetwork]
+    ) -> None:
         self._state, self._vips, self._dnat = state, vips.controller, vips.dnat
         self._range, self._container_ranges = external_range, tuple(container_ranges)
         self._names: set[str] = set()
@@ -66,43 +67,60 @@ class ExternalIps:
 
     def _check(self, spec: ServiceSpec, address: IPAddress) -> None:
         if any(address in network for network in self._container_ranges):
-            raise LocalError(f"the external IP {address} is in the container range; choose an unused address of the "
-                             "hosts' LAN")
+            raise LocalError(
+                f"the external IP {address} is in the container range; choose an unused address of the hosts' LAN"
+            )
         for name, other in self._state.services().items():
             if name == spec.name or address not in other.external_ips:
                 continue
-            if shared := [(port, new.protocol) for new in spec.ports for used in other.spec.ports
-                          if (port := new.overlap(used))]:
+            if shared := [
+                (port, new.protocol) for new in spec.ports for used in other.spec.ports if (port := new.overlap(used))
+            ]:
                 port, protocol = min(shared)
-                raise Conflict(f"port {port}/{protocol} of {address} is used by the service {name}; choose another "
-                               "port or external IP")
+                raise Conflict(
+                    f"port {port}/{protocol} of {address} is used by the service {name}; choose another "
+                    "port or external IP"
+                )
 
     async def _from_range(self) -> list[IPAddress]:
         """Return an unused address of each IP version in --external-range."""
         if not self._range:
-            raise LocalError("cannot allocate an external IP, because this router has no --external-range; specify an "
-                             "address, or restart the router with that option")
-        used = {*self._vips.requested(),
-                *(address for service in self._state.services().values() for address in service.external_ips)}
+            raise LocalError(
+                "cannot allocate an external IP, because this router has no --external-range; specify an "
+                "address, or restart the router with that option"
+            )
+        used = {
+            *self._vips.requested(),
+            *(address for service in self._state.services().values() for address in service.external_ips),
+        }
         return [await self._first_unused(version, used) for version in sorted(self._range.families)]
 
     async def _first_unused(self, version: int, used: set[IPAddress]) -> IPAddress:
         for _ in range(MAX_CONFLICTS):
             address = self._range.first_free(version, used)
             if address is None:
-                raise LocalError(f"--external-range ({self._range}) is exhausted; specify an address, or restart the "
-                                 "router with a larger range")
+                raise LocalError(
+                    f"--external-range ({self._range}) is exhausted; specify an address, or restart the "
+                    "router with a larger range"
+                )
             if not await self._vips.conflict(address):
                 return address
             used.add(address)
-        raise LocalError(f"address conflict: other machines use the first {MAX_CONFLICTS} unallocated addresses of "
-                         f"--external-range ({self._range}); specify an address")
+        raise LocalError(
+            f"address conflict: other machines use the first {MAX_CONFLICTS} unallocated addresses of "
+            f"--external-range ({self._range}); specify an address"
+        )
 
 
 def _vip_request(service: Service, serving_hosts: frozenset[PeerName]) -> VipRequest:
     spec = service.spec
-    return VipRequest(f"service {spec.name}", serving_hosts if spec.is_near else frozenset(), serving_hosts,
-                      frozenset(address.network for address in service.addresses), spec.owners)
+    return VipRequest(
+        f"service {spec.name}",
+        serving_hosts if spec.is_near else frozenset(),
+        serving_hosts,
+        frozenset(address.network for address in service.addresses),
+        spec.owners,
+    )
 
 
 def _explicit(spec: ServiceSpec) -> tuple[IPAddress, ...]:

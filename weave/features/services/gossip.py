@@ -97,16 +97,24 @@ def encode_definition(entry: Versioned[Service]) -> bytes:
     body: dict[str, Plain] = {"v": entry.version}
     if (service := entry.value) is not None:
         spec = service.spec
-        body |= {"a": [str(address) for address in service.addresses],
-                 "p": [str(port) for port in fallback_ports(spec.ports)], "m": spec.members,
-                 "c": str(fallback_check(spec.check)), "s": spec.is_sticky, "n": spec.is_near}
+        body |= {
+            "a": [str(address) for address in service.addresses],
+            "p": [str(port) for port in fallback_ports(spec.ports)],
+            "m": spec.members,
+            "c": str(fallback_check(spec.check)),
+            "s": spec.is_sticky,
+            "n": spec.is_near,
+        }
         if any(port.is_range for port in spec.ports):
             body["r"] = [str(port) for port in spec.ports]
         if spec.check != fallback_check(spec.check):
             body["k"] = [str(spec.check), spec.check.host, spec.check.interval_s, spec.check.timeout_s]
         if spec.external_ips:
-            body |= {"o": [str(address) for address in service.external_ips], "w": [*spec.external_ips],
-                     **encode_owners(spec.owners)}
+            body |= {
+                "o": [str(address) for address in service.external_ips],
+                "w": [*spec.external_ips],
+                **encode_owners(spec.owners),
+            }
     return pack(body)
 
 
@@ -146,9 +154,16 @@ def _service(name: str, body: Mapping[str, object]) -> Service:
     if len({address.network for address in addresses}) < len(addresses):
         raise WireError(f"the service {name} has several service IPs in one subnet; only one is allowed")
     ports = tuple(map(parse_port, texts("r" if "r" in body else "p", "the port", MAX_PORTS)))
-    spec = ServiceSpec(name, ports, expect_str(body.get("m"), "a backend selector", most=1000), _check(body, ports),
-                       expect_bool(body.get("s", False), "sticky"), expect_bool(body.get("n", False), "near"),
-                       parse_external_ips(texts("w", "the external IP")), decode_owners(body))
+    spec = ServiceSpec(
+        name,
+        ports,
+        expect_str(body.get("m"), "a backend selector", most=1000),
+        _check(body, ports),
+        expect_bool(body.get("s", False), "sticky"),
+        expect_bool(body.get("n", False), "near"),
+        parse_external_ips(texts("w", "the external IP")),
+        decode_owners(body),
+    )
     return Service(spec, addresses, tuple(check_vip(parse_address(text)) for text in texts("o", "the external IP")))
 
 
@@ -156,18 +171,26 @@ def _check(body: Mapping[str, object], ports: Sequence[ServicePort]) -> HealthCh
     if "k" not in body:
         return parse_check(expect_str(body.get("c"), "a health check"), ports)
     text, host, interval_s, timeout_s = expect_list(body["k"], "a health check", size=4)
-    return replace(parse_check(expect_str(text, "a health check"), ports), host=expect_str(host, "a Host header"),
-                   interval_s=expect_int(interval_s, "a check interval"),
-                   timeout_s=expect_int(timeout_s, "a check timeout"))
+    return replace(
+        parse_check(expect_str(text, "a health check"), ports),
+        host=expect_str(host, "a Host header"),
+        interval_s=expect_int(interval_s, "a check interval"),
+        timeout_s=expect_int(timeout_s, "a check timeout"),
+    )
 
 
 def encode_backends(backends: Iterable[Backend]) -> bytes:
     """Encode a host's backends of one service. If the list must be truncated, healthy backends have priority."""
     kept = sorted(backends, key=lambda item: (item.state != State.UP, item.address.packed))[:MAX_BACKENDS]
     body: dict[str, Plain] = {
-        "b": [[item.address.packed, int(State.DOWN), DRAINING_REASON] if item.state == State.DRAINING else
-              [item.address.packed, int(item.state), item.reason[:MAX_REASON_CHARACTERS]] for item in kept],
-        "h": [item.address.packed for item in kept if item.is_masqueraded]}
+        "b": [
+            [item.address.packed, int(State.DOWN), DRAINING_REASON]
+            if item.state == State.DRAINING
+            else [item.address.packed, int(item.state), item.reason[:MAX_REASON_CHARACTERS]]
+            for item in kept
+        ],
+        "h": [item.address.packed for item in kept if item.is_masqueraded],
+    }
     if any(item.state == State.DRAINING for item in kept):
         body["d"] = [item.address.packed for item in kept if item.state == State.DRAINING]
     return pack(body)
@@ -176,11 +199,13 @@ def encode_backends(backends: Iterable[Backend]) -> bytes:
 def decode_backends(value: bytes) -> tuple[Backend, ...]:
     """Decode a host's backends of one service; raise `WireError` if they are invalid."""
     body = expect_map(unpack(value), "the backends of a service")
-    masqueraded, draining = ({expect_bytes(item, "an address")
-                              for item in expect_list(body.get(key, []), "backends", most=MAX_BACKENDS)}
-                             for key in ("h", "d"))
-    return tuple(_backend(item, masqueraded, draining)
-                 for item in expect_list(body.get("b"), "backends", most=MAX_BACKENDS))
+    masqueraded, draining = (
+        {expect_bytes(item, "an address") for item in expect_list(body.get(key, []), "backends", most=MAX_BACKENDS)}
+        for key in ("h", "d")
+    )
+    return tuple(
+        _backend(item, masqueraded, draining) for item in expect_list(body.get("b"), "backends", most=MAX_BACKENDS)
+    )
 
 
 def _backend(item: object, masqueraded: Collection[bytes], draining: Collection[bytes]) -> Backend:
@@ -206,8 +231,10 @@ def encode_drain(entry: Versioned[bool]) -> bytes:
 def decode_drain(value: bytes) -> Versioned[bool]:
     """Decode the drain of a backend, or its tombstone; raise `WireError` if it is invalid."""
     body = expect_map(unpack(value), "a drain")
-    return Versioned(expect_int(body.get("v"), "the version of a drain", 1),
-                     expect_bool(body.get("d", False), "the drain flag") or None)
+    return Versioned(
+        expect_int(body.get("v"), "the version of a drain", 1),
+        expect_bool(body.get("d", False), "the drain flag") or None,
+    )
 
 
 def _drain_key(key: bytes) -> tuple[str, str]:
@@ -218,8 +245,11 @@ def _drain_key(key: bytes) -> tuple[str, str]:
 
 
 DRAINS: Codec[tuple[str, str], Versioned[bool]] = Codec(
-    "drains", lambda key: "/".join(key).encode(), _drain_key, encode_drain, lambda _key, value: decode_drain(value))
+    "drains", lambda key: "/".join(key).encode(), _drain_key, encode_drain, lambda _key, value: decode_drain(value)
+)
 DEFINITIONS: Codec[str, Versioned[Service]] = Codec(
-    "services", str.encode, bytes.decode, encode_definition, decode_definition)
+    "services", str.encode, bytes.decode, encode_definition, decode_definition
+)
 BACKENDS: Codec[str, tuple[Backend, ...]] = Codec(
-    "backends", str.encode, bytes.decode, encode_backends, lambda _name, value: decode_backends(value))
+    "backends", str.encode, bytes.decode, encode_backends, lambda _name, value: decode_backends(value)
+)

@@ -35,7 +35,7 @@ async def check(attachment: ContainerAttachment, address: IPAddress, spec: Healt
         return ""
     try:
         with namespace(attachment.netns) as descriptor:
-            opened, = await run_in_each([descriptor], partial(_start_connecting, attachment, address, spec.port))
+            (opened,) = await run_in_each([descriptor], partial(_start_connecting, attachment, address, spec.port))
     except WeaveError:
         return NO_NAMESPACE
     if isinstance(opened, WeaveError):
@@ -68,8 +68,9 @@ def _tls_context() -> ssl.SSLContext:
     return context
 
 
-def _start_connecting(attachment: ContainerAttachment, address: IPAddress, port: int, _index: int,
-                      _cleanup: ExitStack) -> socket.socket:
+def _start_connecting(
+    attachment: ContainerAttachment, address: IPAddress, port: int, _index: int, _cleanup: ExitStack
+) -> socket.socket:
     """Start a non-blocking connect in the network namespace of the calling thread."""
     verify_namespace(attachment.interface, attachment.mac)
     try:
@@ -90,11 +91,13 @@ async def _probe(connection: trio.socket.SocketType, address: IPAddress, spec: H
         return ""
     stream: trio.abc.Stream = trio.SocketStream(connection)
     if spec.kind == "https":
-        stream = trio.SSLStream(stream, _tls_context(), server_hostname=spec.host.partition(":")[0] or None,
-                                https_compatible=True)
+        stream = trio.SSLStream(
+            stream, _tls_context(), server_hostname=spec.host.partition(":")[0] or None, https_compatible=True
+        )
     host = spec.host or join_host_port(str(address), spec.port)
-    await stream.send_all(f"GET {spec.path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: weave\r\n"
-                          "Connection: close\r\n\r\n".encode())
+    await stream.send_all(
+        f"GET {spec.path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: weave\r\nConnection: close\r\n\r\n".encode()
+    )
     response = b""
     while b"\n" not in response and len(response) < MAX_STATUS_BYTES:
         received = await stream.receive_some(MAX_STATUS_BYTES)

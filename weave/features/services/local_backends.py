@@ -51,12 +51,17 @@ class LocalBackends:
     @property
     def next_check(self) -> float:
         """Return the time at which the next health check is due."""
-        return min((member.health.due for members in self._members.values() for member in members.values()),
-                   default=inf)
+        return min(
+            (member.health.due for members in self._members.values() for member in members.values()), default=inf
+        )
 
-    def select(self, changed: Collection[str], services: Mapping[str, Service],
-               attachments: Sequence[ContainerAttachment],
-               names_of: Callable[[ContainerAttachment], Collection[str]]) -> None:
+    def select(
+        self,
+        changed: Collection[str],
+        services: Mapping[str, Service],
+        attachments: Sequence[ContainerAttachment],
+        names_of: Callable[[ContainerAttachment], Collection[str]],
+    ) -> None:
         """Recompute the local backends of the `changed` services. `services` omits the deleted services.
 
         A backend that is still selected keeps its health.
@@ -79,8 +84,12 @@ class LocalBackends:
         and calls `on_result` when it ends.
         """
         now, limit = trio.current_time(), trio.CapacityLimiter(MAX_CONCURRENT_CHECKS)
-        due = [(name, address, member) for name, members in self._members.items()
-               for address, member in members.items() if member.health.due <= now]
+        due = [
+            (name, address, member)
+            for name, members in self._members.items()
+            for address, member in members.items()
+            if member.health.due <= now
+        ]
         async with trio.open_nursery() as nursery:
             for _, address, member in due:
                 if background is None or member.service.spec.check.timeout_s <= CHECK_TIMEOUT_S:
@@ -102,19 +111,33 @@ class LocalBackends:
         Backends that have not had a health check yet are omitted. `is_drained` takes a service name and a container ID.
         A drained backend that is up is reported as draining.
         """
+
         def backend(name: str, address: IPAddress, member: _Member) -> Backend:
             is_draining = member.health.state == State.UP and is_drained(name, member.attachment.container)
-            return Backend(address, State.DRAINING if is_draining else member.health.state, member.health.reason,
-                           member.is_masqueraded)
+            return Backend(
+                address,
+                State.DRAINING if is_draining else member.health.state,
+                member.health.reason,
+                member.is_masqueraded,
+            )
 
         changed, self._changed = sorted(self._changed), set()
-        return {name: tuple(backend(name, address, member) for address, member in self._members.get(name, {}).items()
-                            if member.health.is_checked) for name in changed}
+        return {
+            name: tuple(
+                backend(name, address, member)
+                for address, member in self._members.get(name, {}).items()
+                if member.health.is_checked
+            )
+            for name in changed
+        }
 
 
 def _updated(member: _Member | None, service: Service, attachment: ContainerAttachment) -> _Member:
     if member is None or (member.service.spec.check, member.attachment.container, member.attachment.mac) != (
-            service.spec.check, attachment.container, attachment.mac):
+        service.spec.check,
+        attachment.container,
+        attachment.mac,
+    ):
         return _Member(service, attachment, Health(trio.current_time(), service.spec.check.interval_s))
     if member.service.external_ips != service.external_ips and not member.is_in_background:
         member.health.due = trio.current_time()  # the health check also reads the container's route

@@ -68,7 +68,7 @@ async def in_each(clients: Iterable[Client], job: Callable[[Client, Netlink], T]
     """
     waiting, results = list(clients), dict[Client, T | WeaveError]()
     for start in range(0, len(waiting), BATCH_SIZE):
-        results |= await _in_batch(waiting[start:start + BATCH_SIZE], job)
+        results |= await _in_batch(waiting[start : start + BATCH_SIZE], job)
     return results
 
 

@@ -41,8 +41,15 @@ Reserve = Callable[[list[tuple[IPAddress, frozenset[PeerName]]]], None]
 class Registry:
     """Publishes service definitions in the gossip channel `services`, and owns their service IP allocations."""
 
-    def __init__(self, state: ServiceState, replica: ReplicatedMap[str, Service], me: PeerName,
-                 addressing: Addressing, reserve: Reserve, external_ips: ExternalIps) -> None:
+    def __init__(
+        self,
+        state: ServiceState,
+        replica: ReplicatedMap[str, Service],
+        me: PeerName,
+        addressing: Addressing,
+        reserve: Reserve,
+        external_ips: ExternalIps,
+    ) -> None:
         self._state, self._replica, self._me = state, replica, me
         self._addressing, self._reserve, self._external_ips = addressing, reserve, external_ips
         self._addresses: dict[str, frozenset[IPAddress]] = {}
@@ -50,8 +57,9 @@ class Registry:
         """The number of services that use each address."""
         self._lock = trio.Lock()
 
-    async def add(self, spec: ServiceSpec, requests: Sequence[AddressRequest], *,
-                  from_label: bool = False) -> Service | None:
+    async def add(
+        self, spec: ServiceSpec, requests: Sequence[AddressRequest], *, from_label: bool = False
+    ) -> Service | None:
         """Add or replace a service; return the previous definition, if any. A replaced service keeps its service IPs.
 
         A container label (`from_label`) may extend an existing service to further subnets.
@@ -64,8 +72,10 @@ class Registry:
             if present is None:
                 await self._create(spec, requests or (DEFAULT_REQUEST,), external_ips)
                 return None
-            added = [await self._addressing.fulfil(IDENT + spec.name, request)
-                     for request in (_further_subnets(present, spec, requests) if from_label else ())]
+            added = [
+                await self._addressing.fulfil(IDENT + spec.name, request)
+                for request in (_further_subnets(present, spec, requests) if from_label else ())
+            ]
             service = Service(spec, (*present.addresses, *added), external_ips)
             _check_same_addresses(service, requests)
             if service != present or self._state.conflicts(spec.name):
@@ -105,19 +115,28 @@ class Registry:
             self._reserved.subtract(old)
             changed |= old ^ new
         if changed:
-            self._reserve([(address, frozenset({PSEUDO_PEER} if self._reserved[address] else ()))
-                           for address in sorted(changed, key=lambda address: (address.version, address.packed))])
+            self._reserve(
+                [
+                    (address, frozenset({PSEUDO_PEER} if self._reserved[address] else ()))
+                    for address in sorted(changed, key=lambda address: (address.version, address.packed))
+                ]
+            )
         for address in changed:
             if not self._reserved[address]:
                 del self._reserved[address]
 
     async def _store(self, service: Service) -> None:
         await self._replica.put(service.spec.name, service)
-        log.info("service set", extra=fields(
-            service=service.spec.name, addresses=",".join(str(address.ip) for address in service.addresses)))
+        log.info(
+            "service set",
+            extra=fields(
+                service=service.spec.name, addresses=",".join(str(address.ip) for address in service.addresses)
+            ),
+        )
 
-    async def _create(self, spec: ServiceSpec, requests: Sequence[AddressRequest],
-                      external_ips: tuple[IPAddress, ...]) -> None:
+    async def _create(
+        self, spec: ServiceSpec, requests: Sequence[AddressRequest], external_ips: tuple[IPAddress, ...]
+    ) -> None:
         """Allocate the service IPs and store the service. Release the IPs if any step fails."""
         ident, expanded, used = IDENT + spec.name, self._addressing.expand(requests), self._reserved
         for request in expanded:
@@ -151,11 +170,14 @@ def _further_subnets(service: Service, spec: ServiceSpec, requests: Sequence[Add
     further = [request for request in requests if request not in served]
     if len(further) == len(requests) and (spec != service.spec or service.external_ips):
         reason = "has an external IP" if spec == service.spec else "has different settings"
-        raise Conflict(f"the service {spec.name} exists in another network and {reason}; choose another service name, "
-                       f"or run `weave service rm {spec.name}` and restart the container")
+        raise Conflict(
+            f"the service {spec.name} exists in another network and {reason}; choose another service name, "
+            f"or run `weave service rm {spec.name}` and restart the container"
+        )
     if len(served) + len(further) > MAX_ADDRESSES:
-        raise Conflict(f"the service {spec.name} has reached the limit of {MAX_ADDRESSES} service IPs; choose another "
-                       "service name")
+        raise Conflict(
+            f"the service {spec.name} has reached the limit of {MAX_ADDRESSES} service IPs; choose another service name"
+        )
     return further
 
 
@@ -169,5 +191,7 @@ def _check_same_addresses(service: Service, requests: Sequence[AddressRequest]) 
                 matches = subnet is None or subnet in [address.network for address in service.addresses]
         if not matches:
             addresses = ", ".join(str(address.ip) for address in service.addresses)
-            raise Conflict(f"the service {service.spec.name} has the address {addresses}; to change the address, first "
-                           f"run `weave service rm {service.spec.name}`")
+            raise Conflict(
+                f"the service {service.spec.name} has the address {addresses}; to change the address, first "
+                f"run `weave service rm {service.spec.name}`"
+            )

@@ -10,28 +10,47 @@ from weave.features.services.state import ServiceState
 from weave.names import PeerName
 
 
-def service_reports(state: ServiceState, services: Mapping[str, Service], reachable: Collection[PeerName],
-                    nicknames: Mapping[PeerName, str], containers: Mapping[IPAddress, str],
-                    vips: Mapping[str, VipReport], down: Mapping[str, float]) -> list[ServiceReport]:
+def service_reports(
+    state: ServiceState,
+    services: Mapping[str, Service],
+    reachable: Collection[PeerName],
+    nicknames: Mapping[PeerName, str],
+    containers: Mapping[IPAddress, str],
+    vips: Mapping[str, VipReport],
+    down: Mapping[str, float],
+) -> list[ServiceReport]:
     """Return a report for each of `services`, with its backends.
 
     `containers` maps addresses to container ids, and `vips` maps each VIP to its report. `down` maps each service to
     the seconds since it last had a healthy backend.
     """
-    def backend(peer: PeerName, item: Backend) -> BackendReport:
-        return {"Address": str(item.address), "ContainerID": containers.get(item.address, ""),
-                "NickName": nicknames.get(peer) or peer, "Reason": item.reason,
-                "State": item.state.name.lower() if peer in reachable else "unreachable",
-                "SeesClients": not item.is_masqueraded}
 
-    return [{
-        "Name": name, "Addresses": [str(address.ip) for address in service.addresses],
-        "Ports": [str(port) for port in service.spec.ports], "Of": service.spec.members,
-        "Check": str(service.spec.check), "CheckHost": service.spec.check.host,
-        "CheckIntervalSeconds": service.spec.check.interval_s, "CheckTimeoutSeconds": service.spec.check.timeout_s,
-        "Sticky": service.spec.is_sticky, "Near": service.spec.is_near,
-        "Backends": [backend(peer, item) for peer, items in state.backends(name).items() for item in items],
-        "Conflicts": [str(address.ip) for other in state.conflicts(name) for address in other.addresses],
-        "Outside": [vips[str(address)] for address in service.external_ips if str(address) in vips],
-        "SecondsDown": round(down.get(name, 0.0), 1),
-    } for name, service in services.items()]
+    def backend(peer: PeerName, item: Backend) -> BackendReport:
+        return {
+            "Address": str(item.address),
+            "ContainerID": containers.get(item.address, ""),
+            "NickName": nicknames.get(peer) or peer,
+            "Reason": item.reason,
+            "State": item.state.name.lower() if peer in reachable else "unreachable",
+            "SeesClients": not item.is_masqueraded,
+        }
+
+    return [
+        {
+            "Name": name,
+            "Addresses": [str(address.ip) for address in service.addresses],
+            "Ports": [str(port) for port in service.spec.ports],
+            "Of": service.spec.members,
+            "Check": str(service.spec.check),
+            "CheckHost": service.spec.check.host,
+            "CheckIntervalSeconds": service.spec.check.interval_s,
+            "CheckTimeoutSeconds": service.spec.check.timeout_s,
+            "Sticky": service.spec.is_sticky,
+            "Near": service.spec.is_near,
+            "Backends": [backend(peer, item) for peer, items in state.backends(name).items() for item in items],
+            "Conflicts": [str(address.ip) for other in state.conflicts(name) for address in other.addresses],
+            "Outside": [vips[str(address)] for address in service.external_ips if str(address) in vips],
+            "SecondsDown": round(down.get(name, 0.0), 1),
+        }
+        for name, service in services.items()
+    ]

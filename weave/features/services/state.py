@@ -38,8 +38,11 @@ class ServiceState:
 
     def serving_hosts(self, name: str) -> frozenset[PeerName]:
         """Return the hosts on which a backend of the service is up."""
-        return frozenset(peer for peer, backends in self.backend_table.entries(name).items()
-                         if any(backend.state == State.UP for backend in backends))
+        return frozenset(
+            peer
+            for peer, backends in self.backend_table.entries(name).items()
+            if any(backend.state == State.UP for backend in backends)
+        )
 
     def conflicts(self, name: str) -> list[Service]:
         """Return the service definitions that lost a concurrent write and whose IPs differ from the winner's."""
@@ -51,13 +54,22 @@ class ServiceState:
         That is the case if identical container labels created all definitions. Clients of such a service use its name,
         so dropping one of the service IPs is harmless.
         """
-        return [name for name, entry in self.definitions.published_by(me).items()
-                if entry.value is not None and entry.value.spec.members == labelled_members(name)
-                and self.definitions.winner(name) == (me, entry) and (losers := self.conflicts(name))
-                and all(loser.spec == entry.value.spec for loser in losers)]
+        return [
+            name
+            for name, entry in self.definitions.published_by(me).items()
+            if entry.value is not None
+            and entry.value.spec.members == labelled_members(name)
+            and self.definitions.winner(name) == (me, entry)
+            and (losers := self.conflicts(name))
+            and all(loser.spec == entry.value.spec for loser in losers)
+        ]
 
     def addresses(self, names: Iterable[str] | None = None) -> frozenset[IPAddress]:
         """Return the service IPs of the given services (default: all), including IPs of conflicting definitions."""
-        return frozenset(address.ip for name in (self.definitions.all_keys() if names is None else names)
-                         for service in self.definitions.latest(name).values() if service is not None
-                         for address in service.addresses)
+        return frozenset(
+            address.ip
+            for name in (self.definitions.all_keys() if names is None else names)
+            for service in self.definitions.latest(name).values()
+            if service is not None
+            for address in service.addresses
+        )

@@ -103,9 +103,12 @@ class ClientTables:
         With `is_complete`, stop tracking the containers that are not in `clients`.
         """
         async with self._lock:
-            self._tables |= {client: _Table(loaded=Loaded.WRONG) if isinstance(found, WeaveError) else found
-                             for client, found in (await in_each(
-                                 [client for client in clients if client not in self._tables], _adopt)).items()}
+            self._tables |= {
+                client: _Table(loaded=Loaded.WRONG) if isinstance(found, WeaveError) else found
+                for client, found in (
+                    await in_each([client for client in clients if client not in self._tables], _adopt)
+                ).items()
+            }
             if is_complete:
                 self._has_tracked_all = True
                 self._tables = {client: self._tables[client] for client in clients}
@@ -132,8 +135,10 @@ class ClientTables:
         async with self._lock:
             checks = await in_each(self.clients, lambda client, netlink: _is_intact(self._tables[client], netlink))
             for client in [client for client, is_intact in checks.items() if is_intact is False]:
-                log.info("another program changed an nftables table in a container; restoring it", extra=fields(
-                    table=SERVICES, container=short_id(client.container)))
+                log.info(
+                    "another program changed an nftables table in a container; restoring it",
+                    extra=fields(table=SERVICES, container=short_id(client.container)),
+                )
                 self._tables[client].loaded = Loaded.WRONG
             await self._load(self._tables)
 
@@ -180,17 +185,25 @@ class ClientTables:
         table, now = self._tables[client], trio.current_time()
         if table.failing_since is None:
             table.failing_since = now
-        if (now >= table.failing_since + WARNING_DELAY_S and table.content.frontends
-                and self.problems.get(client) != str(error)):
+        if (
+            now >= table.failing_since + WARNING_DELAY_S
+            and table.content.frontends
+            and self.problems.get(client) != str(error)
+        ):
             self.problems[client] = str(error)
-            log.warning("a container cannot reach services", extra=fields(
-                container=short_id(client.container), reason=error))
+            log.warning(
+                "a container cannot reach services", extra=fields(container=short_id(client.container), reason=error)
+            )
 
 
 async def load_table(descriptor: int, content: Assignments, *, is_filled: bool = True) -> None:
     """Create or replace the table `weave_services` in a network namespace, in one transaction."""
-    await nft.load(replacement(_describe(content, is_filled=is_filled)), descriptor,
-                   f"load the nftables table {SERVICES} in a container", ADVICE)
+    await nft.load(
+        replacement(_describe(content, is_filled=is_filled)),
+        descriptor,
+        f"load the nftables table {SERVICES} in a container",
+        ADVICE,
+    )
 
 
 def _adopt(_client: Client, netlink: Netlink) -> _Table:

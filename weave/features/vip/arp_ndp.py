@@ -47,8 +47,9 @@ def query(mac: str, address: IPAddress, source: IPAddress | None) -> bytes:
         return _ARP.pack(_BROADCAST, own, *_ARP_HEADER, ARP_REQUEST, own, sender, bytes(6), address.packed)
     group = _SOLICITED_NODE + address.packed[13:]
     option = b"" if source is None else _SOURCE_MAC_OPTION + own
-    return _icmpv6(b"\x33\x33" + group[12:], own, sender, group,
-                   _NDP.pack(SOLICITATION, 0, 0, 0, address.packed) + option)
+    return _icmpv6(
+        b"\x33\x33" + group[12:], own, sender, group, _NDP.pack(SOLICITATION, 0, 0, 0, address.packed) + option
+    )
 
 
 def reply(received: Packet, mac: str, source: IPAddress) -> bytes:
@@ -62,14 +63,20 @@ def reply(received: Packet, mac: str, source: IPAddress) -> bytes:
         return _ARP.pack(client, own, *_ARP_HEADER, ARP_REPLY, own, address, client, received.source.packed)
     if received.source.is_unspecified:
         return announcement(own, address)
-    return _icmpv6(client, own, source.packed, received.source.packed,
-                   _NDP.pack(ADVERTISEMENT, 0, 0, _SOLICITED, address) + _TARGET_MAC_OPTION + own)
+    return _icmpv6(
+        client,
+        own,
+        source.packed,
+        received.source.packed,
+        _NDP.pack(ADVERTISEMENT, 0, 0, _SOLICITED, address) + _TARGET_MAC_OPTION + own,
+    )
 
 
 def _icmpv6(to_mac: bytes, from_mac: bytes, source: bytes, destination: bytes, message: bytes) -> bytes:
     pseudo = source + destination + len(message).to_bytes(4) + ICMPV6.to_bytes(4)
-    return (_IP6.pack(to_mac, from_mac, ETHERTYPE_IPV6, 6 << 28, len(message), ICMPV6, _HOP_LIMIT, source, destination)
-            + with_checksum(message, at=2, pseudo=pseudo))
+    return _IP6.pack(
+        to_mac, from_mac, ETHERTYPE_IPV6, 6 << 28, len(message), ICMPV6, _HOP_LIMIT, source, destination
+    ) + with_checksum(message, at=2, pseudo=pseudo)
 
 
 def read_packet(frame: bytes) -> Packet | None:
@@ -85,6 +92,8 @@ def read_packet(frame: bytes) -> Packet | None:
     _, mac, ethertype, _, _, protocol, hop_limit, source, _ = _IP6.unpack_from(frame)
     kind, code, _, _, target = _NDP.unpack_from(frame, _IP6.size)
     if (ethertype, protocol, hop_limit, code) != (ETHERTYPE_IPV6, ICMPV6, _HOP_LIMIT, 0) or kind not in (
-            SOLICITATION, ADVERTISEMENT):
+        SOLICITATION,
+        ADVERTISEMENT,
+    ):
         return None
     return Packet(kind == SOLICITATION, IPv6Address(target), mac.hex(":"), IPv6Address(source))

@@ -47,16 +47,21 @@ class StaleConnections:
         moved_again = {address for address in moved if before.get(address) not in (None, self._me)}
         moved_away = {address for address in moved - moved_again if self._owners[address] != self._me}
         stale = [each for address in moved_again for each in self._tracked.get(address, ())]
-        self._tracked = {address: found for address, found in self._tracked.items()
-                       if address in self._owners and address not in moved_again}
+        self._tracked = {
+            address: found
+            for address, found in self._tracked.items()
+            if address in self._owners and address not in moved_again
+        }
         try:
             if stale:
                 await trio.to_thread.run_sync(_delete_entries, stale)
             if moved_away:
                 self._tracked |= await trio.to_thread.run_sync(_connections_to, moved_away)
         except WeaveError as exc:
-            log.warning("cannot update conntrack; open connections to a VIP may stall at its next failover",
-                        extra=fields(reason=exc))
+            log.warning(
+                "cannot update conntrack; open connections to a VIP may stall at its next failover",
+                extra=fields(reason=exc),
+            )
 
     def _with_last_owner(self, owners: Owners) -> Owners:
         return {address: owner or self._owners.get(address) for address, owner in owners.items()}

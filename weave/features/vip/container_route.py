@@ -17,6 +17,7 @@ ROUTE_CHECK_INTERVAL_S = 30.0
 
 async def routes_through_weave(attachment: ContainerAttachment, destination: IPAddress) -> bool:
     """Return whether the container's route to `destination` uses this attachment; False if the lookup fails."""
+
     def look_up(_index: int, _cleanup: ExitStack) -> bool:
         with Netlink() as netlink:
             route = read_route(netlink.query(get_route(destination), f"look up the route to {destination}"))
@@ -26,7 +27,7 @@ async def routes_through_weave(attachment: ContainerAttachment, destination: IPA
         return False
     try:
         with namespace(attachment.netns) as descriptor:
-            result, = await run_in_each([descriptor], look_up)
+            (result,) = await run_in_each([descriptor], look_up)
     except WeaveError:
         return False
     return result is True

@@ -60,8 +60,9 @@ GOSSIP_FLUSH_S = 0.06
 class VipController:
     """Runs the election for all requested VIPs, and configures the VIPs that this host owns."""
 
-    def __init__(self, settings: Settings, mesh: MeshService, me: PeerName, exposure: HostExposure,
-                 synced: Synced) -> None:
+    def __init__(
+        self, settings: Settings, mesh: MeshService, me: PeerName, exposure: HostExposure, synced: Synced
+    ) -> None:
         self._settings, self._mesh, self._me, self._exposure, self._synced = settings, mesh, me, exposure, synced
         self._interfaces = Interfaces(settings.bridge, self._dad_received)
         self._detector = FailureDetector(mesh, me, self._interfaces, self._is_answered, self._take_over)
@@ -85,22 +86,30 @@ class VipController:
         self._kept: frozenset[IPAddress] = frozenset()
         """The VIPs that stay on this host after the shutdown."""
         self._is_stopping = self._is_drained = False
-        self._election = Reconciler("vip-election", self._elect, impact="this host cannot acquire or release VIPs",
-                                    max_backoff_s=RENEWAL_S)
-        self._renewal = Reconciler("vip-renewal", self._renew, impact="the VIPs of this host may expire",
-                                   max_backoff_s=RENEWAL_S)
+        self._election = Reconciler(
+            "vip-election", self._elect, impact="this host cannot acquire or release VIPs", max_backoff_s=RENEWAL_S
+        )
+        self._renewal = Reconciler(
+            "vip-renewal", self._renew, impact="the VIPs of this host may expire", max_backoff_s=RENEWAL_S
+        )
         exposure.on_addresses.append(lambda _addresses: self._election.trigger())
 
     @property
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this controller."""
         rpc = self._detector.rpc
-        return Part(name="VIPs", tasks=(self.run, rpc.run), leave=self.shut_down,
-                    channels={CHANNEL: self._receive}, messages={CHANNEL: rpc.message},
-                    peers_changed=lambda _reachable: self._election.trigger(), warnings=self._warnings,
-                    metrics=self._metrics,
-                    explain=lambda client, address: () if client else explain_ownerless(self.reports(), address),
-                    refused=lambda: rpc.refused + Counter({"malformed outside address": self._claims.refused}))
+        return Part(
+            name="VIPs",
+            tasks=(self.run, rpc.run),
+            leave=self.shut_down,
+            channels={CHANNEL: self._receive},
+            messages={CHANNEL: rpc.message},
+            peers_changed=lambda _reachable: self._election.trigger(),
+            warnings=self._warnings,
+            metrics=self._metrics,
+            explain=lambda client, address: () if client else explain_ownerless(self.reports(), address),
+            refused=lambda: rpc.refused + Counter({"malformed outside address": self._claims.refused}),
+        )
 
     # --- for the features that use VIPs --------------------------------------------------------------------------
 
@@ -143,8 +152,9 @@ class VipController:
     def superseded_owners(self, vip: IPAddress) -> frozenset[PeerName]:
         """Return the former owners that still claim a VIP after its failover."""
         owner = self.owner(vip)
-        return frozenset(peer for peer, claim in self._claims.of(vip).items()
-                         if claim.is_owner and owner not in (None, peer))
+        return frozenset(
+            peer for peer, claim in self._claims.of(vip).items() if claim.is_owner and owner not in (None, peer)
+        )
 
     def owned(self) -> frozenset[IPAddress]:
         """Return the VIPs that this host owns."""
@@ -152,8 +162,9 @@ class VipController:
 
     def routed(self) -> frozenset[IPAddress]:
         """Return the VIPs that this host may advertise by BGP, because no host owns them on a LAN."""
-        return frozenset(vip for vip in self.requested()
-                         if self._claims.local(vip).problem == BY_BGP and self.owner(vip) is None)
+        return frozenset(
+            vip for vip in self.requested() if self._claims.local(vip).problem == BY_BGP and self.owner(vip) is None
+        )
 
     def failed_peers(self) -> frozenset[PeerName]:
         """Return the hosts whose VIPs this host has just taken over. The mesh may still list them as reachable."""
@@ -183,8 +194,11 @@ class VipController:
 
     async def check_available(self, address: IPAddress) -> None:
         """Raise `LocalError` if an address cannot become a VIP, or `Conflict` if it is in use."""
-        is_reserved = (address.packed[0] == 0 or address.packed == b"\xff" * 4 if isinstance(address, IPv4Address)
-                       else address.ipv4_mapped is not None)
+        is_reserved = (
+            address.packed[0] == 0 or address.packed == b"\xff" * 4
+            if isinstance(address, IPv4Address)
+            else address.ipv4_mapped is not None
+        )
         if is_reserved or address.is_link_local:
             raise invalid_vip(address)
         self._refresh()
@@ -201,9 +215,18 @@ class VipController:
     def reports(self) -> list[VipReport]:
         """Return each requested VIP with its owner and the state of all hosts."""
         nicknames, reachable = self._mesh.core.nicknames(), self._reachable()
-        return [vip_report(vip, (request.purpose for request in self._requests_for(vip)), self._claims.of(vip),
-                           reachable, self._preferred(vip), nicknames, request.owners)
-                for vip, request in self._merged.items()]
+        return [
+            vip_report(
+                vip,
+                (request.purpose for request in self._requests_for(vip)),
+                self._claims.of(vip),
+                reachable,
+                self._preferred(vip),
+                nicknames,
+                request.owners,
+            )
+            for vip, request in self._merged.items()
+        ]
 
     def drained_hosts(self) -> list[str]:
         """Return the sorted nicknames of the drained hosts, whether they are reachable or not."""
@@ -237,8 +260,13 @@ class VipController:
     def _metrics(self) -> Iterable[Metric]:
         yield Sample("weave_host_drained", "Whether this host is drained.", SampleKind.GAUGE, self._is_drained)
         for vip in self.requested():
-            yield Sample("weave_outside_address_held", "Whether this host owns a VIP (an external IP or egress IP).",
-                         SampleKind.GAUGE, vip in self.owned(), (("address", str(vip)),))
+            yield Sample(
+                "weave_outside_address_held",
+                "Whether this host owns a VIP (an external IP or egress IP).",
+                SampleKind.GAUGE,
+                vip in self.owned(),
+                (("address", str(vip)),),
+            )
 
     def _receive(self, changes: Sequence[ChannelChange]) -> None:
         for change in changes:
@@ -261,8 +289,13 @@ class VipController:
 
     def _read_host(self) -> HostState:
         exposed = frozenset(filter(self._exposure.is_exposed_by, (4, 6)))
-        return HostState(self._exposure.subnets, exposed, frozenset(filter(forwards, exposed)), self._is_drained,
-                         {source: tables.error for source, tables in self._required.items() if tables.error})
+        return HostState(
+            self._exposure.subnets,
+            exposed,
+            frozenset(filter(forwards, exposed)),
+            self._is_drained,
+            {source: tables.error for source, tables in self._required.items() if tables.error},
+        )
 
     def _problem(self, vip: IPAddress, host: HostState) -> str:
         """Return why this host is ineligible to own a VIP; empty if it is eligible."""
@@ -276,12 +309,15 @@ class VipController:
         if isinstance(nic, str):
             return nic
         reachable = self._reachable()
-        if self._is_cut_off(vip) and any(claim.problem == CUT_OFF for peer, claim in self._claims.of(vip).items()
-                                         if peer in reachable):
+        if self._is_cut_off(vip) and any(
+            claim.problem == CUT_OFF for peer, claim in self._claims.of(vip).items() if peer in reachable
+        ):
             return CUT_OFF  # `_dad_received` has proved the partition, on this host or on a peer on this side
-        return (host_problem(vip, request, host, self._settings.ipalloc_default_subnet)
-                or next((error for source, error in host.errors.items() if vip in self._requests.get(source, ())), "")
-                or self._backoff_reason(vip))
+        return (
+            host_problem(vip, request, host, self._settings.ipalloc_default_subnet)
+            or next((error for source, error in host.errors.items() if vip in self._requests.get(source, ())), "")
+            or self._backoff_reason(vip)
+        )
 
     def _is_cut_off(self, vip: IPAddress) -> bool:
         """Return whether all backends of a VIP are on unreachable hosts."""
@@ -340,8 +376,10 @@ class VipController:
             if has_withdrawn:
                 await trio.sleep(GOSSIP_FLUSH_S)
         except WeaveError as exc:
-            log.warning("graceful shutdown of the VIPs failed; the VIPs fail over when their leases expire",
-                        extra=fields(reason=exc))
+            log.warning(
+                "graceful shutdown of the VIPs failed; the VIPs fail over when their leases expire",
+                extra=fields(reason=exc),
+            )
 
     async def _elect(self) -> None:
         requested, now = {} if self._is_stopping else self._merged, trio.current_time()
@@ -479,12 +517,16 @@ class VipController:
             owner, nic = claimant_of(vip, self._claims.of(vip)), self._interfaces.nic(vip)
             if owner is not None and nic is not None:
                 groups.setdefault((owner, nic, None if owner in reachable else vip), []).append(vip)
-        return [Watched(owner, nic, tuple(members), single is not None and not self._is_cut_off(single))
-                for (owner, nic, single), members in groups.items()]
+        return [
+            Watched(owner, nic, tuple(members), single is not None and not self._is_cut_off(single))
+            for (owner, nic, single), members in groups.items()
+        ]
 
     def _take_over(self, group: Watched) -> None:
-        log.warning("failover: the VIP owner is not responding; taking over its VIPs", extra=fields(
-            owner=self._nickname(group.owner), addresses=",".join(map(str, group.vips))))
+        log.warning(
+            "failover: the VIP owner is not responding; taking over its VIPs",
+            extra=fields(owner=self._nickname(group.owner), addresses=",".join(map(str, group.vips))),
+        )
         self._failed_peers[group.owner] = trio.current_time() + FAILED_PEER_TTL_S
         for vip in group.vips:
             self._start_acquiring(vip)

@@ -46,8 +46,15 @@ IMPACT = "external IPs do not work on this host"
 class DnatController:
     """Owns this host's tables for external IPs: DNAT, return path and relay."""
 
-    def __init__(self, ranges: Collection[IPNetwork], bridge: str, mesh: MeshService, me: PeerName,
-                 vips: VipController, endpoints: Callable[[], Iterable[Endpoint]]) -> None:
+    def __init__(
+        self,
+        ranges: Collection[IPNetwork],
+        bridge: str,
+        mesh: MeshService,
+        me: PeerName,
+        vips: VipController,
+        endpoints: Callable[[], Iterable[Endpoint]],
+    ) -> None:
         """`ranges` are the container ranges. `endpoints` returns the endpoints of all hosts."""
         self._ranges, self._bridge, self._mesh, self._me, self._vips = tuple(ranges), bridge, mesh, me, vips
         self._endpoints = endpoints
@@ -62,21 +69,31 @@ class DnatController:
         self._unreachable = UnreachableHosts()
         self._stale = StaleConnections(me)
         self._dnat = HostTable("external-ips-dnat", VIP_DNAT, impact=IMPACT)
-        self._return_path = ManagedTable("external-ips-return", (VIP_SNAT, VIP_RETURN_PATH), self._return_path_tables,
-                                         impact=IMPACT)
-        self._relay = ManagedTable("external-ips-relay", [*RELAYS.values()], self._relay_tables,
-                                   impact="idle connections to external IPs may stall", debounce_s=RELAY_DEBOUNCE_S)
+        self._return_path = ManagedTable(
+            "external-ips-return", (VIP_SNAT, VIP_RETURN_PATH), self._return_path_tables, impact=IMPACT
+        )
+        self._relay = ManagedTable(
+            "external-ips-relay",
+            [*RELAYS.values()],
+            self._relay_tables,
+            impact="idle connections to external IPs may stall",
+            debounce_s=RELAY_DEBOUNCE_S,
+        )
         self.reconciler = Reconciler("external-ips", self._reconcile, impact=IMPACT, debounce_s=DEBOUNCE_S)
-        self._conntrack = Reconciler("vip-conntrack", self._update_conntrack,
-                                     impact="connections to removed backends of external IPs may hang")
+        self._conntrack = Reconciler(
+            "vip-conntrack", self._update_conntrack, impact="connections to removed backends of external IPs may hang"
+        )
         vips.subscribe(self._owners_changed)
 
     @property
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(name="external IPs", peers_changed=self._peers_changed,
-                    tasks=(self._dnat.run, self._return_path.run, self._relay.run, self.reconciler.run,
-                           self._conntrack.run), channels={ENDPOINTS: self._endpoints_changed})
+        return Part(
+            name="external IPs",
+            peers_changed=self._peers_changed,
+            tasks=(self._dnat.run, self._return_path.run, self._relay.run, self.reconciler.run, self._conntrack.run),
+            channels={ENDPOINTS: self._endpoints_changed},
+        )
 
     def expect(self, source: str) -> None:
         """Keep the previous router process's DNAT tables unchanged until the feature `source` calls `set_ready`."""
@@ -143,8 +160,14 @@ class DnatController:
                 members[frontend] = pools[frontend].members.union(self._backends.former.get(frontend, ()))
             else:
                 members.pop(frontend, None)
-        return ReturnPath(members, frozenset(address for pool in pools.values() for address in pool.masqueraded),
-                          self._ranges, self._bridge, bridge_mac(self._me), self._find_dead_macs())
+        return ReturnPath(
+            members,
+            frozenset(address for pool in pools.values() for address in pool.masqueraded),
+            self._ranges,
+            self._bridge,
+            bridge_mac(self._me),
+            self._find_dead_macs(),
+        )
 
     async def _apply_return_path(self) -> None:
         """Reload the return path tables if their content has changed. Health checks do not affect these tables."""
@@ -161,17 +184,24 @@ class DnatController:
     def _relay_tables(self) -> list[Table] | None:
         if self._path is None or not self._path.members:
             return None if self._path is None else []
-        return relay_tables(find_relays(self._path.members, self._owners(), self._me, *self._locate()), self._ranges,
-                            self._bridge)
+        return relay_tables(
+            find_relays(self._path.members, self._owners(), self._me, *self._locate()), self._ranges, self._bridge
+        )
 
     def _locate(self) -> tuple[dict[IPAddress, str], dict[tuple[str, int], IPAddress]]:
         """Return two maps: container IP to host, and (host, IP version) to that host's on-link bridge address."""
         endpoints = [(endpoint.peer or self._me, endpoint) for endpoint in self._endpoints()]
-        bridges = [(peer, address) for peer, endpoint in endpoints if endpoint.container == EXPOSE_IDENT
-                   for address in endpoint.addresses]
+        bridges = [
+            (peer, address)
+            for peer, endpoint in endpoints
+            if endpoint.container == EXPOSE_IDENT
+            for address in endpoint.addresses
+        ]
         on_link = {address.network for peer, address in bridges if peer == self._me}
-        return ({address.ip: peer for peer, endpoint in endpoints for address in endpoint.addresses},
-                {(peer, address.version): address.ip for peer, address in bridges if address.network in on_link})
+        return (
+            {address.ip: peer for peer, endpoint in endpoints for address in endpoint.addresses},
+            {(peer, address.version): address.ip for peer, address in bridges if address.network in on_link},
+        )
 
     async def _update_conntrack(self) -> None:
         await self._stale.update(self._owners())
@@ -192,8 +222,11 @@ class DnatController:
         self._owners_changed()
 
     def _owners_changed(self) -> None:
-        if self._path is not None and self._path.members and (
-                self._find_dead_macs() != self._path.dead_macs or not self._stale.is_current(self._owners())):
+        if (
+            self._path is not None
+            and self._path.members
+            and (self._find_dead_macs() != self._path.dead_macs or not self._stale.is_current(self._owners()))
+        ):
             self.reconciler.trigger()
 
     def _owners(self) -> Mapping[IPAddress, PeerName | None]:

@@ -50,21 +50,27 @@ class HostDrain:
             with trio.move_on_after(RELEASE_TIMEOUT_S) as scope:
                 await poll_until(lambda: not (is_drained and self._vips.owned()))
             if scope.cancelled_caught:
-                raise EnvironmentFailure("this host is marked as drained, but has not released its VIPs within "
-                                         f"{RELEASE_TIMEOUT_S:g} s; for the cause, run `weave status`")
+                raise EnvironmentFailure(
+                    "this host is marked as drained, but has not released its VIPs within "
+                    f"{RELEASE_TIMEOUT_S:g} s; for the cause, run `weave status`"
+                )
             await self._vips.wait_for_owners(owned)
         released = set(map(str, owned))
         moved = [vip for vip in self._vips.reports() if vip["Address"] in released]
-        return {"Drained": is_drained, "Outside": moved,
-                "Warnings": [*ownerless_warnings(moved), *self._service_warnings()] if is_drained else []}
+        return {
+            "Drained": is_drained,
+            "Outside": moved,
+            "Warnings": [*ownerless_warnings(moved), *self._service_warnings()] if is_drained else [],
+        }
 
     def _service_warnings(self) -> Iterator[str]:
         for service in self.services():
             hosts = {backend["NickName"] for backend in service["Backends"]}
             serving = {backend["NickName"] for backend in service["Backends"] if backend["State"] == "up"}
             if self._nickname in hosts and serving <= {self._nickname}:
-                yield (f"the service {service['Name']} has no ready backend on another host, so it refuses new "
-                       "connections")
+                yield (
+                    f"the service {service['Name']} has no ready backend on another host, so it refuses new connections"
+                )
 
     async def _recover(self) -> None:
         if KEY in await self._store.read(TABLE):

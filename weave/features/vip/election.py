@@ -70,16 +70,25 @@ def merged(requests: Sequence[VipRequest]) -> VipRequest:
     if len(requests) == 1:
         return requests[0]
     return VipRequest(
-        requests[0].purpose, next((item.preferred for item in requests if item.preferred), frozenset()),
+        requests[0].purpose,
+        next((item.preferred for item in requests if item.preferred), frozenset()),
         frozenset(host for item in requests for host in item.backend_hosts),
         frozenset(subnet for item in requests for subnet in item.subnets),
-        OwnerPolicy(next((item.owners.preferred for item in requests if item.owners.preferred), ()),
-                    tuple(sorted({name for item in requests for name in item.owners.excluded}))),
-        allows_bgp=any(item.allows_bgp for item in requests))
+        OwnerPolicy(
+            next((item.owners.preferred for item in requests if item.owners.preferred), ()),
+            tuple(sorted({name for item in requests for name in item.owners.excluded})),
+        ),
+        allows_bgp=any(item.allows_bgp for item in requests),
+    )
 
 
-def decide(vip: IPAddress, me: PeerName, claims: Mapping[PeerName, Claim], reachable: frozenset[PeerName],
-           preferred: frozenset[PeerName] = frozenset()) -> Action:
+def decide(
+    vip: IPAddress,
+    me: PeerName,
+    claims: Mapping[PeerName, Claim],
+    reachable: frozenset[PeerName],
+    preferred: frozenset[PeerName] = frozenset(),
+) -> Action:
     """Return this host's next action in the election for a requested VIP."""
     order = candidates(vip, claims, reachable | {me}, preferred)
     claimant = claimant_of(vip, claims)
@@ -90,8 +99,12 @@ def decide(vip: IPAddress, me: PeerName, claims: Mapping[PeerName, Claim], reach
     return Action.ACQUIRE if claimant is None else Action.MONITOR
 
 
-def candidates(vip: IPAddress, claims: Mapping[PeerName, Claim], reachable: frozenset[PeerName],
-               preferred: frozenset[PeerName] = frozenset()) -> list[PeerName]:
+def candidates(
+    vip: IPAddress,
+    claims: Mapping[PeerName, Claim],
+    reachable: frozenset[PeerName],
+    preferred: frozenset[PeerName] = frozenset(),
+) -> list[PeerName]:
     """Return the hosts eligible to own a VIP, best first. If any preferred host is eligible, omit all other hosts."""
     eligible = {peer for peer, claim in claims.items() if peer in reachable and not claim.problem}
     return sorted(eligible & preferred or eligible, key=lambda peer: _rank(vip, peer), reverse=True)

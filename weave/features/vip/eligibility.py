@@ -60,11 +60,17 @@ class Lan:
         self.on_ipvs = frozenset(item.interface.ip for item in present if self._name(item) == IPVS_DEVICE)
         self.local = {item.interface.ip: self._name(item) for item in present if self._name(item) != IPVS_DEVICE}
         """The host's permanent addresses, with the interface name."""
-        self._connected = [item for item in present
-                           if item.scope == RT_SCOPE_UNIVERSE and item.interface.ip in self.local]
+        self._connected = [
+            item for item in present if item.scope == RT_SCOPE_UNIVERSE and item.interface.ip in self.local
+        ]
         addressed = [self._devices[item.index] for item in self._connected]
-        self.macs = tuple(dict.fromkeys(device.mac for device in (*addressed, *devices) if len(device.mac) == 17
-                                        and not (device.master or device.is_loopback)))
+        self.macs = tuple(
+            dict.fromkeys(
+                device.mac
+                for device in (*addressed, *devices)
+                if len(device.mac) == 17 and not (device.master or device.is_loopback)
+            )
+        )
         """The MACs of all Ethernet interfaces except bridge and bond ports; interfaces with an address come first."""
 
     def _name(self, address: Address) -> str:
@@ -115,14 +121,17 @@ def forwarding_problem(version: int, defaults: Collection[IPNetwork], *, is_expo
         return ""
     if version == 4:
         return "IPv4 forwarding is disabled; set net.ipv4.ip_forward=1"
-    return ("IPv6 forwarding is disabled; first set accept_ra=2 on the uplink, so that the host keeps its default "
-            "route, then set net.ipv6.conf.all.forwarding=1")
+    return (
+        "IPv6 forwarding is disabled; first set accept_ra=2 on the uplink, so that the host keeps its default "
+        "route, then set net.ipv6.conf.all.forwarding=1"
+    )
 
 
 def host_problem(vip: IPAddress, request: VipRequest, host: HostState, defaults: Collection[IPNetwork]) -> str:
     """Return why this host cannot forward to the backends of a VIP; empty if it can."""
-    if problem := forwarding_problem(vip.version, defaults, is_exposed=vip.version in host.exposed,
-                                     is_forwarding=vip.version in host.forwarding):
+    if problem := forwarding_problem(
+        vip.version, defaults, is_exposed=vip.version in host.exposed, is_forwarding=vip.version in host.forwarding
+    ):
         return problem
     needed = sorted((subnet for subnet in request.subnets if subnet.version == vip.version), key=str)
     if needed and host.subnets.isdisjoint(needed):

@@ -74,8 +74,14 @@ def is_confirmed(witnesses: Collection[str], results: Mapping[str, bool]) -> boo
 class FailureDetector:
     """Monitors the owners of the VIPs for which this host is the standby. Also probes a VIP when another peer asks."""
 
-    def __init__(self, mesh: MeshService, me: PeerName, interfaces: Interfaces,
-                 is_answered: Callable[[IPAddress], Awaitable[bool]], on_failed: Callable[[Watched], None]) -> None:
+    def __init__(
+        self,
+        mesh: MeshService,
+        me: PeerName,
+        interfaces: Interfaces,
+        is_answered: Callable[[IPAddress], Awaitable[bool]],
+        on_failed: Callable[[Watched], None],
+    ) -> None:
         """Create the failure detector, which calls `on_failed` when the owner of a group of VIPs has failed.
 
         `is_answered` returns whether this host claims a VIP or gets a reply when it probes the VIP.
@@ -94,9 +100,11 @@ class FailureDetector:
 
     async def is_on_peer_lan(self, address: IPAddress) -> bool:
         """Return whether any peer may have an interface in the subnet of an address."""
-        results, failures = await call_all({peer: peer for peer in self._peers()},
-                                           lambda peer, _: self.rpc.call(peer, {"address": address.packed}),
-                                           SURVEY_TIMEOUT_S)
+        results, failures = await call_all(
+            {peer: peer for peer in self._peers()},
+            lambda peer, _: self.rpc.call(peer, {"address": address.packed}),
+            SURVEY_TIMEOUT_S,
+        )
         return bool(failures) or any(reply.get("lan") is not False for reply in results.values())
 
     def _peers(self) -> frozenset[PeerName]:
@@ -134,8 +142,11 @@ class FailureDetector:
         witnesses = sorted(peers - {group.owner})[:MAX_WITNESSES]
         if group.owner in peers and await self._is_only_slow(group, probes):
             return
-        results, _ = await call_all({peer: peer for peer in (*witnesses, group.owner) if peer in peers},
-                                    lambda peer, _: self._request(peer, group.vips[0]), CONFIRM_TIMEOUT_S)
+        results, _ = await call_all(
+            {peer: peer for peer in (*witnesses, group.owner) if peer in peers},
+            lambda peer, _: self._request(peer, group.vips[0]),
+            CONFIRM_TIMEOUT_S,
+        )
         if is_confirmed(witnesses, results) and group in self._watched:
             self._on_failed(group)
 

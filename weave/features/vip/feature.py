@@ -23,19 +23,37 @@ class Vips:
     The features for services and egress IPs request their VIPs from the attribute `controller`.
     """
 
-    def __init__(self, settings: Settings, mesh: MeshService, me: PeerName, store: Store,
-                 exposure: HostExposure, synced: Synced, endpoints: Callable[[], Iterable[Endpoint]]) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        mesh: MeshService,
+        me: PeerName,
+        store: Store,
+        exposure: HostExposure,
+        synced: Synced,
+        endpoints: Callable[[], Iterable[Endpoint]],
+    ) -> None:
         self.controller = VipController(settings, mesh, me, exposure, synced)
         self.dnat = DnatController(settings.container_ranges, settings.bridge, mesh, me, self.controller, endpoints)
         reply_routes = ReplyRoutes(settings.bridge, [peer.address for peer in settings.bgp])
         self.dnat.on_vips = reply_routes.set_vips
-        self.load_balancers = LoadBalancers(store, self.controller, self.dnat, settings.nickname,
-                                            lambda: {**mesh.core.nicknames(), me: settings.nickname})
+        self.load_balancers = LoadBalancers(
+            store,
+            self.controller,
+            self.dnat,
+            settings.nickname,
+            lambda: {**mesh.core.nicknames(), me: settings.nickname},
+        )
         for source in ("services", "kubernetes"):
             self.controller.require(source, self.dnat.reconciler)
         self.drain = HostDrain(store, self.controller, settings.nickname)
-        self.parts = (self.drain.part, self.controller.part, self.dnat.part, reply_routes.part,
-                      self.load_balancers.part)
+        self.parts = (
+            self.drain.part,
+            self.controller.part,
+            self.dnat.part,
+            reply_routes.part,
+            self.load_balancers.part,
+        )
 
     def prepare_restart(self) -> None:
         """Keep the VIPs of LoadBalancer services after the shutdown, because Kubernetes restarts the router.
@@ -47,7 +65,8 @@ class Vips:
     def advertised(self, local_containers: Collection[IPAddress]) -> frozenset[IPAddress]:
         """Return the VIPs to advertise by BGP: VIPs that have a local backend and no eligible owner."""
         return self.controller.routed() & (
-            self.load_balancers.vips_with_local_pod | self.dnat.vips_with_backend(local_containers))
+            self.load_balancers.vips_with_local_pod | self.dnat.vips_with_backend(local_containers)
+        )
 
     async def wait_until_ready(self) -> None:
         """Wait until `advertised` reflects all currently requested VIPs."""

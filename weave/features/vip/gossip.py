@@ -75,9 +75,13 @@ def encode_host(entry: HostEntry) -> bytes:
 def decode_host(value: bytes) -> HostEntry:
     """Decode a host's MACs and drain flag; raise `WireError` if they are invalid."""
     body = expect_map(unpack(value), "the MACs of a host")
-    return HostEntry(frozenset(expect_bytes(item, "a MAC", size=MAC_BYTES).hex(":")
-                               for item in expect_list(body.get("m"), "MACs", most=MAX_MACS)),
-                     expect_bool(body.get("d", False), "the drain flag"))
+    return HostEntry(
+        frozenset(
+            expect_bytes(item, "a MAC", size=MAC_BYTES).hex(":")
+            for item in expect_list(body.get("m"), "MACs", most=MAX_MACS)
+        ),
+        expect_bool(body.get("d", False), "the drain flag"),
+    )
 
 
 def encode_owners(policy: OwnerPolicy) -> dict[str, Plain]:
@@ -87,9 +91,13 @@ def encode_owners(policy: OwnerPolicy) -> dict[str, Plain]:
 
 def decode_owners(body: Mapping[str, object]) -> OwnerPolicy:
     """Decode the preferred and excluded VIP owners of a service or an egress rule; raise `WireError` if invalid."""
-    preferred, excluded = ([expect_str(item, "a nickname", most=MAX_NICKNAME_CHARACTERS)
-                            for item in expect_list(body.get(key, []), "nicknames", most=MAX_NAMED_HOSTS)]
-                           for key in ("hp", "hx"))
+    preferred, excluded = (
+        [
+            expect_str(item, "a nickname", most=MAX_NICKNAME_CHARACTERS)
+            for item in expect_list(body.get(key, []), "nicknames", most=MAX_NAMED_HOSTS)
+        ]
+        for key in ("hp", "hx")
+    )
     try:
         return parse_owner_policy(preferred, excluded)
     except LocalError as exc:
@@ -97,5 +105,6 @@ def decode_owners(body: Mapping[str, object]) -> OwnerPolicy:
 
 
 CLAIMS: Codec[IPAddress, Claim] = Codec(
-    CHANNEL, lambda vip: vip.packed, decode_vip, encode_claim, lambda _vip, value: decode_claim(value))
+    CHANNEL, lambda vip: vip.packed, decode_vip, encode_claim, lambda _vip, value: decode_claim(value)
+)
 HOSTS: Codec[bytes, HostEntry] = Codec(CHANNEL, bytes, bytes, encode_host, lambda _key, value: decode_host(value))

@@ -106,8 +106,12 @@ class Interfaces:
         if vip not in self._placement:
             self._placement[vip] = self.lan.find_nic(vip)
         nic = self._placement[vip]
-        if (isinstance(nic, Nic) and vip.version == 4 and vip in self.lan.on_ipvs
-                and answers_arp_for_other_interfaces(nic.device)):
+        if (
+            isinstance(nic, Nic)
+            and vip.version == 4
+            and vip in self.lan.on_ipvs
+            and answers_arp_for_other_interfaces(nic.device)
+        ):
             return NEEDS_STRICT_ARP
         return nic
 
@@ -184,8 +188,9 @@ class Interfaces:
             lan.extend_lease(self._netlink, kept)
             while pending:
                 await trio.sleep(LOCAL_ROUTE_POLL_S)
-                pending = {vip: nic for vip, nic in pending.items()
-                           if not lan.delete_local_route(self._netlink, vip, nic)}
+                pending = {
+                    vip: nic for vip, nic in pending.items() if not lan.delete_local_route(self._netlink, vip, nic)
+                }
         finally:
             if pending:  # after an error or the shutdown deadline: a VIP must not stay a local address
                 lan.end_lease(self._netlink)
@@ -224,18 +229,35 @@ class Interfaces:
             self._renew_lease()
         lan.add_vips(self._netlink, self._owned, self.lan.bridge_index)
         self._listen()
-        lan.remove_others(self._netlink, self._owned, self.lan.bridge_index,
-                          [item for item in self.lan.expiring if item.interface.ip != LEASE_ADDRESS
-                           and self.nic(item.interface.ip) is not None])
+        lan.remove_others(
+            self._netlink,
+            self._owned,
+            self.lan.bridge_index,
+            [
+                item
+                for item in self.lan.expiring
+                if item.interface.ip != LEASE_ADDRESS and self.nic(item.interface.ip) is not None
+            ],
+        )
 
     def _listen(self) -> None:
         frames = {nic: Frames.ARP_DAD if vip.version == 4 else Frames.SOLICITATIONS for vip, nic in self._owned.items()}
-        self._responder.listen(frames | {self._owned[vip]: Frames.ARP_REQUESTS
-                                         for vip in self.lan.on_ipvs & self._owned.keys() if vip.version == 4})
+        self._responder.listen(
+            frames
+            | {
+                self._owned[vip]: Frames.ARP_REQUESTS
+                for vip in self.lan.on_ipvs & self._owned.keys()
+                if vip.version == 4
+            }
+        )
 
     def _should_answer(self, nic: Nic, query: Packet) -> bool:
-        if (self._owned.get(query.address) != nic or trio.current_time() > self._expires_at
-                or query.mac in self.lan.macs or query.source == query.address):
+        if (
+            self._owned.get(query.address) != nic
+            or trio.current_time() > self._expires_at
+            or query.mac in self.lan.macs
+            or query.source == query.address
+        ):
             return False
         if query.source.is_unspecified:
             self._on_dad(query.address, query.mac)
@@ -246,12 +268,16 @@ class Interfaces:
 
         Also send probes for the next batch of owned VIPs.
         """
-        replies = {vip: self.prober.reply(self._owned[vip], vip, number)
-                   for vip, number in self._conflict_probes.items() if vip in self._owned}
+        replies = {
+            vip: self.prober.reply(self._owned[vip], vip, number)
+            for vip, number in self._conflict_probes.items()
+            if vip in self._owned
+        }
         self._unprobed = self._unprobed or [*self._owned]
         chosen, self._unprobed = self._unprobed[:PROBES_PER_RENEWAL], self._unprobed[PROBES_PER_RENEWAL:]
-        self._conflict_probes = {vip: self.prober.send_probe(self._owned[vip], vip)
-                                 for vip in chosen if vip in self._owned}
+        self._conflict_probes = {
+            vip: self.prober.send_probe(self._owned[vip], vip) for vip in chosen if vip in self._owned
+        }
         return {vip: reply.mac for vip, reply in replies.items() if reply is not None}
 
     def _announce_once(self, vip: IPAddress) -> None:

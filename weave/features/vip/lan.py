@@ -45,8 +45,10 @@ def read_lan(netlink: Netlink, bridge: str) -> Lan:
 
 def watch_lan() -> socket.socket:
     """Open a netlink socket that receives the change notifications that `has_changed` reads."""
-    return listen(nl.NETLINK_ROUTE, (nl.RTNLGRP_LINK, nl.RTNLGRP_IPV4_IFADDR, nl.RTNLGRP_IPV6_IFADDR,
-                                     nl.RTNLGRP_IPV4_ROUTE, nl.RTNLGRP_IPV6_ROUTE))
+    return listen(
+        nl.NETLINK_ROUTE,
+        (nl.RTNLGRP_LINK, nl.RTNLGRP_IPV4_IFADDR, nl.RTNLGRP_IPV6_IFADDR, nl.RTNLGRP_IPV4_ROUTE, nl.RTNLGRP_IPV6_ROUTE),
+    )
 
 
 def has_changed(listener: socket.socket) -> bool:
@@ -73,9 +75,17 @@ def extend_lease(netlink: Netlink, nics: Mapping[IPAddress, Nic]) -> None:
 
     For each IPv6 VIP, the caller must also call `delete_local_route`.
     """
-    netlink.run([vips.set_lease(LEASE_ADDRESS, RESTART_LEASE_S),
-                 *(vips.set_expiring_address(nic.index, vip, RESTART_LEASE_S) for vip, nic in nics.items()
-                   if vip.version == 6)], "extend the VIP lease for a restart")
+    netlink.run(
+        [
+            vips.set_lease(LEASE_ADDRESS, RESTART_LEASE_S),
+            *(
+                vips.set_expiring_address(nic.index, vip, RESTART_LEASE_S)
+                for vip, nic in nics.items()
+                if vip.version == 6
+            ),
+        ],
+        "extend the VIP lease for a restart",
+    )
 
 
 def delete_local_route(netlink: Netlink, vip: IPAddress, nic: Nic) -> bool:
@@ -97,20 +107,31 @@ def add_vips(netlink: Netlink, nics: Mapping[IPAddress, Nic], bridge: int) -> No
     for nic in {nic for vip, nic in nics.items() if vip.version == 4}:
         netlink.run([vips.disable_proxy_delay(nic.index)], f"set proxy_delay=0 on {nic.device}")
     for vip, nic in nics.items():
-        netlink.run([vips.set_route(bridge, vip, LEASE_ADDRESS if vip.version == 4 else None),
-                     vips.set_proxy(nic.index, vip)], f"add the route and the proxy neighbour entry of the VIP {vip}")
+        netlink.run(
+            [vips.set_route(bridge, vip, LEASE_ADDRESS if vip.version == 4 else None), vips.set_proxy(nic.index, vip)],
+            f"add the route and the proxy neighbour entry of the VIP {vip}",
+        )
 
 
 def remove_vips(netlink: Netlink, nics: Mapping[IPAddress, Nic], bridge: int) -> None:
     """Remove the routes and proxy neighbour entries that `add_vips` added for these VIPs."""
-    _delete(netlink, [message for vip, nic in nics.items()
-                      for message in (vips.delete_proxy(nic.index, vip), vips.delete_route(bridge, vip))])
+    _delete(
+        netlink,
+        [
+            message
+            for vip, nic in nics.items()
+            for message in (vips.delete_proxy(nic.index, vip), vips.delete_route(bridge, vip))
+        ],
+    )
 
 
 def routed_vips(netlink: Netlink) -> dict[IPAddress, int]:
     """Return a map from each VIP that has a route on this host to the ifindex of the bridge that the route uses."""
-    routes = (read_route(body) for version in _versions()
-              for body in netlink.dump(vips.dump_routes(version), "list the routes of VIPs"))
+    routes = (
+        read_route(body)
+        for version in _versions()
+        for body in netlink.dump(vips.dump_routes(version), "list the routes of VIPs")
+    )
     return {route.destination.network_address: route.device for route in routes if route is not None}
 
 
@@ -121,14 +142,26 @@ def remove_others(netlink: Netlink, keep: Mapping[IPAddress, Nic], bridge: int, 
     bridge are left unchanged, because they belong to a second router on this host.
     """
     routed = routed_vips(netlink)
-    proxies = (read_neighbour(body) for version in _versions()
-               for body in netlink.dump(vips.dump_proxies(version), "list proxy neighbour entries"))
-    _delete(netlink, [
-        *(messages.delete_address(item.index, item.interface) for item in legacy),
-        *(vips.delete_proxy(item.device, item.address) for item in proxies
-          if item is not None and item.protocol == messages.PROTOCOL and routed.get(item.address, bridge) == bridge
-          and (item.address not in keep or keep[item.address].index != item.device)),
-        *(vips.delete_route(bridge, vip) for vip, device in routed.items() if device == bridge and vip not in keep)])
+    proxies = (
+        read_neighbour(body)
+        for version in _versions()
+        for body in netlink.dump(vips.dump_proxies(version), "list proxy neighbour entries")
+    )
+    _delete(
+        netlink,
+        [
+            *(messages.delete_address(item.index, item.interface) for item in legacy),
+            *(
+                vips.delete_proxy(item.device, item.address)
+                for item in proxies
+                if item is not None
+                and item.protocol == messages.PROTOCOL
+                and routed.get(item.address, bridge) == bridge
+                and (item.address not in keep or keep[item.address].index != item.device)
+            ),
+            *(vips.delete_route(bridge, vip) for vip, device in routed.items() if device == bridge and vip not in keep),
+        ],
+    )
 
 
 def _versions() -> tuple[int, ...]:

@@ -62,10 +62,19 @@ def read_service(item: Fields) -> BalancedService:
             raise invalid(f"{port.name('protocol')} should be one of {', '.join(PROTOCOL_NUMBERS)}")
         ports[protocol, _port(port)] = tuple(
             Pod(backend.text("node"), address, _port(backend), bool(backend.flag("host")))
-            for backend in port.objects("backends") for address in _addresses(backend))
-    return BalancedService(item.text("service"), _addresses(item), ports, frozenset(item.texts("nodes")),
-                           is_local=bool(item.flag("local")), is_sticky=bool(item.flag("sticky")),
-                           sources=_sources(item), excluded=frozenset(map(str.lower, item.texts("excluded"))))
+            for backend in port.objects("backends")
+            for address in _addresses(backend)
+        )
+    return BalancedService(
+        item.text("service"),
+        _addresses(item),
+        ports,
+        frozenset(item.texts("nodes")),
+        is_local=bool(item.flag("local")),
+        is_sticky=bool(item.flag("sticky")),
+        sources=_sources(item),
+        excluded=frozenset(map(str.lower, item.texts("excluded"))),
+    )
 
 
 def _port(item: Fields) -> int:
@@ -102,9 +111,12 @@ def vip_requests(services: Iterable[BalancedService], nodes: Mapping[PeerName, s
         preferred = {node for service in sharing if service.is_local for node in service.nodes}
         serving = {node for service in sharing for node in service.nodes}
         excluded = tuple(sorted({node for service in sharing for node in service.excluded}))
-        found[address] = VipRequest(purpose, frozenset(peer for peer, name in nodes.items() if name in preferred),
-                                    frozenset(peer for peer, name in nodes.items() if name in serving),
-                                    owners=OwnerPolicy(excluded=excluded))
+        found[address] = VipRequest(
+            purpose,
+            frozenset(peer for peer, name in nodes.items() if name in preferred),
+            frozenset(peer for peer, name in nodes.items() if name in serving),
+            owners=OwnerPolicy(excluded=excluded),
+        )
     return found
 
 
@@ -116,9 +128,14 @@ def virtual_servers(services: Iterable[BalancedService]) -> Iterator[VirtualServ
             target = usable[0].port if usable else port  # a named port can differ between pods
             if protocol in ("tcp", "udp"):
                 yield VirtualServer(
-                    service.name, address, {(protocol, port): target},
-                    backends=tuple(pod.address for pod in usable if pod.port == target), is_external=True,
-                    is_pinned=service.is_local or service.is_sticky, is_restricted=service.sources is not None)
+                    service.name,
+                    address,
+                    {(protocol, port): target},
+                    backends=tuple(pod.address for pod in usable if pod.port == target),
+                    is_external=True,
+                    is_pinned=service.is_local or service.is_sticky,
+                    is_restricted=service.sources is not None,
+                )
 
 
 def pools(service: BalancedService, node: str, reachable: Set[str]) -> dict[Frontend, Pool]:
@@ -129,14 +146,25 @@ def pools(service: BalancedService, node: str, reachable: Set[str]) -> dict[Fron
     """
     found = {}
     for address in service.addresses:
-        allowed = None if service.sources is None else tuple(collapse_addresses(  # type: ignore[type-var]
-            network for network in service.sources if network.version == address.version))
+        allowed = (
+            None
+            if service.sources is None
+            else tuple(
+                collapse_addresses(  # type: ignore[type-var]
+                    network for network in service.sources if network.version == address.version
+                )
+            )
+        )
         for (protocol, number), pods in service.ports.items():
             same_family = [pod for pod in pods if pod.address.version == address.version]
             usable = [pod for pod in same_family if pod.node in reachable] or same_family
             local = [pod for pod in usable if pod.node == node] if service.is_local else []
             ready = tuple(Target(pod.address, pod.port) for pod in local or usable)
             found[Frontend(address, protocol, number)] = Pool(
-                ready, service.is_sticky, frozenset(Target(pod.address, pod.port) for pod in same_family) - {*ready},
-                masqueraded=frozenset(pod.address for pod in same_family if pod.is_on_host), allowed=allowed)
+                ready,
+                service.is_sticky,
+                frozenset(Target(pod.address, pod.port) for pod in same_family) - {*ready},
+                masqueraded=frozenset(pod.address for pod in same_family if pod.is_on_host),
+                allowed=allowed,
+            )
     return found

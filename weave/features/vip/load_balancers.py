@@ -31,8 +31,14 @@ MAX_SERVICES = 4096
 class LoadBalancers:
     """Tracks the cluster's services of type LoadBalancer."""
 
-    def __init__(self, store: Store, vips: VipController, dnat: DnatController, node: str,
-                 nodes: Callable[[], Mapping[PeerName, str]]) -> None:
+    def __init__(
+        self,
+        store: Store,
+        vips: VipController,
+        dnat: DnatController,
+        node: str,
+        nodes: Callable[[], Mapping[PeerName, str]],
+    ) -> None:
         """`node` is this host's node name; `nodes` returns the node name of each peer."""
         self._store = store
         self._vips = vips
@@ -53,8 +59,12 @@ class LoadBalancers:
     @property
     def part(self) -> Part:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(name="Kubernetes load balancers", recover=self.recover, peers_changed=self._peers_changed,
-                    virtual_servers=lambda: virtual_servers(self._services.values()))
+        return Part(
+            name="Kubernetes load balancers",
+            recover=self.recover,
+            peers_changed=self._peers_changed,
+            virtual_servers=lambda: virtual_servers(self._services.values()),
+        )
 
     @property
     def vips(self) -> frozenset[IPAddress]:
@@ -64,8 +74,12 @@ class LoadBalancers:
     @property
     def vips_with_local_pod(self) -> frozenset[IPAddress]:
         """Return the VIPs of the services that have a ready pod on this node."""
-        return frozenset(address for service in self._services.values() if self._node in service.nodes
-                         for address in service.addresses)
+        return frozenset(
+            address
+            for service in self._services.values()
+            if self._node in service.nodes
+            for address in service.addresses
+        )
 
     async def recover(self) -> None:
         """Load the services that the previous router process stored."""
@@ -73,8 +87,10 @@ class LoadBalancers:
             try:
                 self._services[key.decode()] = read_service(decode(document))
             except LocalError as exc:  # written by another version; the agent sends it again
-                log.warning("ignoring an invalid LoadBalancer service in the state file", extra=fields(
-                    service=key.decode(), reason=exc))
+                log.warning(
+                    "ignoring an invalid LoadBalancer service in the state file",
+                    extra=fields(service=key.decode(), reason=exc),
+                )
         self._apply(self._services)
 
     async def update(self, data: bytes) -> Mapping[str, object]:
@@ -88,26 +104,32 @@ class LoadBalancers:
         message = decode(data)
         if message.flag("begins"):
             self._listed = set()
-        changed = {item.text("service"): (read_service(item), item)
-                   for item in message.objects("changed", MAX_SERVICES)}
+        changed = {
+            item.text("service"): (read_service(item), item) for item in message.objects("changed", MAX_SERVICES)
+        }
         self._listed |= changed.keys()
         gone = {name for name in message.texts("gone") if name in self._services}
         if message.flag("ends"):
             gone |= self._services.keys() - self._listed
             self._is_complete = True
-        await self._store_changes({name: item for name, (service, item) in changed.items()
-                                   if service != self._services.get(name)}, gone)
+        await self._store_changes(
+            {name: item for name, (service, item) in changed.items() if service != self._services.get(name)}, gone
+        )
         self._services |= {name: service for name, (service, _) in changed.items()}
         for name in gone:
             del self._services[name]
         if changed or gone or self._applied != self._alive:  # a failed host may have recovered
             self._apply({*changed, *gone})
-        return {"complete": self._is_complete, "held": sorted(map(str, self._vips.owned())),
-                "vacant": ineligible_everywhere(self._vips.reports())}
+        return {
+            "complete": self._is_complete,
+            "held": sorted(map(str, self._vips.owned())),
+            "vacant": ineligible_everywhere(self._vips.reports()),
+        }
 
     async def _store_changes(self, changed: Mapping[str, Fields], gone: set[str]) -> None:
-        rows: list[Change] = [Put(TABLE, name.encode(), json.dumps(item.values).encode())
-                              for name, item in sorted(changed.items())]
+        rows: list[Change] = [
+            Put(TABLE, name.encode(), json.dumps(item.values).encode()) for name, item in sorted(changed.items())
+        ]
         rows += [Delete(TABLE, name.encode()) for name in sorted(gone)]
         if rows:
             await self._store.commit(rows)

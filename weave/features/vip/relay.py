@@ -43,10 +43,26 @@ def relay_tables(relays: Collection[Relay], ranges: Collection[IPNetwork], bridg
     for version, name in RELAYS.items():
         own = [relay for relay in relays if relay.frontend.address.version == version]
         if own and (internal := address_list(ranges, version)):
-            tables.append(Table(name, [], [base_chain(name, "relay", [
-                "ct state established,related,untracked accept", *_errors(own, version, bridge),
-                f"meta mark & {FROM_EXTERNAL} != 0 accept", f"{IP[version]} daddr {internal} accept",
-                "tcp flags & (syn | ack) == syn accept", *_orphans(own, version, bridge)])]))
+            tables.append(
+                Table(
+                    name,
+                    [],
+                    [
+                        base_chain(
+                            name,
+                            "relay",
+                            [
+                                "ct state established,related,untracked accept",
+                                *_errors(own, version, bridge),
+                                f"meta mark & {FROM_EXTERNAL} != 0 accept",
+                                f"{IP[version]} daddr {internal} accept",
+                                "tcp flags & (syn | ack) == syn accept",
+                                *_orphans(own, version, bridge),
+                            ],
+                        )
+                    ],
+                )
+            )
     return tables
 
 
@@ -54,8 +70,10 @@ def _errors(relays: Collection[Relay], version: int, bridge: str) -> Iterator[st
     ip, anycast = IP[version], {relay.frontend.address: relay for relay in relays if relay.anycast_source}
     for vip in sorted(anycast):
         copies = " ".join(f"dup to {host}" for host in sorted(anycast[vip].hosts)[:MAX_INGRESS_HOSTS])
-        yield (f'iifname != "{bridge}" {ip} daddr {vip} {_IS_ERROR[version]} limit rate {ERRORS_PER_SECOND}/second '
-               f"{ip} saddr set {anycast[vip].anycast_source} {copies} drop")
+        yield (
+            f'iifname != "{bridge}" {ip} daddr {vip} {_IS_ERROR[version]} limit rate {ERRORS_PER_SECOND}/second '
+            f"{ip} saddr set {anycast[vip].anycast_source} {copies} drop"
+        )
 
 
 def _orphans(relays: Collection[Relay], version: int, bridge: str) -> Iterator[str]:
@@ -65,15 +83,25 @@ def _orphans(relays: Collection[Relay], version: int, bridge: str) -> Iterator[s
             ports = relay.frontend.ports if relay.frontend.last else str(target.port)
             for host in sorted(relay.hosts)[:MAX_INGRESS_HOSTS]:
                 backends.setdefault((host, ports), set()).add(target.address)
-    matches = [(f'iifname "{bridge}" {IP[version]} saddr {{ {", ".join(map(str, sorted(addresses)))} }} '
-                f"tcp sport {ports}", host) for (host, ports), addresses in sorted(backends.items())]
+    matches = [
+        (
+            f'iifname "{bridge}" {IP[version]} saddr {{ {", ".join(map(str, sorted(addresses)))} }} tcp sport {ports}',
+            host,
+        )
+        for (host, ports), addresses in sorted(backends.items())
+    ]
     yield from (f"{match} dup to {host}" for match, host in matches)
     # NAT skips an invalid packet. The client would get it from the backend's address, and reset the connection.
     yield from dict.fromkeys(f"{match} ct state invalid drop" for match, _ in matches)
 
 
-def find_relays(members: Mapping[Frontend, Collection[Target]], owners: Mapping[IPAddress, str | None], me: str,
-                hosts: Mapping[IPAddress, str], gateways: Mapping[tuple[str, int], IPAddress]) -> list[Relay]:
+def find_relays(
+    members: Mapping[Frontend, Collection[Target]],
+    owners: Mapping[IPAddress, str | None],
+    me: str,
+    hosts: Mapping[IPAddress, str],
+    gateways: Mapping[tuple[str, int], IPAddress],
+) -> list[Relay]:
     """Return a `Relay` for each frontend that has a local backend, and that clients may enter at another host.
 
     The ingress host is the VIP's owner. If a VIP has no owner, every host with a backend may advertise it by BGP.

@@ -101,8 +101,12 @@ class ReplyRoutes:
         with Netlink() as netlink:
             devices = {link.index: link.name for link in inspection.links(netlink) if link.name != self._bridge}
             addresses = inspection.addresses(netlink)
-            routes = [route for version in sorted({vip.version for vip in vips}) for route in map(
-                read_route, netlink.dump(messages.dump_routes(version), "list routes")) if route is not None]
+            routes = [
+                route
+                for version in sorted({vip.version for vip in vips})
+                for route in map(read_route, netlink.dump(messages.dump_routes(version), "list routes"))
+                if route is not None
+            ]
         return find_uplinks(vips, self._bgp_peers, devices, addresses, routes, nl.RT_TABLE_MAIN)
 
     def _learn(self, uplink: Uplink) -> IPAddress | None:
@@ -113,8 +117,14 @@ class ReplyRoutes:
         previous = next((item.gateway for item in self._uplinks or () if item.routers == uplink.routers), None)
         with Netlink() as netlink:
             bodies = netlink.dump(messages.dump_neighbours(uplink.version), "list neighbours") if macs else []
-        return next((item.address for item in map(read_neighbour, bodies)
-                     if item is not None and (item.device, item.mac) == (uplink.index, macs[0])), previous)
+        return next(
+            (
+                item.address
+                for item in map(read_neighbour, bodies)
+                if item is not None and (item.device, item.mac) == (uplink.index, macs[0])
+            ),
+            previous,
+        )
 
 
 def remove_reply_routes(bridge: str) -> None:
@@ -134,9 +144,16 @@ def _write_routes(uplinks: Sequence[Uplink], before: Iterable[tuple[int, int]], 
     """Add the ip rules and routes that send replies out through `uplinks`, and delete the obsolete ones."""
     obsolete = sorted({*before}.difference(map(_slot, uplinks)))
     with Netlink() as netlink:
-        netlink.attempt([message for version, table in obsolete for message in (  # most of them do not exist
-            *(policy_routing.delete_rule(version, RULE_PRIORITY, table, iif=iif) for iif in (bridge, "lo")),
-            policy_routing.delete_default_route(version, table))])
+        netlink.attempt(
+            [
+                message
+                for version, table in obsolete
+                for message in (  # most of them do not exist
+                    *(policy_routing.delete_rule(version, RULE_PRIORITY, table, iif=iif) for iif in (bridge, "lo")),
+                    policy_routing.delete_default_route(version, table),
+                )
+            ]
+        )
         for uplink in uplinks:
             for error in netlink.attempt([*_additions(uplink, bridge)]):
                 is_down = error.code == errno.ENETUNREACH and not inspection.link_at(netlink, uplink.index).is_up

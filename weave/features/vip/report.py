@@ -11,9 +11,15 @@ from weave.names import PeerName
 NO_CLAIM = "the router has just started, or its version does not support VIPs"
 
 
-def vip_report(address: IPAddress, purposes: Iterable[str], claims: Mapping[PeerName, Claim],
-               reachable: frozenset[PeerName], preferred: frozenset[PeerName],
-               nicknames: Mapping[PeerName, str], owners: OwnerPolicy = ANY_OWNER) -> VipReport:
+def vip_report(
+    address: IPAddress,
+    purposes: Iterable[str],
+    claims: Mapping[PeerName, Claim],
+    reachable: frozenset[PeerName],
+    preferred: frozenset[PeerName],
+    nicknames: Mapping[PeerName, str],
+    owners: OwnerPolicy = ANY_OWNER,
+) -> VipReport:
     """Report the owner of a VIP, and the state of every other host."""
     owner, order = owner_of(address, claims), candidates(address, claims, reachable, preferred)
     standby = next((peer for peer in order if peer != owner), None)
@@ -37,8 +43,12 @@ def vip_report(address: IPAddress, purposes: Iterable[str], claims: Mapping[Peer
         return {"NickName": nicknames.get(peer) or peer, "State": state, "Reason": reason}
 
     hosts = sorted(map(describe, reachable | ({owner} if owner else set())), key=lambda item: item["NickName"])
-    report: VipReport = {"Address": str(address), "For": sorted(set(purposes)),
-                         "Holder": "" if owner is None else nicknames.get(owner) or owner, "Hosts": hosts}
+    report: VipReport = {
+        "Address": str(address),
+        "For": sorted(set(purposes)),
+        "Holder": "" if owner is None else nicknames.get(owner) or owner,
+        "Hosts": hosts,
+    }
     if owners != ANY_OWNER:
         report["PreferredHosts"], report["ExcludedHosts"] = [*owners.preferred], [*owners.excluded]
     return report
@@ -46,15 +56,23 @@ def vip_report(address: IPAddress, purposes: Iterable[str], claims: Mapping[Peer
 
 def ineligible_everywhere(reports: Iterable[VipReport]) -> dict[str, str]:
     """Return the VIPs for which every reachable host has reported that it is ineligible, with the reasons."""
-    return {report["Address"]: host_reasons(report) for report in reports if all(
-        host["State"] in ("cannot", "unreachable") and host["Reason"] != NO_CLAIM for host in report["Hosts"])}
+    return {
+        report["Address"]: host_reasons(report)
+        for report in reports
+        if all(host["State"] in ("cannot", "unreachable") and host["Reason"] != NO_CLAIM for host in report["Hosts"])
+    }
 
 
 def explain_ownerless(reports: Iterable[VipReport], address: IPAddress) -> Iterator[StepReport]:
     """Yield a failed step of a connection trace if the address is a VIP that no host owns or advertises by BGP."""
     for report in reports:
         if report["Address"] == str(address) and all(
-                host["State"] not in ("holds", "by BGP") for host in report["Hosts"]):
+            host["State"] not in ("holds", "by BGP") for host in report["Hosts"]
+        ):
             reasons = dict.fromkeys(host["Reason"] or host["State"] for host in report["Hosts"])
-            yield step("vip", BROKEN, f"no host owns the VIP {address} ({'; '.join(reasons)})",
-                       "remove that cause, or choose another address")
+            yield step(
+                "vip",
+                BROKEN,
+                f"no host owns the VIP {address} ({'; '.join(reasons)})",
+                "remove that cause, or choose another address",
+            )

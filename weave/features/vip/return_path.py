@@ -32,7 +32,8 @@ class UnreachableHosts:
         is empty, BGP advertises the VIPs, and an unreachable host counts as dead after the BGP graceful restart time.
         """
         if not owners:
-            return frozenset(peer for peer, start in self._unreachable_since.items()
-                             if start + GRACEFUL_RESTART_S <= now)
+            return frozenset(
+                peer for peer, start in self._unreachable_since.items() if start + GRACEFUL_RESTART_S <= now
+            )
         unreachable = self._unreachable_since.keys()
         return frozenset((unreachable | {*superseded}) - {*owners} | (unreachable & {*superseded}))

@@ -10,7 +10,8 @@ from weave.features.vip.load_balancers import LoadBalancers
 
 OWNER_FIELDS = (
     Field("prefer_hosts", FieldShape.TEXTS, "The nicknames of the preferred owners of the VIP.", ("h1",)),
-    Field("exclude_hosts", FieldShape.TEXTS, "The nicknames of hosts that must not own the VIP.", ("h3",)))
+    Field("exclude_hosts", FieldShape.TEXTS, "The nicknames of hosts that must not own the VIP.", ("h3",)),
+)
 """The fields that services and egress rules share."""
 
 
@@ -30,11 +31,30 @@ async def _drain(drain: HostDrain, _call: ApiCall, *, is_drained: bool) -> ApiRe
 def operations(controller: LoadBalancers, drain: HostDrain) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
-        Operation("POST", "/load-balancers", "Sync the LoadBalancer services", partial(_load_balancers, controller),
-                  "`complete`: the router has all services; `held`: the VIPs that this host owns; `vacant`: why other "
-                  "VIPs have no owner", subject="services", takes_raw_body=True),
-        Operation("PUT", "/drain", "Drain this host", partial(_drain, drain, is_drained=True),
-                  "the released VIPs with their new owners, and warnings", subject="services"),
-        Operation("DELETE", "/drain", "Undo the drain of this host", partial(_drain, drain, is_drained=False),
-                  "`Drained`: false", subject="services"),
+        Operation(
+            "POST",
+            "/load-balancers",
+            "Sync the LoadBalancer services",
+            partial(_load_balancers, controller),
+            "`complete`: the router has all services; `held`: the VIPs that this host owns; `vacant`: why other "
+            "VIPs have no owner",
+            subject="services",
+            takes_raw_body=True,
+        ),
+        Operation(
+            "PUT",
+            "/drain",
+            "Drain this host",
+            partial(_drain, drain, is_drained=True),
+            "the released VIPs with their new owners, and warnings",
+            subject="services",
+        ),
+        Operation(
+            "DELETE",
+            "/drain",
+            "Undo the drain of this host",
+            partial(_drain, drain, is_drained=False),
+            "`Drained`: false",
+            subject="services",
+        ),
     )

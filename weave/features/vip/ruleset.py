@@ -65,12 +65,20 @@ def return_path_tables(path: ReturnPath) -> list[Table]:
 
 def new_backends(path: ReturnPath, pools: Pools) -> list[Element]:
     """Return the nftables set elements for the backends in `pools` that the return path tables still lack."""
-    return sorted({Element(NFPROTO_BRIDGE, VIP_RETURN_PATH.name,
-                           f"{'range_' if frontend.last else ''}backends{frontend.address.version}",
-                           target.address.packed + PROTOCOL_NUMBERS[frontend.protocol].to_bytes(4, "little")
-                           + (b"" if frontend.last else target.port.to_bytes(2) + bytes(2)))
-                   for frontend, pool in pools.items() for target in pool.members.difference(
-                       path.members.get(frontend, ()))})
+    return sorted(
+        {
+            Element(
+                NFPROTO_BRIDGE,
+                VIP_RETURN_PATH.name,
+                f"{'range_' if frontend.last else ''}backends{frontend.address.version}",
+                target.address.packed
+                + PROTOCOL_NUMBERS[frontend.protocol].to_bytes(4, "little")
+                + (b"" if frontend.last else target.port.to_bytes(2) + bytes(2)),
+            )
+            for frontend, pool in pools.items()
+            for target in pool.members.difference(path.members.get(frontend, ()))
+        }
+    )
 
 
 def _set(name: str, kind: str, elements: Iterable[object]) -> NftSet:
@@ -90,10 +98,16 @@ def _frontends_by_backend(path: ReturnPath, version: int, *, is_range: bool) -> 
 
 def _backend_sets(path: ReturnPath) -> Iterator[NftSet]:
     for version in IP:
-        yield _set(f"backends{version}", f"ipv{version}_addr . inet_proto . inet_service",
-                   _frontends_by_backend(path, version, is_range=False))
-        yield _set(f"range_backends{version}", f"ipv{version}_addr . inet_proto",
-                   _frontends_by_backend(path, version, is_range=True))
+        yield _set(
+            f"backends{version}",
+            f"ipv{version}_addr . inet_proto . inet_service",
+            _frontends_by_backend(path, version, is_range=False),
+        )
+        yield _set(
+            f"range_backends{version}",
+            f"ipv{version}_addr . inet_proto",
+            _frontends_by_backend(path, version, is_range=True),
+        )
     merged: list[tuple[int, int]] = []
     for first, last in sorted((frontend.port, frontend.last) for frontend in path.members if frontend.last):
         if merged and first <= merged[-1][1]:
@@ -109,52 +123,103 @@ def _is_backend(version: int, side: str) -> tuple[str, str]:
     `side` is `s` to match the packet's source, or `d` to match its destination.
     """
     address = f"{IP[version]} {side}addr . meta l4proto"
-    return (f"{address} . th {side}port @backends{version}",
-            f"{address} @range_backends{version} th {side}port @range_ports")
+    return (
+        f"{address} . th {side}port @backends{version}",
+        f"{address} @range_backends{version} th {side}port @range_ports",
+    )
 
 
 def _snat_table(path: ReturnPath) -> Table:
-    sets = [*_backend_sets(path), *address_sets("vips", (frontend.address for frontend in path.members)),
-            *address_sets("masqueraded", path.masqueraded)]
+    sets = [
+        *_backend_sets(path),
+        *address_sets("vips", (frontend.address for frontend in path.members)),
+        *address_sets("masqueraded", path.masqueraded),
+    ]
     backends = {target.address for targets in path.members.values() for target in targets}
     chains, postrouting = list[Chain](), list[str]()
     for version, ip in IP.items():
         kind, internal = f"ipv{version}_addr", f"@internal{version}"
-        sets += [*_reverse_nat_maps(path, version),
-                 _set(f"internal{version}", f"{kind}; flags interval",
-                      (network for network in path.ranges if network.version == version)),
-                 _set(f"hairpin{version}", f"{kind} . {kind}",
-                      (f"{address} . {address}" for address in backends if address.version == version))]
+        sets += [
+            *_reverse_nat_maps(path, version),
+            _set(
+                f"internal{version}",
+                f"{kind}; flags interval",
+                (network for network in path.ranges if network.version == version),
+            ),
+            _set(
+                f"hairpin{version}",
+                f"{kind} . {kind}",
+                (f"{address} . {address}" for address in backends if address.version == version),
+            ),
+        ]
         source = f"{ip} saddr . meta l4proto . th sport"
-        chains.append(Chain(f"reverse_nat{version}", [
-            f"meta l4proto tcp snat {ip} to {source} map @reverse_vips{version} : {source} map @reverse_ports{version}",
-            f"th sport @range_ports snat {ip} to {ip} saddr . meta l4proto map @reverse_ranges{version}",
-            *(f"{match} drop" for match in _is_backend(version, "s"))]))  # the backend has several frontends
-        chains.append(Chain(f"to_backend{version}", [
-            f"{ip} daddr @masqueraded{version} masquerade", "fib saddr type local masquerade",
-            # A container's replies pass conntrack only if br_netfilter bridged the request, which then has no iif.
-            f'{ip} saddr {internal} iifname "{path.bridge}" masquerade',
-            f"{ip} saddr . {ip} daddr @hairpin{version} masquerade", f"snat {ip} to {ip} saddr"]))
-        postrouting += [f"ct status dnat ct original {ip} daddr @vips{version} goto to_backend{version}",
-                        f"ct status & dnat == 0 tcp flags & syn == 0 {ip} daddr != {internal} "
-                        f"jump reverse_nat{version}",
-                        f"{_IS_MARKED} {ip} daddr {internal} snat {ip} to {ip} saddr"]
-    return Table(VIP_SNAT, sets, [*chains, base_chain(VIP_SNAT, "snat_postrouting", postrouting),
-                                  base_chain(VIP_SNAT, "set_zone", [f"{_IS_MARKED} ct zone set {INGRESS_ZONE}"])])
+        chains.append(
+            Chain(
+                f"reverse_nat{version}",
+                [
+                    f"meta l4proto tcp snat {ip} to {source} map @reverse_vips{version} "
+                    f": {source} map @reverse_ports{version}",
+                    f"th sport @range_ports snat {ip} to {ip} saddr . meta l4proto map @reverse_ranges{version}",
+                    *(f"{match} drop" for match in _is_backend(version, "s")),
+                ],
+            )
+        )  # the backend has several frontends
+        chains.append(
+            Chain(
+                f"to_backend{version}",
+                [
+                    f"{ip} daddr @masqueraded{version} masquerade",
+                    "fib saddr type local masquerade",
+                    # A container's replies pass conntrack only if br_netfilter bridged the request,
+                    # which then has no iif.
+                    f'{ip} saddr {internal} iifname "{path.bridge}" masquerade',
+                    f"{ip} saddr . {ip} daddr @hairpin{version} masquerade",
+                    f"snat {ip} to {ip} saddr",
+                ],
+            )
+        )
+        postrouting += [
+            f"ct status dnat ct original {ip} daddr @vips{version} goto to_backend{version}",
+            f"ct status & dnat == 0 tcp flags & syn == 0 {ip} daddr != {internal} jump reverse_nat{version}",
+            f"{_IS_MARKED} {ip} daddr {internal} snat {ip} to {ip} saddr",
+        ]
+    return Table(
+        VIP_SNAT,
+        sets,
+        [
+            *chains,
+            base_chain(VIP_SNAT, "snat_postrouting", postrouting),
+            base_chain(VIP_SNAT, "set_zone", [f"{_IS_MARKED} ct zone set {INGRESS_ZONE}"]),
+        ],
+    )
 
 
 def _reverse_nat_maps(path: ReturnPath, version: int) -> Iterator[NftSet]:
     """Yield the maps from a backend to its frontend, for the backends that have only one frontend."""
     kind = f"ipv{version}_addr"
-    ports, ranges = ({backend: first for backend, [first, *more] in
-                      _frontends_by_backend(path, version, is_range=is_range).items() if not more}
-                     for is_range in (False, True))
-    yield _set(f"reverse_vips{version}", f"{kind} . inet_proto . inet_service : {kind}",
-               (f"{backend} : {frontend.address}" for backend, frontend in ports.items()))
-    yield _set(f"reverse_ports{version}", f"{kind} . inet_proto . inet_service : inet_service",
-               (f"{backend} : {frontend.port}" for backend, frontend in ports.items()))
-    yield _set(f"reverse_ranges{version}", f"{kind} . inet_proto : {kind}",
-               (f"{backend} : {frontend.address}" for backend, frontend in ranges.items()))
+    ports, ranges = (
+        {
+            backend: first
+            for backend, [first, *more] in _frontends_by_backend(path, version, is_range=is_range).items()
+            if not more
+        }
+        for is_range in (False, True)
+    )
+    yield _set(
+        f"reverse_vips{version}",
+        f"{kind} . inet_proto . inet_service : {kind}",
+        (f"{backend} : {frontend.address}" for backend, frontend in ports.items()),
+    )
+    yield _set(
+        f"reverse_ports{version}",
+        f"{kind} . inet_proto . inet_service : inet_service",
+        (f"{backend} : {frontend.port}" for backend, frontend in ports.items()),
+    )
+    yield _set(
+        f"reverse_ranges{version}",
+        f"{kind} . inet_proto : {kind}",
+        (f"{backend} : {frontend.address}" for backend, frontend in ranges.items()),
+    )
 
 
 def _redirect_table(path: ReturnPath) -> Table:
@@ -165,25 +230,47 @@ def _redirect_table(path: ReturnPath) -> Table:
     clear = list[str]()
     for version, ip in IP.items():
         key, dynamic = f"typeof numgen inc {_HASH_RANGE}", f"flags dynamic,timeout; size {MAX_CONNECTIONS}; timeout"
-        sets += [NftSet(f"next_hops{version}", f"{key} : ether saddr; {dynamic} {NEXT_HOP_TIMEOUT};",
-                        updates=Updates.DYNAMIC, former_names=(f"ways{version}",)),
-                 NftSet(f"learned{version}", f"{key}; {dynamic} {LEARNED_TIMEOUT};", updates=Updates.DYNAMIC),
-                 NftSet(f"recent_hops{version}", f"{key} : ether saddr; flags dynamic,timeout; "
-                        f"timeout {RECENT_TIMEOUT};", updates=Updates.DYNAMIC)]
+        sets += [
+            NftSet(
+                f"next_hops{version}",
+                f"{key} : ether saddr; {dynamic} {NEXT_HOP_TIMEOUT};",
+                updates=Updates.DYNAMIC,
+                former_names=(f"ways{version}",),
+            ),
+            NftSet(f"learned{version}", f"{key}; {dynamic} {LEARNED_TIMEOUT};", updates=Updates.DYNAMIC),
+            NftSet(
+                f"recent_hops{version}",
+                f"{key} : ether saddr; flags dynamic,timeout; timeout {RECENT_TIMEOUT};",
+                updates=Updates.DYNAMIC,
+            ),
+        ]
         if not (internal := address_list(path.ranges, version)):
             continue
         chains += _connection_chains(version)
         for match in _is_backend(version, "d"):
             redirect.append(f"{_FROM_TUNNEL} {ip} saddr != {internal} {match} goto request{version}")
-            clear.append(f"{ip} saddr != {internal} {match} delete @next_hops{version} "
-                         f"{{ {_flow_hash(ip, 's', 'd')} : ether saddr }}")
-        redirect += [f"{_NOT_FROM_TUNNEL} {ip} daddr != {internal} jump outbound{version}",
-                     # In the connection's conntrack zone, network policy accepts the error as related.
-                     f"{_FROM_TUNNEL} {_IS_TOO_BIG[version]} {ip} daddr @backend_ips{version} {_MARK}"]
-    redirect.append(f"{_IS_MARKED} ether daddr @dead_hosts ether daddr set {path.bridge_mac} "
-                    f"meta pkttype set host meta mark set meta mark ^ {FROM_EXTERNAL}")
-    return Table(VIP_RETURN_PATH, sets, [*chains, base_chain(VIP_RETURN_PATH, "redirect_replies", redirect),
-                                         base_chain(VIP_RETURN_PATH, "clear_next_hop", clear)])
+            clear.append(
+                f"{ip} saddr != {internal} {match} delete @next_hops{version} "
+                f"{{ {_flow_hash(ip, 's', 'd')} : ether saddr }}"
+            )
+        redirect += [
+            f"{_NOT_FROM_TUNNEL} {ip} daddr != {internal} jump outbound{version}",
+            # In the connection's conntrack zone, network policy accepts the error as related.
+            f"{_FROM_TUNNEL} {_IS_TOO_BIG[version]} {ip} daddr @backend_ips{version} {_MARK}",
+        ]
+    redirect.append(
+        f"{_IS_MARKED} ether daddr @dead_hosts ether daddr set {path.bridge_mac} "
+        f"meta pkttype set host meta mark set meta mark ^ {FROM_EXTERNAL}"
+    )
+    return Table(
+        VIP_RETURN_PATH,
+        sets,
+        [
+            *chains,
+            base_chain(VIP_RETURN_PATH, "redirect_replies", redirect),
+            base_chain(VIP_RETURN_PATH, "clear_next_hop", clear),
+        ],
+    )
 
 
 def _hash(fields: str) -> str:
@@ -208,19 +295,32 @@ def _connection_chains(version: int) -> list[Chain]:
     shorten_reply = f"update {hops} {{ {reply} timeout {SHORT_TIMEOUT} : ether daddr }}"
     datagram = _hash(f"{ip} saddr . {ip} daddr . meta priority")  # nft cannot concatenate the fragment id itself
     return [
-        Chain(f"request{version}", [
-            f"{_MARK} {ingress} != {learned} delete {next_hop} update {next_hop} "  # an update alone keeps the old MAC
-            f"add {learned} {{ {ingress} }}",
-            f"meta l4proto udp {shorten} add {recent} {{ {_hash(f'{ip} saddr . {ip} daddr')} : ether saddr }}",
-            f"{IS_CLOSING} {shorten} update {learned} {{ {ingress} }} accept",
-            f"tcp flags & syn != 0 update {next_hop}"]),
-        Chain(f"fragment{version}", [
-            f"meta priority set jhash {_FRAGMENT_ID[version]} {_HASH_RANGE} seed {SEED}",
-            f"{_IS_MARKED} update {recent} {{ {datagram} : ether daddr }}",
-            f"meta mark & {FROM_EXTERNAL} == 0 ether daddr set {datagram} map {recent} {_MARK}",
-            "meta priority set none"]),
-        Chain(f"outbound{version}", [
-            *(f"{match} ether daddr set {reply} map {hops} {_MARK}" for match in _is_backend(version, "s")),
-            *(f"{_IS_MARKED} {match} {shorten_reply}" for match in ("meta l4proto udp", IS_CLOSING)),
-            f"{_IS_FRAGMENT[version]} goto fragment{version}",
-            f"{_IS_UNREACHABLE[version]} ether daddr set {_hash(f'{ip} daddr . {ip} saddr')} map {recent} {_MARK}"])]
+        Chain(
+            f"request{version}",
+            [
+                # an update alone keeps the old MAC
+                f"{_MARK} {ingress} != {learned} delete {next_hop} update {next_hop} add {learned} {{ {ingress} }}",
+                f"meta l4proto udp {shorten} add {recent} {{ {_hash(f'{ip} saddr . {ip} daddr')} : ether saddr }}",
+                f"{IS_CLOSING} {shorten} update {learned} {{ {ingress} }} accept",
+                f"tcp flags & syn != 0 update {next_hop}",
+            ],
+        ),
+        Chain(
+            f"fragment{version}",
+            [
+                f"meta priority set jhash {_FRAGMENT_ID[version]} {_HASH_RANGE} seed {SEED}",
+                f"{_IS_MARKED} update {recent} {{ {datagram} : ether daddr }}",
+                f"meta mark & {FROM_EXTERNAL} == 0 ether daddr set {datagram} map {recent} {_MARK}",
+                "meta priority set none",
+            ],
+        ),
+        Chain(
+            f"outbound{version}",
+            [
+                *(f"{match} ether daddr set {reply} map {hops} {_MARK}" for match in _is_backend(version, "s")),
+                *(f"{_IS_MARKED} {match} {shorten_reply}" for match in ("meta l4proto udp", IS_CLOSING)),
+                f"{_IS_FRAGMENT[version]} goto fragment{version}",
+                f"{_IS_UNREACHABLE[version]} ether daddr set {_hash(f'{ip} daddr . {ip} saddr')} map {recent} {_MARK}",
+            ],
+        ),
+    ]

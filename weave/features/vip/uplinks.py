@@ -52,15 +52,24 @@ class Uplink:
         return f"routers{self.version}_{self.index}"
 
 
-def find_uplinks(vips: Collection[IPAddress], bgp_peers: Collection[IPAddress], devices: Mapping[int, str],
-                 addresses: Iterable[Address], routes: Sequence[KernelRoute], main_table: int) -> list[Uplink]:
+def find_uplinks(
+    vips: Collection[IPAddress],
+    bgp_peers: Collection[IPAddress],
+    devices: Mapping[int, str],
+    addresses: Iterable[Address],
+    routes: Sequence[KernelRoute],
+    main_table: int,
+) -> list[Uplink]:
     """Return the secondary uplinks: the NICs that receive requests for external IPs, besides the default NIC.
 
     The default NIC is the only NIC with a default route. If several NICs have one, each can be an uplink. An uplink's
     gateway is None if it is not yet known.
     """
-    primary = {(route.device, route.destination.version) for route in routes
-               if route.table == main_table and not route.destination.prefixlen}
+    primary = {
+        (route.device, route.destination.version)
+        for route in routes
+        if route.table == main_table and not route.destination.prefixlen
+    }
     defaults = [version for _, version in primary]
     found: dict[tuple[int, int], IPAddress | None] = {}
     for item in addresses:
@@ -70,14 +79,23 @@ def find_uplinks(vips: Collection[IPAddress], bgp_peers: Collection[IPAddress], 
             continue
         peers = [peer for peer in bgp_peers if peer in network]
         if key[1] in defaults and (peers or any(vip in network for vip in vips)):
-            next_hops = sorted((route for route in routes if route.gateway is not None
-                                and (route.device, route.gateway.version) == key
-                                and not 0 < route.table - FIRST_TABLE <= MAX_UPLINKS),
-                               key=lambda route: route.destination.prefixlen)
+            next_hops = sorted(
+                (
+                    route
+                    for route in routes
+                    if route.gateway is not None
+                    and (route.device, route.gateway.version) == key
+                    and not 0 < route.table - FIRST_TABLE <= MAX_UPLINKS
+                ),
+                key=lambda route: route.destination.prefixlen,
+            )
             found[key] = peers[0] if peers else next_hops[0].gateway if next_hops else None
     indexes = sorted({index for index, _ in found})[:MAX_UPLINKS]
-    return [Uplink(indexes.index(index) + 1, devices[index], index, version, found[index, version])
-            for index, version in sorted(found) if index in indexes]
+    return [
+        Uplink(indexes.index(index) + 1, devices[index], index, version, found[index, version])
+        for index, version in sorted(found)
+        if index in indexes
+    ]
 
 
 def is_routing_change(notification: KernelReply) -> bool:
@@ -99,17 +117,36 @@ def uplink_table(uplinks: Sequence[Uplink], vips: Iterable[IPAddress]) -> Table:
     sets, requests, replies = address_sets("vips", vips), list[str](), list[str]()
     for uplink in uplinks:
         ip, set_mark = IP[uplink.version], f"meta mark set meta mark & {others:#x} | {uplink.mark:#x}"
-        sets.append(NftSet(uplink.routers, f"type ether_addr; flags dynamic,timeout; timeout {ROUTER_TIMEOUT}; "
-                           f"size {MAX_ROUTERS};", updates=Updates.DYNAMIC))
-        is_routed = (f"iifname {quote_interface(uplink.device)} {ip} daddr @vips{uplink.version} "
-                     "fib saddr . iif oif missing")
-        requests += [f"{is_routed} {set_mark} ct mark set ct mark & {others:#x} | {uplink.mark:#x}",
-                     f"ct state new {is_routed} update @{uplink.routers} {{ ether saddr }}"]
+        sets.append(
+            NftSet(
+                uplink.routers,
+                f"type ether_addr; flags dynamic,timeout; timeout {ROUTER_TIMEOUT}; size {MAX_ROUTERS};",
+                updates=Updates.DYNAMIC,
+            )
+        )
+        is_routed = (
+            f"iifname {quote_interface(uplink.device)} {ip} daddr @vips{uplink.version} fib saddr . iif oif missing"
+        )
+        requests += [
+            f"{is_routed} {set_mark} ct mark set ct mark & {others:#x} | {uplink.mark:#x}",
+            f"ct state new {is_routed} update @{uplink.routers} {{ ether saddr }}",
+        ]
         if uplink.gateway is not None:
-            replies.append(f"meta nfproto ipv{uplink.version} ct direction reply "
-                           f"ct mark & {UPLINK_MASK:#x} == {uplink.mark:#x} {set_mark}")
-    return Table(UPLINKS, sets, [
-        base_chain(UPLINKS, "mark_prerouting", [*requests, *replies]), base_chain(UPLINKS, "mark_output", replies),
-        # A tunnel would route its own packet by the mark of the encapsulated request.
-        base_chain(UPLINKS, "clear_mark", [f"meta mark & {UPLINK_MASK:#x} != 0 ct direction original "
-                                           f"meta mark set meta mark & {others:#x}"])])
+            replies.append(
+                f"meta nfproto ipv{uplink.version} ct direction reply "
+                f"ct mark & {UPLINK_MASK:#x} == {uplink.mark:#x} {set_mark}"
+            )
+    return Table(
+        UPLINKS,
+        sets,
+        [
+            base_chain(UPLINKS, "mark_prerouting", [*requests, *replies]),
+            base_chain(UPLINKS, "mark_output", replies),
+            # A tunnel would route its own packet by the mark of the encapsulated request.
+            base_chain(
+                UPLINKS,
+                "clear_mark",
+                [f"meta mark & {UPLINK_MASK:#x} != 0 ct direction original meta mark set meta mark & {others:#x}"],
+            ),
+        ],
+    )

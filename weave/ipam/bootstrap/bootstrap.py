@@ -45,8 +45,15 @@ V = TypeVar("V")
 class Bootstrap:
     """Tracks the rings that peers publish, and finds or creates a ring for this peer."""
 
-    def __init__(self, me: PeerName, address_range: AddressRange, mode: InitMode, vote: Vote | None,
-                 rng: "Random", outbox: PendingEffects) -> None:
+    def __init__(
+        self,
+        me: PeerName,
+        address_range: AddressRange,
+        mode: InitMode,
+        vote: Vote | None,
+        rng: "Random",
+        outbox: PendingEffects,
+    ) -> None:
         self.paxos = Paxos(me, mode.expected if isinstance(mode, Consensus) else 0, vote, rng)
         self.hints: dict[PeerName, HintEntry] = {}
         self.targets: frozenset[PeerName] = frozenset()
@@ -184,8 +191,9 @@ class Bootstrap:
         self._outbox.publish(self._keys.joining, JOINING if self._is_joining(local) else None)
 
     def _is_joining(self, local: InitialAllocation) -> bool:
-        return any(self.hints[peer].ring_id != local.ring_id
-                   for peer in self.targets & self._reachable if peer in self.hints)
+        return any(
+            self.hints[peer].ring_id != local.ring_id for peer in self.targets & self._reachable if peer in self.hints
+        )
 
     def competing_ring(self, local: InitialAllocation) -> tuple[PeerName, InitialAllocation] | None:
         """Return a reachable member of the competing ring with the highest precedence, and that ring."""
@@ -196,8 +204,7 @@ class Bootstrap:
 
     def ring_peers(self, ring_id: bytes) -> list[PeerName]:
         """Return the reachable peers that are known to run this ring, sorted."""
-        return sorted(
-            peer for peer, hint in self.hints.items() if peer in self._reachable and hint.ring_id == ring_id)
+        return sorted(peer for peer, hint in self.hints.items() if peer in self._reachable and hint.ring_id == ring_id)
 
     def other_range(self) -> tuple[PeerName, IPNetwork] | None:
         """Return a reachable peer with a different `--ipalloc-range`, and that range."""

@@ -50,7 +50,6 @@ class InitialAllocation:
         return list(_divide(whole, self.peers))
 
 
-
 def _divide(block: Block, peers: Sequence[PeerName]) -> Iterator[tuple[Block, PeerName]]:
     if len(peers) == 1 or block.size == 1:
         yield block, peers[0]

@@ -18,8 +18,9 @@ from weave.ipam.space import Space
 class RingAdvertisement:
     """Gossips this peer's approximate free address count and, if necessary, the ring's initial allocation."""
 
-    def __init__(self, initial: InitialAllocation, keys: EntryKeys, bootstrap: Bootstrap, space: Space,
-                 outbox: PendingEffects) -> None:
+    def __init__(
+        self, initial: InitialAllocation, keys: EntryKeys, bootstrap: Bootstrap, space: Space, outbox: PendingEffects
+    ) -> None:
         self._initial = initial
         self._encoded = encode_initial_allocation(initial)
         self._keys = keys

@@ -115,18 +115,27 @@ def decode_initial_allocation(address_range: AddressRange, data: bytes) -> Initi
 
 def encode_vote(network: IPNetwork, vote: Vote) -> bytes:
     """Encode the Paxos state of a voting peer."""
-    return wire.pack([
-        str(network), vote.expected, vote.wants, _ballot_fields(vote.promised), _ballot_fields(vote.accepted),
-        encode_names(vote.value),
-    ])
+    return wire.pack(
+        [
+            str(network),
+            vote.expected,
+            vote.wants,
+            _ballot_fields(vote.promised),
+            _ballot_fields(vote.accepted),
+            encode_names(vote.value),
+        ]
+    )
 
 
 def decode_vote(address_range: AddressRange, data: bytes) -> tuple[IPNetwork, Vote]:
     """Decode a voter's Paxos state and its IPAM range; raise `RemoteError` if the state contradicts itself."""
     network, expected, wants, promised, accepted, value = fields(wire.unpack(data), "vote", 6)
     vote = Vote(
-        wire.expect_int(expected, "expected peers", 1, MAX_SEED_PEERS), wire.expect_bool(wants, "wants"),
-        _decode_ballot(promised), _decode_ballot(accepted), decode_names(value),
+        wire.expect_int(expected, "expected peers", 1, MAX_SEED_PEERS),
+        wire.expect_bool(wants, "wants"),
+        _decode_ballot(promised),
+        _decode_ballot(accepted),
+        decode_names(value),
     )
     if vote.accepted > vote.promised or (vote.accepted == NO_BALLOT) != (not vote.value):
         raise RemoteError("invalid Paxos vote: the accepted ballot is inconsistent with the promise or the value")

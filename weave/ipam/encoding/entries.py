@@ -87,7 +87,8 @@ class EntryKeys:
     def __init__(self, address_range: AddressRange) -> None:
         suffix = b"%d" % address_range.family
         self.initial, self.vote, self.observer, self.hint, self.joining = (
-            prefix + suffix for prefix in (b"seed", b"paxos", b"wish", b"free", b"joining"))
+            prefix + suffix for prefix in (b"seed", b"paxos", b"wish", b"free", b"joining")
+        )
         self._address_range = address_range
         self._range_length = len(RANGE_PREFIX) + address_range.address_bytes + 1
 
@@ -101,7 +102,8 @@ class EntryKeys:
             return self._decode_range(codec.decode_block(self._address_range, key[1:]), value)
         if key == self.initial:
             return InitialAllocationEntry(
-                None if value is None else codec.decode_initial_allocation(self._address_range, value))
+                None if value is None else codec.decode_initial_allocation(self._address_range, value)
+            )
         if key == self.vote:
             return VoteEntry(*((None, None) if value is None else codec.decode_vote(self._address_range, value)))
         if key == self.observer:

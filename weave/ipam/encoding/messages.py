@@ -91,7 +91,9 @@ class HandoverMessage:
 Message: TypeAlias = RequestSpace | GrantSpace | DenySpace | ViewRequest | View | HandoverMessage
 _REQUEST, _GRANT, _DENY, _VIEW_REQUEST, _VIEW, _HANDOVER = range(1, 7)
 _CARRIERS: tuple[tuple[int, Callable[[int, tuple[Range, ...]], Message]], ...] = (
-    (_GRANT, GrantSpace), (_HANDOVER, HandoverMessage))
+    (_GRANT, GrantSpace),
+    (_HANDOVER, HandoverMessage),
+)
 
 
 def encode(address_range: AddressRange, ring_id: bytes, message: Message) -> bytes:
@@ -135,16 +137,23 @@ def _decode_body(address_range: AddressRange, kind: object, nonce: int, rest: Se
     if kind == _VIEW:
         (ranges,) = codec.fields(rest, "ranges", 1)
         in_use = wire.expect_list(rest[1], "addresses in use", most=MAX_INTERVALS) if len(rest) > 1 else []
-        return View(nonce, _decode_ranges(address_range, ranges), tuple(
-            _decode_interval(address_range, *codec.fields(each, "interval", 2)) for each in in_use))
+        return View(
+            nonce,
+            _decode_ranges(address_range, ranges),
+            tuple(_decode_interval(address_range, *codec.fields(each, "interval", 2)) for each in in_use),
+        )
     for code, make in _CARRIERS:
         if kind == code:
             (ranges,) = codec.fields(rest, "ranges", 1)
             return make(nonce, _decode_ranges(address_range, ranges))
     if kind == _DENY:
         reason, ident, ranges = codec.fields(rest, "denial", 3)
-        return DenySpace(nonce, Denial(wire.expect_int(reason, "reason", 1, len(Denial))),
-                         wire.expect_str(ident, "ident", most=MAX_IDENT_CHARS), _decode_ranges(address_range, ranges))
+        return DenySpace(
+            nonce,
+            Denial(wire.expect_int(reason, "reason", 1, len(Denial))),
+            wire.expect_str(ident, "ident", most=MAX_IDENT_CHARS),
+            _decode_ranges(address_range, ranges),
+        )
     if kind == _VIEW_REQUEST:
         (peer,) = codec.fields(rest, "request for a view", 1)
         return ViewRequest(nonce, codec.name_of(peer))

@@ -78,8 +78,11 @@ class Rows:
 
     def taken(self, changes: Iterable[Change]) -> list[tuple[int, Allocation]]:
         """Return the addresses that these database writes would store as in use, each with its allocation."""
-        return [self._read_used(change.key, change.value) for change in changes
-                if isinstance(change, Put) and change.table == self._used]
+        return [
+            self._read_used(change.key, change.value)
+            for change in changes
+            if isinstance(change, Put) and change.table == self._used
+        ]
 
     def initial_allocation(self, initial: InitialAllocation) -> Iterable[Change]:
         """Return the database writes that store the initial allocation and delete the obsolete Paxos vote."""
@@ -96,7 +99,8 @@ class Rows:
         except RemoteError as exc:
             raise LocalError(
                 f"the address allocation in the state file is damaged ({exc}); restore the file from a backup, or run "
-                "`weave reset` here and then `weave rmpeer` for this peer on another host") from exc
+                "`weave reset` here and then `weave rmpeer` for this peer on another host"
+            ) from exc
 
     def _read(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> Stored:
         seed = tables.get(self._seed, {}).get(SEED_KEY)
@@ -105,8 +109,11 @@ class Rows:
             self._check_range(initial.network)
         users = [self._read_used(key, value) for key, value in sorted(tables.get(self._used, {}).items())]
         used = tuple(pair for pair in users if not pair[1].ident.startswith(RESERVED))
-        reserved = tuple((address, parse_peer_name(allocation.ident.removeprefix(RESERVED)))
-                         for address, allocation in users if allocation.ident.startswith(RESERVED))
+        reserved = tuple(
+            (address, parse_peer_name(allocation.ident.removeprefix(RESERVED)))
+            for address, allocation in users
+            if allocation.ident.startswith(RESERVED)
+        )
         vote = self._read_vote(tables.get(self._paxos, {}).get(VOTE_KEY))
         return Stored(initial, tuple(self._read_ranges(initial, tables.get(self._ring, {}))), used, reserved, vote)
 
@@ -114,7 +121,8 @@ class Rows:
         if stored != self._address_range.network:
             raise LocalError(
                 f"the state of this peer belongs to the range {stored}, but --ipalloc-range is "
-                f"{self._address_range.network}; restart with --ipalloc-range {stored}, or run `weave reset` here")
+                f"{self._address_range.network}; restart with --ipalloc-range {stored}, or run `weave reset` here"
+            )
 
     def _read_ranges(self, initial: InitialAllocation | None, rows: Mapping[bytes, bytes]) -> Iterable[Range]:
         for key, value in sorted(rows.items()):
@@ -127,8 +135,10 @@ class Rows:
     def _read_used(self, key: bytes, value: bytes) -> tuple[int, Allocation]:
         address = int.from_bytes(wire.expect_bytes(key, "address", size=self._address_range.address_bytes))
         ident, prefix = codec.fields(wire.unpack(value), "used address", 2)
-        return address, Allocation(wire.expect_str(ident, "ident", most=MAX_IDENT_CHARS),
-                                   wire.expect_int(prefix, "prefix", 0, self._address_range.bits))
+        return address, Allocation(
+            wire.expect_str(ident, "ident", most=MAX_IDENT_CHARS),
+            wire.expect_int(prefix, "prefix", 0, self._address_range.bits),
+        )
 
     def _read_vote(self, value: bytes | None) -> Vote | None:
         if value is None:

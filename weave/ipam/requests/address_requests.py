@@ -43,8 +43,9 @@ class AddressRequest:
 class AddressRequests:
     """Validates, serves and queues requests for addresses."""
 
-    def __init__(self, address_range: AddressRange, default_subnet: IPNetwork, space: Space,
-                 outbox: PendingEffects) -> None:
+    def __init__(
+        self, address_range: AddressRange, default_subnet: IPNetwork, space: Space, outbox: PendingEffects
+    ) -> None:
         self.default_subnet = default_subnet
         self.pending: dict[int, AddressRequest] = {}
         """The waiting requests, the oldest first."""
@@ -73,8 +74,9 @@ class AddressRequests:
         """Build a request for any free address in a subnet; raise `LocalError` if it is invalid."""
         chosen = self.default_subnet if subnet is None else subnet
         if not self._lies_in_range(chosen):
-            raise LocalError(f"subnet {chosen} does not lie in the range {self._address_range.network} "
-                             "(--ipalloc-range)")
+            raise LocalError(
+                f"subnet {chosen} does not lie in the range {self._address_range.network} (--ipalloc-range)"
+            )
         if chosen.num_addresses < MIN_SUBNET_ADDRESSES:
             raise LocalError(f"subnet {chosen} is too small; it should have at least {MIN_SUBNET_ADDRESSES} addresses")
         low, high = self._address_range.hosts(chosen)
@@ -176,8 +178,7 @@ class AddressRequests:
         """
         for request, spec in list(self.pending.items()):
             if spec.bounds == bounds and spec.claimed is None:
-                address = self._space.last_resort(
-                    *bounds, self._exclusions(spec), from_top=self._is_in_network(spec))
+                address = self._space.last_resort(*bounds, self._exclusions(spec), from_top=self._is_in_network(spec))
                 if address is None:
                     return
                 self.end(request, self.known(spec) or self.take(spec, address))

@@ -64,8 +64,9 @@ class Handover:
         if not candidates or not self._ownership.segments:
             self._end(request, 0)
             return
-        self._handover = _HandoverState(request, self._rng.randint(1, MAX_NONCE), now + limits.SUCCESSOR_CHOICE_S,
-                                        set(candidates))
+        self._handover = _HandoverState(
+            request, self._rng.randint(1, MAX_NONCE), now + limits.SUCCESSOR_CHOICE_S, set(candidates)
+        )
 
     def answered(self, peer: PeerName, nonce: int, *, stays: bool) -> bool:
         """Record a candidate successor's reply to the `ViewRequest`; return False if no reply was expected.

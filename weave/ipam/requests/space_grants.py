@@ -83,8 +83,11 @@ class SpaceGrants:
             start, end = max(low, segment.start), min(high, segment.end)
             if start >= end:
                 continue
-            used = [address for address in range(start, end)
-                    if space.allocation(address) is not None or space.announcers(address) & others]
+            used = [
+                address
+                for address in range(start, end)
+                if space.allocation(address) is not None or space.announcers(address) & others
+            ]
             for first, last in zip([start, *(address + 1 for address in used)], [*used, end], strict=True):
                 yield from ((segment, block) for block in blocks_between(first, last))
 

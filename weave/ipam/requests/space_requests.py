@@ -128,8 +128,10 @@ class SpaceRequests:
 
     def deadline(self) -> float:
         """Return the time at which `step` must next be called."""
-        return min((search.retry_at if search.queried is None else search.deadline
-                    for search in self._searches.values()), default=inf)
+        return min(
+            (search.retry_at if search.queried is None else search.deadline for search in self._searches.values()),
+            default=inf,
+        )
 
     def _step(self, bounds: Bounds, search: Search, weigh: Callable[[Bounds], Weights], now: float) -> SpaceStep | None:
         if search.queried is not None and now >= search.deadline:

@@ -73,8 +73,11 @@ class Takeovers:
     def _in_use_of(self, peer: PeerName) -> tuple[tuple[int, int], ...]:
         """Return the intervals of a dead peer's ranges that contain IPs still in use on some host."""
         ring, space = self._ownership.ring, self._ownership.space
-        found = Intervals((address, address + 1) for address, peers in space.announced()
-                          if peer in peers or ring.at(address).owner == peer)
+        found = Intervals(
+            (address, address + 1)
+            for address, peers in space.announced()
+            if peer in peers or ring.at(address).owner == peer
+        )
         for address in ring.address_range.only(space.unowned):
             if ring.at(address).owner == peer:
                 found.add(address, address + 1)
@@ -159,5 +162,7 @@ class Takeovers:
 
 def alive_error(peer: str) -> LocalError:
     """Return the error for a takeover of a reachable peer."""
-    return LocalError(f"{peer} is reachable; only the ranges of a dead peer can be taken over. To remove a running "
-                      "peer, run `weave reset` on its host")
+    return LocalError(
+        f"{peer} is reachable; only the ranges of a dead peer can be taken over. To remove a running "
+        "peer, run `weave reset` on its host"
+    )

@@ -35,8 +35,15 @@ from weave.system.reconciler import Reconciler
 class ServiceExports:
     """Syncs the exported services to the local router, and writes a ServiceImport for each imported service."""
 
-    def __init__(self, cluster: str, node: str, client: KubeClient, rng: random.Random, router: RouterClient,
-                 nodes: Informer[NodeView]) -> None:
+    def __init__(
+        self,
+        cluster: str,
+        node: str,
+        client: KubeClient,
+        rng: random.Random,
+        router: RouterClient,
+        nodes: Informer[NodeView],
+    ) -> None:
         self._cluster, self._node, self._client, self._rng = cluster, node, client, rng
         self._router, self._nodes = router, nodes
         self._exports, self._imports = Informer(unparsed), Informer(unparsed)
@@ -46,10 +53,19 @@ class ServiceExports:
         self._sent: dict[str, Document] | None = None
         """The documents that the router has; None if it needs a full sync."""
         self._refused: Mapping[str, str] = {}
-        self._sync = Reconciler("service-exports", self._sync_router, debounce_s=limits.ENDPOINTS_DEBOUNCE_S,
-                                resync_s=limits.NAMES_RESYNC_S, impact="cannot sync ServiceExports to the router")
-        self._writer = Reconciler("service-imports", self._write_objects, resync_s=limits.POLL_ROUTER_S,
-                                  impact="cannot update ServiceImports and the status of ServiceExports")
+        self._sync = Reconciler(
+            "service-exports",
+            self._sync_router,
+            debounce_s=limits.ENDPOINTS_DEBOUNCE_S,
+            resync_s=limits.NAMES_RESYNC_S,
+            impact="cannot sync ServiceExports to the router",
+        )
+        self._writer = Reconciler(
+            "service-imports",
+            self._write_objects,
+            resync_s=limits.POLL_ROUTER_S,
+            impact="cannot update ServiceImports and the status of ServiceExports",
+        )
         self._exports.subscribe(lambda _: self._sync.trigger())
         self._services.subscribe(lambda _: self._sync.trigger())
         self._slices.subscribe(self._slices_changed)
@@ -93,8 +109,11 @@ class ServiceExports:
         services = self._services.snapshot()
         is_leader = allocator_delay(self._node, self._nodes.snapshot()) is not None
         for key, export in sorted(self._exports.snapshot().items()):
-            if objects.validity(services.get(key)).status and (document := objects.document_of(
-                    key, export, services[key], self._slices.lookup(key), self._node, is_leader=is_leader)):
+            if objects.validity(services.get(key)).status and (
+                document := objects.document_of(
+                    key, export, services[key], self._slices.lookup(key), self._node, is_leader=is_leader
+                )
+            ):
                 yield key, document
 
     # --- imports and status --------------------------------------------------------------------------------------
@@ -128,8 +147,15 @@ class ServiceExports:
         """
         present, services = self._imports.snapshot(), self._services.snapshot()
         for key, export in self._exports.snapshot().items():
-            yield partial(self._set_status, SERVICE_EXPORTS, key, export, objects.export_status(
-                export, services.get(key), imported.get(key), self._cluster, self._refused.get(key, ""), timestamp()))
+            yield partial(
+                self._set_status,
+                SERVICE_EXPORTS,
+                key,
+                export,
+                objects.export_status(
+                    export, services.get(key), imported.get(key), self._cluster, self._refused.get(key, ""), timestamp()
+                ),
+            )
         for key, row in imported.items():
             if key.partition("/")[0] in self._namespaces.snapshot():
                 yield partial(self._write_import, key, row, present.get(key))
@@ -153,8 +179,10 @@ class ServiceExports:
             return
         namespace, name = key.split("/")
         try:
-            await self._client.replace(kind.path(namespace, name, "status"), {
-                **value, "apiVersion": f"{kind.group}/{kind.version}", "kind": kind.kind, "status": status})
+            await self._client.replace(
+                kind.path(namespace, name, "status"),
+                {**value, "apiVersion": f"{kind.group}/{kind.version}", "kind": kind.kind, "status": status},
+            )
         except ApiFailure as failure:
             if failure.status != NOT_FOUND:  # the object was deleted in the meantime
                 raise

@@ -36,8 +36,9 @@ def validity(service: Object | None) -> Condition:
     return Condition("Valid", True, "Valid", "the Service can be exported")
 
 
-def document_of(key: str, export: Object, service: Object, slices: Iterable[Slice], node: str, *,
-                is_leader: bool) -> Document | None:
+def document_of(
+    key: str, export: Object, service: Object, slices: Iterable[Slice], node: str, *, is_leader: bool
+) -> Document | None:
     """Return an exported service's settings and its ready endpoints on `node`, as a JSON document for the router.
 
     Return None if the node has no ready endpoint and is not a leader (a node that writes the ServiceImports).
@@ -45,20 +46,28 @@ def document_of(key: str, export: Object, service: Object, slices: Iterable[Slic
     spec, export_spec = mapping(service.get("spec")), mapping(export.get("spec"))
     ports = [mapping(port) for port in sequence(spec.get("ports"))]
     names = [(text(port.get("name")), text(port.get("protocol")) or "TCP") for port in ports]
-    backends = {str(endpoint.address): [endpoint.hostname, [each.ports.get(name, 0) for name in names]]
-                for each in slices for endpoint in each.endpoints
-                if endpoint.is_ready and endpoint.node in (node, "")}  # the router skips the IPs of other nodes
+    backends = {
+        str(endpoint.address): [endpoint.hostname, [each.ports.get(name, 0) for name in names]]
+        for each in slices
+        for endpoint in each.endpoints
+        if endpoint.is_ready and endpoint.node in (node, "")
+    }  # the router skips the IPs of other nodes
     if not backends and not is_leader:
         return None
     document = {
-        "service": key, "created": _unix_time(text(metadata(export).get("creationTimestamp"))),
+        "service": key,
+        "created": _unix_time(text(metadata(export).get("creationTimestamp"))),
         "headless": spec.get("clusterIP") == "None",
         "families": sorted({6 if name == "IPv6" else 4 for name in sequence(spec.get("ipFamilies"))}) or _family(spec),
-        "ports": [[name, protocol.lower(), port.get("port"), 0, text(port.get("appProtocol"))]
-                  for (name, protocol), port in zip(names, ports, strict=True)],
-        "properties": _properties(spec), "labels": mapping(export_spec.get("exportedLabels")),
+        "ports": [
+            [name, protocol.lower(), port.get("port"), 0, text(port.get("appProtocol"))]
+            for (name, protocol), port in zip(names, ports, strict=True)
+        ],
+        "properties": _properties(spec),
+        "labels": mapping(export_spec.get("exportedLabels")),
         "annotations": mapping(export_spec.get("exportedAnnotations")),
-        "backends": [[address, *rest] for address, rest in sorted(backends.items())]}
+        "backends": [[address, *rest] for address, rest in sorted(backends.items())],
+    }
     return document if len(json.dumps(document)) <= api.MAX_EXPORT_BYTES else {"service": key, "oversized": True}
 
 
@@ -76,15 +85,18 @@ def _unix_time(timestamp: str) -> int:
 
 def _properties(spec: Object) -> dict[str, str]:
     timeout_s = mapping(mapping(spec.get("sessionAffinityConfig")).get("clientIP")).get("timeoutSeconds")
-    found = {api.SESSION_AFFINITY: text(spec.get("sessionAffinity")) or "None",
-             api.SESSION_AFFINITY_CONFIG: str(timeout_s or ""),
-             api.INTERNAL_TRAFFIC_POLICY: text(spec.get("internalTrafficPolicy")) or "Cluster",
-             api.TRAFFIC_DISTRIBUTION: text(spec.get("trafficDistribution"))}
+    found = {
+        api.SESSION_AFFINITY: text(spec.get("sessionAffinity")) or "None",
+        api.SESSION_AFFINITY_CONFIG: str(timeout_s or ""),
+        api.INTERNAL_TRAFFIC_POLICY: text(spec.get("internalTrafficPolicy")) or "Cluster",
+        api.TRAFFIC_DISTRIBUTION: text(spec.get("trafficDistribution")),
+    }
     return {name: value for name, value in found.items() if value}
 
 
-def export_status(export: Object, service: Object | None, imported: ImportReport | None, cluster: str, refusal: str,
-                  now: str) -> Object:
+def export_status(
+    export: Object, service: Object | None, imported: ImportReport | None, cluster: str, refusal: str, now: str
+) -> Object:
     """Return the status of a ServiceExport. `refusal` is the router's reason to refuse the export, if it has one."""
     valid = validity(service)
     exporters = [] if imported is None else [each["Name"] for each in imported["Clusters"]]
@@ -96,9 +108,15 @@ def export_status(export: Object, service: Object | None, imported: ImportReport
     else:
         ready = Condition("Ready", True, "Exported", "the Service is exported to all joined clusters")
         if imported["Conflicts"]:
-            conflict = Condition("Conflict", True, ",".join(imported["Conflicts"]), (
-                f"the exports of the clusters {', '.join(exporters)} differ; the oldest export, in {exporters[0]}, "
-                "takes precedence"))
+            conflict = Condition(
+                "Conflict",
+                True,
+                ",".join(imported["Conflicts"]),
+                (
+                    f"the exports of the clusters {', '.join(exporters)} differ; the oldest export, in {exporters[0]}, "
+                    "takes precedence"
+                ),
+            )
     return {"conditions": _conditions(export, (valid, ready, conflict), now)}
 
 
@@ -112,36 +130,67 @@ def import_object(imported: ImportReport, present: Object | None) -> Object:
     properties = imported["Properties"]
     timeout_s = properties.get(api.SESSION_AFFINITY_CONFIG, "")
     optional = {
-        "ips": imported["Addresses"], "ipFamilies": ["IPv6" if ":" in ip else "IPv4" for ip in imported["Addresses"]],
+        "ips": imported["Addresses"],
+        "ipFamilies": ["IPv6" if ":" in ip else "IPv4" for ip in imported["Addresses"]],
         "sessionAffinity": properties.get(api.SESSION_AFFINITY),
         "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": int(timeout_s)}} if timeout_s.isdecimal() else None,
         "internalTrafficPolicy": properties.get(api.INTERNAL_TRAFFIC_POLICY),
-        "trafficDistribution": properties.get(api.TRAFFIC_DISTRIBUTION)}
-    ports = [_without_empty({"name": port["Name"], "protocol": port["Protocol"].upper(), "port": port["Port"],
-                             "appProtocol": port["AppProtocol"]}) for port in imported["Ports"]]
-    return {**(present or {}), "apiVersion": f"{SERVICE_IMPORTS.group}/{SERVICE_IMPORTS.version}",
-            "kind": SERVICE_IMPORTS.kind,
-            "metadata": _without_empty({**metadata(present), "namespace": namespace, "name": name,
-                                        "labels": imported["Labels"] | MANAGED_BY,
-                                        "annotations": imported["Annotations"]}),
-            "spec": {"type": "Headless" if imported["Headless"] else "ClusterSetIP", "ports": ports,
-                     **_without_empty(optional)}}
+        "trafficDistribution": properties.get(api.TRAFFIC_DISTRIBUTION),
+    }
+    ports = [
+        _without_empty(
+            {
+                "name": port["Name"],
+                "protocol": port["Protocol"].upper(),
+                "port": port["Port"],
+                "appProtocol": port["AppProtocol"],
+            }
+        )
+        for port in imported["Ports"]
+    ]
+    return {
+        **(present or {}),
+        "apiVersion": f"{SERVICE_IMPORTS.group}/{SERVICE_IMPORTS.version}",
+        "kind": SERVICE_IMPORTS.kind,
+        "metadata": _without_empty(
+            {
+                **metadata(present),
+                "namespace": namespace,
+                "name": name,
+                "labels": imported["Labels"] | MANAGED_BY,
+                "annotations": imported["Annotations"],
+            }
+        ),
+        "spec": {
+            "type": "Headless" if imported["Headless"] else "ClusterSetIP",
+            "ports": ports,
+            **_without_empty(optional),
+        },
+    }
 
 
 def differs(desired: Object, present: Object) -> bool:
     """Return whether a ServiceImport must be updated."""
     return desired["spec"] != present.get("spec") or any(
-        mapping(metadata(desired).get(key)) != mapping(metadata(present).get(key)) for key in ("labels", "annotations"))
+        mapping(metadata(desired).get(key)) != mapping(metadata(present).get(key)) for key in ("labels", "annotations")
+    )
 
 
 def import_status(imported: ImportReport, present: Object, now: str) -> Object:
     """Return the status of a ServiceImport."""
     ready = Condition("Ready", True, "Ready", f"the service resolves in {api.CLUSTERSET_DOMAIN}")
     if not imported["Headless"] and not imported["Addresses"]:
-        ready = Condition("Ready", False, "Pending", "no ClusterSet IP is allocated yet, or the pod network lacks the "
-                                                     "service's IP family; if this persists, run `weave status`")
-    return {"clusters": [{"cluster": name} for name in sorted(each["Name"] for each in imported["Clusters"])],
-            "conditions": _conditions(present, (ready,), now)}
+        ready = Condition(
+            "Ready",
+            False,
+            "Pending",
+            "no ClusterSet IP is allocated yet, or the pod network lacks the "
+            "service's IP family; if this persists, run `weave status`",
+        )
+    return {
+        "clusters": [{"cluster": name} for name in sorted(each["Name"] for each in imported["Clusters"])],
+        "conditions": _conditions(present, (ready,), now),
+    }
 
 
 def is_managed(value: Object) -> bool:
@@ -154,13 +203,19 @@ def _conditions(value: Object, desired: Sequence[Condition], now: str) -> list[O
 
     A condition's `lastTransitionTime` changes only when the condition's `status` changes.
     """
-    found: dict[str, Object] = {text(each.get("type")): each
-                                for each in map(mapping, sequence(mapping(value.get("status")).get("conditions")))}
+    found: dict[str, Object] = {
+        text(each.get("type")): each for each in map(mapping, sequence(mapping(value.get("status")).get("conditions")))
+    }
     for condition in desired:
         before, status = found.get(condition.type, {}), str(condition.status)
-        found[condition.type] = _without_empty({
-            **condition._asdict(), "status": status, "observedGeneration": metadata(value).get("generation"),
-            "lastTransitionTime": before.get("lastTransitionTime") if before.get("status") == status else now})
+        found[condition.type] = _without_empty(
+            {
+                **condition._asdict(),
+                "status": status,
+                "observedGeneration": metadata(value).get("generation"),
+                "lastTransitionTime": before.get("lastTransitionTime") if before.get("status") == status else now,
+            }
+        )
     return list(found.values())
 
 

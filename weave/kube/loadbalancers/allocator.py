@@ -67,8 +67,16 @@ def allocator_delay(node: str, nodes: Mapping[str, NodeView]) -> float | None:
 class Allocator:
     """Allocates external IPs and writes them to the status of services, if this node is one of the allocators."""
 
-    def __init__(self, offer: Offer, node: str, namespace: str, client: KubeClient, services: Informer[Object],
-                 nodes: Informer[NodeView], events: EventPoster) -> None:
+    def __init__(
+        self,
+        offer: Offer,
+        node: str,
+        namespace: str,
+        client: KubeClient,
+        services: Informer[Object],
+        nodes: Informer[NodeView],
+        events: EventPoster,
+    ) -> None:
         self._offer = offer
         self._node = node
         self._client = client
@@ -78,8 +86,13 @@ class Allocator:
         self._record = ConfigMapKey(client, namespace, NAME, KEY)
         self._reported: dict[tuple[str, str], float] = {}
         """The time at which each current warning was reported, by service key and message."""
-        self.reconciler = Reconciler("external-ips", self._reconcile, impact="cannot allocate external IPs",
-                                     resync_s=limits.POLL_RECORD_S, max_backoff_s=limits.POLL_ROUTER_S)
+        self.reconciler = Reconciler(
+            "external-ips",
+            self._reconcile,
+            impact="cannot allocate external IPs",
+            resync_s=limits.POLL_RECORD_S,
+            max_backoff_s=limits.POLL_ROUTER_S,
+        )
         services.subscribe(lambda _: self.reconciler.trigger())
         nodes.subscribe(lambda _: self.reconciler.trigger())
 
@@ -100,8 +113,9 @@ class Allocator:
         stored = await self._record.read()
         before = decode(stored.content)
         requests, decision = await self._decide(services, before)
-        withdrawn = [await self._set_status(services, change)
-                     for change in withdrawals(services, requests, before, decision)]
+        withdrawn = [
+            await self._set_status(services, change) for change in withdrawals(services, requests, before, decision)
+        ]
         if not all(withdrawn):
             return False
         if decision.record != before and not await self._record.write(encode(decision.record), stored.version):
@@ -154,11 +168,17 @@ class Allocator:
     def _report(self, services: _Services, requests: Mapping[str, Request], decision: Decision) -> None:
         """Create an event for each new allocation error or unsupported annotation; repeat it after `REPEAT_EVENT_S`."""
         events = [(key, failed(key, services[key], error)) for key, error in decision.problems.items()]
-        events += [(key, unsupported(services[key], names)) for key in sorted(requests.keys() - decision.foreign)
-                   if (names := unsupported_annotations(services[key]))]
+        events += [
+            (key, unsupported(services[key], names))
+            for key in sorted(requests.keys() - decision.foreign)
+            if (names := unsupported_annotations(services[key]))
+        ]
         warnings, now = {(key, event.message): event for key, event in events}, trio.current_time()
-        self._reported = {warning: at for warning, at in self._reported.items()
-                          if warning in warnings and now - at < limits.REPEAT_EVENT_S}
+        self._reported = {
+            warning: at
+            for warning, at in self._reported.items()
+            if warning in warnings and now - at < limits.REPEAT_EVENT_S
+        }
         for warning, event in warnings.items():
             if warning not in self._reported and self._events.report(event):
                 self._reported[warning] = now

@@ -40,39 +40,62 @@ class Decision:
     """The services that have an IP from another load balancer; weave does not modify them."""
 
 
-def assign(requests: Mapping[str, Request], record: Record, ranges: AddressRanges,
-           pools: Mapping[str, AddressRanges] | None = None,
-           reserved: Mapping[IPAddress, str] | None = None) -> Decision:
+def assign(
+    requests: Mapping[str, Request],
+    record: Record,
+    ranges: AddressRanges,
+    pools: Mapping[str, AddressRanges] | None = None,
+    reserved: Mapping[IPAddress, str] | None = None,
+) -> Decision:
     """Return the new IP allocations. `reserved` maps the IPs of other load balancers to their services."""
     table = _Table(ranges, pools or {}, reserved or {})
-    foreign = {key: _foreign(request) for key, request in requests.items()
-               if not request.is_explicit and key not in record and request.present
-               and not any(address in table.ranges for address in request.present)}
+    foreign = {
+        key: _foreign(request)
+        for key, request in requests.items()
+        if not request.is_explicit
+        and key not in record
+        and request.present
+        and not any(address in table.ranges for address in request.present)
+    }
     managed = sorted((request for request in requests.values() if request.key not in foreign), key=_age)
     for request in managed:
         table.allocate(request, _retainable(table, request, _recorded(request, record)))
     recorded = {address: [*users.values()] for address, users in table.users.items()}
     for request in managed:
         if not table.allocated[request.key]:  # the record takes precedence over the status
-            table.allocate(request, _retainable(table, request, (
-                address for address in request.present
-                if not any(_conflict(request, other) for other in recorded.get(address, ())))))
+            table.allocate(
+                request,
+                _retainable(
+                    table,
+                    request,
+                    (
+                        address
+                        for address in request.present
+                        if not any(_conflict(request, other) for other in recorded.get(address, ()))
+                    ),
+                ),
+            )
     problems: dict[str, str] = {}
     for request in sorted(managed, key=lambda item: not item.requested):
         kept = table.release(request)
         chosen, problems[request.key] = _choose(table, request, kept)
         table.allocate(request, chosen)
-    problems = foreign | {request.key: problem for request in managed
-                          if (problem := _describe(table, request, problems[request.key]))}
-    found = {request.key: Assignment(request.uid, table.allocated[request.key]) for request in managed
-             if table.allocated[request.key]}
+    problems = foreign | {
+        request.key: problem for request in managed if (problem := _describe(table, request, problems[request.key]))
+    }
+    found = {
+        request.key: Assignment(request.uid, table.allocated[request.key])
+        for request in managed
+        if table.allocated[request.key]
+    }
     return Decision(dict(sorted(found.items())), problems, frozenset(foreign))
 
 
 def losers(before: Record, after: Record) -> list[str]:
     """Return the services that lose at least one external IP, sorted."""
-    return sorted(key for key, old in before.items()
-                  if key not in after or not set(old.addresses) <= set(after[key].addresses))
+    return sorted(
+        key for key, old in before.items() if key not in after or not set(old.addresses) <= set(after[key].addresses)
+    )
 
 
 def _age(request: Request) -> tuple[str, str]:
@@ -88,8 +111,9 @@ def _recorded(request: Request, record: Record) -> tuple[IPAddress, ...]:
 class _Table:
     """The working table of IP allocations during one allocation pass."""
 
-    def __init__(self, ranges: AddressRanges, pools: Mapping[str, AddressRanges],
-                 reserved: Mapping[IPAddress, str]) -> None:
+    def __init__(
+        self, ranges: AddressRanges, pools: Mapping[str, AddressRanges], reserved: Mapping[IPAddress, str]
+    ) -> None:
         self.ranges = union(ranges, *pools.values())
         self.pools = {"": ranges, DEFAULT_POOL: ranges, **pools}
         self.reserved = reserved
@@ -130,8 +154,11 @@ class _Table:
     def choose(self, request: Request, family: int) -> IPAddress | None:
         """Return an allocated IP in the service's pool that the service can share, or else a free IP."""
         pool = self.pools[request.pool]
-        shared = (address for address in self.users if request.sharing and address.version == family
-                  and address in pool and not self.conflict(request, address))
+        shared = (
+            address
+            for address in self.users
+            if request.sharing and address.version == family and address in pool and not self.conflict(request, address)
+        )
         taken = self.users.keys() | self.reserved.keys() if self.reserved else self.users.keys()
         return min(shared, default=None) or pool.first_free(family, taken)
 
@@ -141,13 +168,17 @@ def _conflict(request: Request, other: Request) -> str:
     if not request.sharing or request.sharing != other.sharing:
         return f"service {other.key} uses the IP; to share it, give both services the same value of {SHARING[0]}"
     if not (request.may_share_with(other) and other.may_share_with(request)):
-        return (f"service {other.key} uses the IP; to share it across namespaces, list the other service's namespace "
-                f"in {CROSS_NAMESPACE[0]} on both services")
+        return (
+            f"service {other.key} uses the IP; to share it across namespaces, list the other service's namespace "
+            f"in {CROSS_NAMESPACE[0]} on both services"
+        )
     if both := sorted(request.ports & other.ports):
         return f"service {other.key} already uses port {both[0][1]}/{both[0][0].lower()}"
     if request.local_pods != other.local_pods:
-        return (f"service {other.key} uses the IP; with externalTrafficPolicy Local, only services with the same "
-                "selector can share an IP")
+        return (
+            f"service {other.key} uses the IP; with externalTrafficPolicy Local, only services with the same "
+            "selector can share an IP"
+        )
     return ""
 
 
@@ -162,18 +193,24 @@ def _choose(table: _Table, request: Request, kept: tuple[IPAddress, ...]) -> tup
     if request.problem:
         return kept, request.problem
     if request.pool not in table.pools:
-        return kept, (f"there is no address pool {request.pool}; add it to {POOLS_VARIABLE} in the ConfigMap "
-                      "weave-net-options, and restart weave-net")
+        return kept, (
+            f"there is no address pool {request.pool}; add it to {POOLS_VARIABLE} in the ConfigMap "
+            "weave-net-options, and restart weave-net"
+        )
     if not kept and len(table.allocated) >= MAX_SERVICES:
         return (), f"limit of {MAX_SERVICES} services with an external IP reached"
     found: list[IPAddress] = []
     problems: list[str] = []
     for family in request.families:
-        former = next((address for address in kept
-                       if address.version == family and not table.not_offered(request, address)), None)
+        former = next(
+            (address for address in kept if address.version == family and not table.not_offered(request, address)), None
+        )
         requested = next((address for address in request.requested if address.version == family), None)
-        why = "" if requested is None or requested == former else (
-            table.not_offered(request, requested) or table.conflict(request, requested))
+        why = (
+            ""
+            if requested is None or requested == former
+            else (table.not_offered(request, requested) or table.conflict(request, requested))
+        )
         if why:
             return kept, f"cannot allocate {requested}: {why}"
         address = requested or former or table.choose(request, family)
@@ -197,17 +234,20 @@ def _exhausted(table: _Table, pool: str, family: int) -> str:
 def _describe(table: _Table, request: Request, error: str) -> str:
     """Return a service's allocation error and the conflicts over its IPs as one message; empty if there are none."""
     addresses = table.allocated[request.key]
-    conflicts = [f"conflict over {address}: {why}" for address in addresses
-                 if (why := table.conflict(request, address))]
+    conflicts = [
+        f"conflict over {address}: {why}" for address in addresses if (why := table.conflict(request, address))
+    ]
     message = "; ".join(filter(None, (error, *conflicts)))
     return f"{message}; the service keeps {_joined(addresses)}" if message and addresses else message
 
 
 def _foreign(request: Request) -> str:
     namespace, _, name = request.key.partition("/")
-    return (f"the service has the IP {_joined(request.present)} from another load balancer, so weave ignores it; if "
-            f"you uninstalled that load balancer, clear the IP: kubectl -n {namespace} patch service {name} "
-            """--subresource=status --type=merge -p '{"status":{"loadBalancer":null}}'""")
+    return (
+        f"the service has the IP {_joined(request.present)} from another load balancer, so weave ignores it; if "
+        f"you uninstalled that load balancer, clear the IP: kubectl -n {namespace} patch service {name} "
+        """--subresource=status --type=merge -p '{"status":{"loadBalancer":null}}'"""
+    )
 
 
 def _joined(addresses: Iterable[IPAddress]) -> str:

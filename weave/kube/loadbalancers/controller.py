@@ -1,9 +1,9 @@
 """The agent's controller for services of type LoadBalancer.
 
-    data flow                                                             runs on
-    services ──> `Allocator` ──> status and events of the services        one agent, for the whole cluster
-    services, ready endpoints ──> the local router                        every agent
-    IPs that the local router announces ──> events of the services        every agent
+data flow                                                             runs on
+services ──> `Allocator` ──> status and events of the services        one agent, for the whole cluster
+services, ready endpoints ──> the local router                        every agent
+IPs that the local router announces ──> events of the services        every agent
 """
 
 import random
@@ -37,8 +37,14 @@ IMPACT = "cannot sync LoadBalancer services to the router"
 class LoadBalancers:
     """Runs the external IP allocator, and sends the local router the services that have external IPs."""
 
-    def __init__(self, options: NodeOptions, client: KubeClient, rng: random.Random, router: RouterClient,
-                 nodes: Informer[NodeView]) -> None:
+    def __init__(
+        self,
+        options: NodeOptions,
+        client: KubeClient,
+        rng: random.Random,
+        router: RouterClient,
+        nodes: Informer[NodeView],
+    ) -> None:
         self._options = options
         self._client = client
         self._rng = rng
@@ -54,8 +60,13 @@ class LoadBalancers:
         self._announced: frozenset[str] = frozenset()
         self._unannounced_since: dict[str, float] = {}
         """The time at which each VIP lost its last eligible node. It is moved forward after each event."""
-        self._reconciler = Reconciler("load-balancers", self._sync, impact=IMPACT, resync_s=limits.POLL_ROUTER_S,
-                                      debounce_s=limits.ENDPOINTS_DEBOUNCE_S)
+        self._reconciler = Reconciler(
+            "load-balancers",
+            self._sync,
+            impact=IMPACT,
+            resync_s=limits.POLL_ROUTER_S,
+            debounce_s=limits.ENDPOINTS_DEBOUNCE_S,
+        )
         self._services.subscribe(lambda _: self._invalidate())
         self._slices.subscribe(self._slices_changed)
         self._is_excluded = False
@@ -67,8 +78,9 @@ class LoadBalancers:
         if not options.external.all_ranges:
             await retry_until_done("load-balancers", self._clear, impact=IMPACT)
             return
-        allocator = Allocator(options.external, options.node, options.namespace, self._client, self._services,
-                              self._nodes, self._events)
+        allocator = Allocator(
+            options.external, options.node, options.namespace, self._client, self._services, self._nodes, self._events
+        )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._events.run)
             nursery.start_soon(allocator.reconciler.run)

@@ -30,8 +30,9 @@ MAX_PORTS_BYTES = 32 * 1024
 PROTOCOLS = {"TCP": "tcp", "UDP": "udp"}
 
 
-def destinations(services: Mapping[str, Object], slices: Callable[[str], Sequence[Slice]], offer: Offer,
-                 pods: Sequence[IPNetwork]) -> dict[str, Document]:
+def destinations(
+    services: Mapping[str, Object], slices: Callable[[str], Sequence[Slice]], offer: Offer, pods: Sequence[IPNetwork]
+) -> dict[str, Document]:
     """Return each service's IPs and backends. The oldest service wins a port conflict on a shared IP."""
     found: dict[str, Document] = {}
     used: defaultdict[IPAddress, set[Port]] = defaultdict(set)
@@ -50,8 +51,15 @@ def _free_ports(service: Object, taken: Collection[Port]) -> list[Object]:
     return [port for port in ports if port_of(port) not in taken]
 
 
-def destination(key: str, service: Object, slices: Sequence[Slice], offer: Offer, pods: Iterable[IPNetwork], *,
-                taken: Collection[Port] = ()) -> Document | None:
+def destination(
+    key: str,
+    service: Object,
+    slices: Sequence[Slice],
+    offer: Offer,
+    pods: Iterable[IPNetwork],
+    *,
+    taken: Collection[Port] = (),
+) -> Document | None:
     """Return a service's external IPs and backends as a document for the router; None if weave allocated no IP.
 
     The ports in `taken`, which an older service uses on a shared IP, are omitted.
@@ -65,11 +73,14 @@ def destination(key: str, service: Object, slices: Sequence[Slice], offer: Offer
     sources = sequence(spec.get("loadBalancerSourceRanges"))
     ports = _ports(_free_ports(service, taken), slices, on_host)
     return {
-        "service": key, "addresses": addresses,
-        "local": spec.get("externalTrafficPolicy") == LOCAL, "sticky": spec.get("sessionAffinity") == "ClientIP",
+        "service": key,
+        "addresses": addresses,
+        "local": spec.get("externalTrafficPolicy") == LOCAL,
+        "sticky": spec.get("sessionAffinity") == "ClientIP",
         "nodes": sorted({endpoint.node for endpoint in _eligible(endpoints)}),
         **({"ports": [], "extended_ports": ports} if sources or on_host else {"ports": ports}),
-        **({"sources": [*_networks(sources)]} if sources else {})}
+        **({"sources": [*_networks(sources)]} if sources else {}),
+    }
 
 
 def _networks(sources: Iterable[object]) -> Iterator[str]:
@@ -82,9 +93,15 @@ def _networks(sources: Iterable[object]) -> Iterator[str]:
 def _ports(ports: Sequence[Object], slices: Sequence[Slice], on_host: set[Endpoint]) -> list[Document]:
     most = max(1, MAX_BACKENDS // max(1, len(ports)))
     while True:
-        found: list[Document] = [{"port": port.get("port"), "protocol": PROTOCOLS[protocol],
-                                  "backends": _backends((text(port.get("name")), protocol), slices, most, on_host)}
-                                 for port in ports if (protocol := text(port.get("protocol")) or "TCP") in PROTOCOLS]
+        found: list[Document] = [
+            {
+                "port": port.get("port"),
+                "protocol": PROTOCOLS[protocol],
+                "backends": _backends((text(port.get("name")), protocol), slices, most, on_host),
+            }
+            for port in ports
+            if (protocol := text(port.get("protocol")) or "TCP") in PROTOCOLS
+        ]
         if most == 1 or len(json.dumps(found)) <= MAX_PORTS_BYTES:
             return found
         most = most * 3 // 4
@@ -96,8 +113,10 @@ def _backends(port: tuple[str, str], slices: Sequence[Slice], most: int, on_host
     found: defaultdict[tuple[str, int, bool], list[str]] = defaultdict(list)
     for endpoint in _eligible(numbers)[:most]:
         found[endpoint.node, numbers[endpoint], endpoint in on_host].append(str(endpoint.address))
-    return [{"node": node, "port": number, "addresses": addresses, **({"host": True} if is_on_host else {})}
-            for (node, number, is_on_host), addresses in sorted(found.items())]
+    return [
+        {"node": node, "port": number, "addresses": addresses, **({"host": True} if is_on_host else {})}
+        for (node, number, is_on_host), addresses in sorted(found.items())
+    ]
 
 
 def _eligible(endpoints: Iterable[Endpoint]) -> list[Endpoint]:

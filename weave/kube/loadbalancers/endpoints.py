@@ -35,8 +35,11 @@ class Slice:
 
 def read_slice(value: Object) -> Slice:
     """Parse the ports and endpoints of an EndpointSlice."""
-    ports = {(text(port.get("name")), text(port.get("protocol")) or "TCP"): number
-             for port in map(mapping, sequence(value.get("ports"))) if isinstance(number := port.get("port"), int)}
+    ports = {
+        (text(port.get("name")), text(port.get("protocol")) or "TCP"): number
+        for port in map(mapping, sequence(value.get("ports")))
+        if isinstance(number := port.get("port"), int)
+    }
     return Slice(service_of(value), ports, tuple(_endpoints(map(mapping, sequence(value.get("endpoints"))))))
 
 
@@ -46,6 +49,10 @@ def _endpoints(values: Iterable[Object]) -> Iterator[Endpoint]:
         conditions = mapping(value.get("conditions"))
         node = text(value.get("nodeName")) or text(mapping(value.get("topology")).get(NODE_OF_ENDPOINT))
         if is_address(address):
-            yield Endpoint(parse_address(address), node, is_ready=conditions.get("ready") is not False,
-                           is_terminating=conditions.get("serving") is True and conditions.get("terminating") is True,
-                           hostname=text(value.get("hostname")))
+            yield Endpoint(
+                parse_address(address),
+                node,
+                is_ready=conditions.get("ready") is not False,
+                is_terminating=conditions.get("serving") is True and conditions.get("terminating") is True,
+                hostname=text(value.get("hostname")),
+            )

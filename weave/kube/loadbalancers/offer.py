@@ -44,12 +44,15 @@ def read_offer(text: str, pods: Iterable[IPNetwork], *, takes_all: bool, variabl
     try:
         ranges = parse_ranges(text)
     except LocalError as exc:
-        raise LocalError(f"{variable}={text} is invalid; use free addresses of the nodes' LAN, such as "
-                         f"192.168.1.50-192.168.1.60: {exc}") from exc
+        raise LocalError(
+            f"{variable}={text} is invalid; use free addresses of the nodes' LAN, such as "
+            f"192.168.1.50-192.168.1.60: {exc}"
+        ) from exc
     for network in pods:
         if network[0] in ranges or any(part.first in network for part in ranges.parts):
-            raise LocalError(f"{variable}={text} overlaps with the pod range {network}; use free addresses of "
-                             "the nodes' LAN")
+            raise LocalError(
+                f"{variable}={text} overlaps with the pod range {network}; use free addresses of the nodes' LAN"
+            )
     return Offer(ranges, takes_all)
 
 
@@ -58,11 +61,16 @@ def offer_from_environment(environ: Mapping[str, str], pods: Sequence[IPNetwork]
 
     Raise `LocalError` if a value is invalid, or if the values conflict.
     """
-    offers = {read_offer(environ[name], pods, takes_all=takes_all, variable=name)
-              for name in (VARIABLE, ALIAS) if environ.get(name, "").strip()}
+    offers = {
+        read_offer(environ[name], pods, takes_all=takes_all, variable=name)
+        for name in (VARIABLE, ALIAS)
+        if environ.get(name, "").strip()
+    }
     if len(offers) > 1:
-        raise LocalError(f"{VARIABLE}={environ[VARIABLE]} conflicts with {ALIAS}={environ[ALIAS]}, an older name of "
-                         f"the same option; remove {ALIAS}: kubectl -n kube-system edit configmap weave-net-options")
+        raise LocalError(
+            f"{VARIABLE}={environ[VARIABLE]} conflicts with {ALIAS}={environ[ALIAS]}, an older name of "
+            f"the same option; remove {ALIAS}: kubectl -n kube-system edit configmap weave-net-options"
+        )
     offer = offers.pop() if offers else read_offer("", pods, takes_all=takes_all)
     return replace(offer, pools=_read_pools(environ.get(POOLS_VARIABLE, ""), pods))
 
@@ -74,10 +82,13 @@ def _read_pools(text: str, pods: Sequence[IPNetwork]) -> dict[str, AddressRanges
         name, _, value = map(str.strip, entry.lower().partition("="))
         ranges = read_offer(value, pods, takes_all=False, variable=f"{POOLS_VARIABLE}: {name}").ranges
         if not ranges or not _POOL_NAME.fullmatch(name):
-            raise LocalError(f"{POOLS_VARIABLE}: {entry!r} is not a pool; write NAME=RANGES, such as "
-                             "internal=192.168.1.50-192.168.1.60, and separate pools with semicolons")
+            raise LocalError(
+                f"{POOLS_VARIABLE}: {entry!r} is not a pool; write NAME=RANGES, such as "
+                "internal=192.168.1.50-192.168.1.60, and separate pools with semicolons"
+            )
         if name in pools:
-            raise LocalError(f"{POOLS_VARIABLE} defines the pool {name} twice; list its ranges in one entry, separated "
-                             "by commas")
+            raise LocalError(
+                f"{POOLS_VARIABLE} defines the pool {name} twice; list its ranges in one entry, separated by commas"
+            )
         pools[name] = ranges
     return pools

@@ -18,8 +18,9 @@ KEY = "addresses"
 
 def encode(record: Record) -> str:
     """Return the record of allocated external IPs as text, with one line for each service."""
-    return json.dumps({key: " ".join([entry.uid, *map(str, entry.addresses)]) for key, entry in sorted(record.items())},
-                      indent=0)
+    return json.dumps(
+        {key: " ".join([entry.uid, *map(str, entry.addresses)]) for key, entry in sorted(record.items())}, indent=0
+    )
 
 
 def decode(content: str) -> dict[str, Assignment]:

@@ -17,11 +17,21 @@ from weave.kube.resource import Object, mapping, metadata, sequence, text
 
 LOAD_BALANCER = "LoadBalancer"
 WEAVE_CLASS = "weave.network/load-balancer"
-ADDRESSES = ("weave.network/addresses", "metallb.io/loadBalancerIPs", "metallb.universe.tf/loadBalancerIPs",
-             "kube-vip.io/loadbalancerIPs", "lbipam.cilium.io/ips", "io.cilium/lb-ipam-ips")
+ADDRESSES = (
+    "weave.network/addresses",
+    "metallb.io/loadBalancerIPs",
+    "metallb.universe.tf/loadBalancerIPs",
+    "kube-vip.io/loadbalancerIPs",
+    "lbipam.cilium.io/ips",
+    "io.cilium/lb-ipam-ips",
+)
 CILIUM_SHARING = ("lbipam.cilium.io/sharing-key", "io.cilium/lb-ipam-sharing-key")
-SHARING = ("weave.network/share-address", "metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip",
-           *CILIUM_SHARING)
+SHARING = (
+    "weave.network/share-address",
+    "metallb.io/allow-shared-ip",
+    "metallb.universe.tf/allow-shared-ip",
+    *CILIUM_SHARING,
+)
 CROSS_NAMESPACE = ("lbipam.cilium.io/sharing-cross-namespace", "io.cilium/lb-ipam-sharing-cross-namespace")
 POOL = ("weave.network/address-pool", "metallb.io/address-pool", "metallb.universe.tf/address-pool")
 _STATUS = ("metallb.io/ip-allocated-from-pool", "metallb.universe.tf/ip-allocated-from-pool", "kube-vip.io/vipHost")
@@ -92,16 +102,21 @@ def addresses_of(service: Object) -> tuple[IPAddress, ...]:
 
 def reserved_addresses(services: Mapping[str, Object], *, takes_all: bool) -> dict[IPAddress, str]:
     """Map each IP that a service of another load balancer uses or requests to that service."""
-    others = [_read(key, service) for key, service in sorted(services.items())
-              if mapping(service.get("spec")).get("type") == LOAD_BALANCER
-              and not is_managed(service, takes_all=takes_all)]
+    others = [
+        _read(key, service)
+        for key, service in sorted(services.items())
+        if mapping(service.get("spec")).get("type") == LOAD_BALANCER and not is_managed(service, takes_all=takes_all)
+    ]
     return {address: other.key for other in others for address in (*other.present, *other.requested)}
 
 
 def unsupported_annotations(service: Object) -> list[str]:
     """Return a service's unsupported MetalLB, kube-vip and Cilium annotations, sorted."""
-    return sorted(name for name in mapping(metadata(service).get("annotations"))
-                  if name not in _KNOWN and _OTHER_PRODUCTS.match(name))
+    return sorted(
+        name
+        for name in mapping(metadata(service).get("annotations"))
+        if name not in _KNOWN and _OTHER_PRODUCTS.match(name)
+    )
 
 
 def _read(key: str, service: Object) -> Request:
@@ -113,14 +128,21 @@ def _read(key: str, service: Object) -> Request:
     except LocalError as exc:
         requested, problem = (), str(exc)
     return Request(
-        key, text(meta.get("uid")), text(meta.get("creationTimestamp")),
+        key,
+        text(meta.get("uid")),
+        text(meta.get("creationTimestamp")),
         is_explicit=spec.get("loadBalancerClass") == WEAVE_CLASS,
-        families=families, needs_all=spec.get("ipFamilyPolicy") != "PreferDualStack",
-        requested=requested, sharing=_first(annotations, SHARING)[1],
-        sharing_namespaces=_sharing_namespaces(key, annotations), pool=_first(annotations, POOL)[1].lower(),
+        families=families,
+        needs_all=spec.get("ipFamilyPolicy") != "PreferDualStack",
+        requested=requested,
+        sharing=_first(annotations, SHARING)[1],
+        sharing_namespaces=_sharing_namespaces(key, annotations),
+        pool=_first(annotations, POOL)[1].lower(),
         ports=frozenset(port for port in map(port_of, map(mapping, sequence(spec.get("ports")))) if port[1]),
         local_pods=_selector(spec) if spec.get("externalTrafficPolicy") == LOCAL else "",
-        present=addresses_of(service), problem=problem)
+        present=addresses_of(service),
+        problem=problem,
+    )
 
 
 def _sharing_namespaces(key: str, annotations: Object) -> frozenset[str]:
@@ -153,8 +175,10 @@ def _requested(annotations: Object, spec: Object, families: tuple[int, ...]) -> 
         raise LocalError(f"{source}: at most one IP per family is allowed, but {len(found)} are listed: {value}")
     for address in found:
         if address.version not in families:
-            raise LocalError(f"{source}: {address} is an IPv{address.version} address, but ipFamilies of the service "
-                             f"has no IPv{address.version}")
+            raise LocalError(
+                f"{source}: {address} is an IPv{address.version} address, but ipFamilies of the service "
+                f"has no IPv{address.version}"
+            )
     return found
 
 
@@ -165,4 +189,3 @@ def _first(annotations: Object, names: tuple[str, ...]) -> tuple[str, str]:
 
 def _selector(spec: Object) -> str:
     return ",".join(f"{name}={value}" for name, value in sorted(mapping(spec.get("selector")).items())) or "none"
-

@@ -26,8 +26,9 @@ class StatusChange:
     addresses: tuple[IPAddress, ...]
 
 
-def withdrawals(services: Mapping[str, Object], requests: Mapping[str, Request], before: Record,
-                decision: Decision) -> list[StatusChange]:
+def withdrawals(
+    services: Mapping[str, Object], requests: Mapping[str, Request], before: Record, decision: Decision
+) -> list[StatusChange]:
     """Return the status updates that remove external IPs from services.
 
     The caller applies these updates before those of `grants`, so that an IP never moves to a service while another
@@ -68,8 +69,10 @@ def _desired_ips(key: str, present: tuple[IPAddress, ...], decision: Decision) -
 def status_patch(service: Object, addresses: tuple[IPAddress, ...]) -> Object:
     """Return the patch that sets the IPs; it fails with a conflict if the service has changed."""
     ingress = [{"ip": str(address)} for address in addresses]
-    return {"metadata": {"resourceVersion": version_of(service)},
-            "status": {"loadBalancer": {"ingress": ingress or None}}}
+    return {
+        "metadata": {"resourceVersion": version_of(service)},
+        "status": {"loadBalancer": {"ingress": ingress or None}},
+    }
 
 
 def assigned(service: Object) -> Event:
@@ -80,8 +83,9 @@ def assigned(service: Object) -> Event:
 
 def announced(service: Object, node: str, nonce: str) -> Event:
     """Return the event that reports which node now announces the IP of a service."""
-    return Event(service, ANNOUNCED, f'announcing from node "{node}" with protocol "layer2"', is_normal=True,
-                   nonce=nonce)
+    return Event(
+        service, ANNOUNCED, f'announcing from node "{node}" with protocol "layer2"', is_normal=True, nonce=nonce
+    )
 
 
 def not_announced(service: Object, address: str, why: str) -> Event:
@@ -91,8 +95,11 @@ def not_announced(service: Object, address: str, why: str) -> Event:
 
 def unsupported(service: Object, annotations: Sequence[str]) -> Event:
     """Return the event that lists a service's unsupported annotations from other load balancers."""
-    return Event(service, UNSUPPORTED, "weave does not support these annotations of the service, and ignores them: "
-                 + ", ".join(annotations))
+    return Event(
+        service,
+        UNSUPPORTED,
+        "weave does not support these annotations of the service, and ignores them: " + ", ".join(annotations),
+    )
 
 
 def failed(key: str, service: Object, why: str) -> Event:

@@ -10,8 +10,9 @@ from dataclasses import dataclass
 
 from weave.errors import RemoteError
 
-_TOKEN = re.compile(r"""(?P<comment>\#[^\n]*) | (?P<quoted>"(?:\\.|[^"\\])*") | (?P<word>\S+)""",
-                    re.VERBOSE | re.DOTALL)
+_TOKEN = re.compile(
+    r"""(?P<comment>\#[^\n]*) | (?P<quoted>"(?:\\.|[^"\\])*") | (?P<word>\S+)""", re.VERBOSE | re.DOTALL
+)
 
 
 class BadCorefile(RemoteError):  # noqa: N818 - the name describes the input

@@ -22,8 +22,12 @@ from weave.kube.resource import ROLE_BINDINGS, ROLES, SERVICE_ACCOUNTS, Resource
 
 NAME = "weave-net-cleanup"
 RULES = (
-    {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [*CONFIGURATIONS, CUSTOM],
-     "verbs": ["get", "update"]},
+    {
+        "apiGroups": [""],
+        "resources": ["configmaps"],
+        "resourceNames": [*CONFIGURATIONS, CUSTOM],
+        "verbs": ["get", "update"],
+    },
     {"apiGroups": ["apps"], "resources": ["daemonsets"], "resourceNames": [DAEMON_SET_NAME], "verbs": ["get"]},
     {"apiGroups": [ROLES.group], "resources": [ROLES.plural], "resourceNames": [NAME], "verbs": ["delete"]},
 )
@@ -55,15 +59,29 @@ class CleanupAccount:
         if not self._is_possible or trio.current_time() < self._renew_at:
             return
         role = await self._ensure(ROLES, {"rules": RULES})
-        owner = {"apiVersion": f"{ROLES.group}/{ROLES.version}", "kind": ROLES.kind, "name": NAME,
-                 "uid": text(metadata(role).get("uid"))}
+        owner = {
+            "apiVersion": f"{ROLES.group}/{ROLES.version}",
+            "kind": ROLES.kind,
+            "name": NAME,
+            "uid": text(metadata(role).get("uid")),
+        }
         await self._ensure(SERVICE_ACCOUNTS, {"automountServiceAccountToken": False}, owner)
-        await self._ensure(ROLE_BINDINGS, {
-            "roleRef": {"apiGroup": ROLES.group, "kind": ROLES.kind, "name": NAME},
-            "subjects": [{"kind": SERVICE_ACCOUNTS.kind, "name": NAME, "namespace": NAMESPACE}]}, owner)
-        response = await self._client.create(SERVICE_ACCOUNTS.path(NAMESPACE, NAME, "token"), {
-            "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
-            "spec": {"expirationSeconds": limits.CLEANUP_TOKEN_S}})
+        await self._ensure(
+            ROLE_BINDINGS,
+            {
+                "roleRef": {"apiGroup": ROLES.group, "kind": ROLES.kind, "name": NAME},
+                "subjects": [{"kind": SERVICE_ACCOUNTS.kind, "name": NAME, "namespace": NAMESPACE}],
+            },
+            owner,
+        )
+        response = await self._client.create(
+            SERVICE_ACCOUNTS.path(NAMESPACE, NAME, "token"),
+            {
+                "apiVersion": "authentication.k8s.io/v1",
+                "kind": "TokenRequest",
+                "spec": {"expirationSeconds": limits.CLEANUP_TOKEN_S},
+            },
+        )
         self._token = text(mapping(response.get("status")).get("token"))
         self._renew_at = trio.current_time() + limits.CLEANUP_RENEWAL_S
 
@@ -72,15 +90,21 @@ class CleanupAccount:
         with suppress(ApiFailure):  # the account does not exist, or another agent deleted it
             await (self.client or self._client).delete(ROLES.path(NAMESPACE, NAME))
 
-    async def _ensure(self, kind: Resource, content: Mapping[str, object],
-                      owner: Mapping[str, object] | None = None) -> Mapping[str, object]:
+    async def _ensure(
+        self, kind: Resource, content: Mapping[str, object], owner: Mapping[str, object] | None = None
+    ) -> Mapping[str, object]:
         """Create a Kubernetes object and return it. An object that already exists is left unchanged."""
-        meta = {"name": NAME, "namespace": NAMESPACE, "labels": {"name": "weave-net"},
-                **({"ownerReferences": [owner]} if owner else {})}
+        meta = {
+            "name": NAME,
+            "namespace": NAMESPACE,
+            "labels": {"name": "weave-net"},
+            **({"ownerReferences": [owner]} if owner else {}),
+        }
         group = f"{kind.group}/{kind.version}" if kind.group else kind.version
         try:
             return await self._client.create(
-                kind.path(NAMESPACE), {"apiVersion": group, "kind": kind.kind, "metadata": meta, **content})
+                kind.path(NAMESPACE), {"apiVersion": group, "kind": kind.kind, "metadata": meta, **content}
+            )
         except ApiFailure as failure:
             if failure.status != CONFLICT:
                 raise

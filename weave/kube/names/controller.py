@@ -47,14 +47,26 @@ class StubZoneController:
         self._namespace = options.namespace
         self._nodes = nodes
         self._rng = rng
-        self._editor = StubZoneEditor(client, StubZone(options.names.domain, options.ranges, options.names.addresses,
-                                                       has_clusterset=bool(options.names.cluster_name)))
+        self._editor = StubZoneEditor(
+            client,
+            StubZone(
+                options.names.domain,
+                options.ranges,
+                options.names.addresses,
+                has_clusterset=bool(options.names.cluster_name),
+            ),
+        )
         self._account = CleanupAccount(client, options.namespace)
         self._has_coredns = True
-        self._zone = Reconciler("stub-zone", self._reconcile_zone, impact="cannot update the stub zone in CoreDNS",
-                                max_backoff_s=inf)
-        self._renewal = Reconciler("cleanup-account", self._reconcile_account, max_backoff_s=inf,
-                                   impact="cannot prepare the service account that removes the stub zone")
+        self._zone = Reconciler(
+            "stub-zone", self._reconcile_zone, impact="cannot update the stub zone in CoreDNS", max_backoff_s=inf
+        )
+        self._renewal = Reconciler(
+            "cleanup-account",
+            self._reconcile_account,
+            max_backoff_s=inf,
+            impact="cannot prepare the service account that removes the stub zone",
+        )
 
     async def run(self) -> None:
         """Reconcile weave's stub zone in the CoreDNS configuration until cancelled.
@@ -86,15 +98,19 @@ class StubZoneController:
         except ApiFailure as failure:
             if self._is_enabled or failure.status != FORBIDDEN:
                 raise
-            log.info("the stub zone is disabled, but weave may not edit CoreDNS (HTTP 403); if the Corefile "
-                     "still has weave's stub zone, remove the stub zone manually")
+            log.info(
+                "the stub zone is disabled, but weave may not edit CoreDNS (HTTP 403); if the Corefile "
+                "still has weave's stub zone, remove the stub zone manually"
+            )
             interval = inf
         finally:
             self._zone.trigger_at(trio.current_time() + interval * self._rng.uniform(0.5, 1.0))
             self._renewal.trigger()
         if self._is_enabled and had_coredns and not self._has_coredns:
-            log.info("no CoreDNS configuration found; configure the cluster DNS to forward weave's domain",
-                     extra=fields(domain=self._editor.stub.domain, to=",".join(self._editor.stub.servers)))
+            log.info(
+                "no CoreDNS configuration found; configure the cluster DNS to forward weave's domain",
+                extra=fields(domain=self._editor.stub.domain, to=",".join(self._editor.stub.servers)),
+            )
 
     async def _reconcile_account(self) -> None:
         if self._has_coredns:
@@ -121,31 +137,56 @@ class StubZoneController:
             await self._account.delete()
 
 
-async def run_dns(options: NodeOptions, client: KubeClient, router: RouterClient, rng: random.Random,
-                  pods: Informer[Object], nodes: Informer[NodeView]) -> None:
+async def run_dns(
+    options: NodeOptions,
+    client: KubeClient,
+    router: RouterClient,
+    rng: random.Random,
+    pods: Informer[Object],
+    nodes: Informer[NodeView],
+) -> None:
     """Run the DNS controllers that the options enable, until cancelled."""
     if not options.names.is_enabled:
         return
     async with trio.open_nursery() as nursery:
         if options.names.addresses:
             nursery.start_soon(StubZoneController(options, client, nodes, rng).run)
-        nursery.start_soon(_router_sync("pod-names", "cannot register the shared DNS names of pods", router, [pods],
-                                        partial(_sync_pod_names, router, pods)).run)
+        nursery.start_soon(
+            _router_sync(
+                "pod-names",
+                "cannot register the shared DNS names of pods",
+                router,
+                [pods],
+                partial(_sync_pod_names, router, pods),
+            ).run
+        )
         if options.names.cluster_domain:
             nursery.start_soon(ClusterServices(router).run, client, rng)
 
 
-def _router_sync(name: str, impact: str, router: RouterClient, informers: Sequence[Informer[Object]],
-                 sync: Callable[[], Awaitable[None]]) -> Reconciler:
+def _router_sync(
+    name: str,
+    impact: str,
+    router: RouterClient,
+    informers: Sequence[Informer[Object]],
+    sync: Callable[[], Awaitable[None]],
+) -> Reconciler:
     """Return a reconciler that calls `sync` on informer changes, once all informers and the router are ready."""
+
     async def reconcile() -> None:
         if all(informer.is_synced for informer in informers) and await router.is_ready():
             await sync()
         else:
             reconciler.trigger_at(trio.current_time() + limits.POLL_ROUTER_S)
 
-    reconciler = Reconciler(name, reconcile, impact=impact, debounce_s=limits.NAMES_DEBOUNCE_S,
-                            resync_s=limits.NAMES_RESYNC_S, max_backoff_s=limits.POLL_ROUTER_S)
+    reconciler = Reconciler(
+        name,
+        reconcile,
+        impact=impact,
+        debounce_s=limits.NAMES_DEBOUNCE_S,
+        resync_s=limits.NAMES_RESYNC_S,
+        max_backoff_s=limits.POLL_ROUTER_S,
+    )
     for informer in informers:
         informer.subscribe(lambda _: reconciler.trigger())
     return reconciler
@@ -181,8 +222,13 @@ class ClusterServices:
 
     async def run(self, client: KubeClient, rng: random.Random) -> None:
         """Watch services and EndpointSlices, and sync them to the router's DNS, until cancelled."""
-        reconciler = _router_sync("cluster-dns", "cannot sync services to the router's DNS", self._router,
-                                  [self.services, self.slices], self._sync)
+        reconciler = _router_sync(
+            "cluster-dns",
+            "cannot sync services to the router's DNS",
+            self._router,
+            [self.services, self.slices],
+            self._sync,
+        )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(partial(list_and_watch, client, SERVICES, self.services.apply, rng=rng))
             nursery.start_soon(watch_slices, client, self.slices.apply, rng)

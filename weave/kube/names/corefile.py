@@ -117,8 +117,9 @@ def _block(zones: Iterable[str], port: str, body: Iterable[str]) -> Iterator[str
 def _kubernetes(main: ServerBlock | None) -> Iterator[str]:
     """Yield a `kubernetes` directive, so that CoreDNS still answers reverse lookups for cluster addresses."""
     for directive in _named(main, "kubernetes"):
-        domains = [token for token in directive.tokens[1:] if not token.rstrip(".").endswith(".arpa")
-                   and "/" not in token]
+        domains = [
+            token for token in directive.tokens[1:] if not token.rstrip(".").endswith(".arpa") and "/" not in token
+        ]
         yield " ".join(("kubernetes", *(domains or ["cluster.local"]), "in-addr.arpa", "ip6.arpa", "{"))
         yield from (f"    {' '.join(option)}" for option in directive.options if option[0] not in _NOT_FOR_REVERSE)
         yield "    fallthrough"

@@ -37,8 +37,11 @@ def names_of(pod: object) -> tuple[str, ...]:
     Each name has the form `NAME.NAMESPACE`, without weave's domain.
     """
     meta, spec = metadata(pod), mapping(mapping(pod).get("spec"))
-    namespace, hostname, subdomain = text(meta.get("namespace")), text(spec.get("hostname")), text(
-        spec.get("subdomain"))
+    namespace, hostname, subdomain = (
+        text(meta.get("namespace")),
+        text(spec.get("hostname")),
+        text(spec.get("subdomain")),
+    )
     names = [item.strip(". \t\n") for item in text(mapping(meta.get("annotations")).get(ANNOTATION)).split(",")]
     shared = [name.lower() for name in names if name][:MAX_NAMES]
     if subdomain:
@@ -73,6 +76,8 @@ def desired_names(pods: Mapping[str, object], attachments: Iterable[object], dom
 
 def registered_names(entries: Iterable[object], me: str) -> set[PodName]:
     """Return the DNS entries that the local router `me` has registered for names that several pods can share."""
-    return {PodName(text(entry.get("ContainerID")), text(entry.get("Hostname")), text(entry.get("Address")))
-            for entry in map(mapping, entries)
-            if entry.get("Origin") == me and text(entry.get("ContainerID")).endswith(OWNER_SUFFIX)}
+    return {
+        PodName(text(entry.get("ContainerID")), text(entry.get("Hostname")), text(entry.get("Address")))
+        for entry in map(mapping, entries)
+        if entry.get("Origin") == me and text(entry.get("ContainerID")).endswith(OWNER_SUFFIX)
+    }

@@ -37,10 +37,17 @@ def document_of(service: Object, slices: Iterable[Object]) -> Document:
     if spec.get("type") == "ExternalName":
         return {**found, "external_name": text(spec.get("externalName"))}
     addresses = _addresses(sequence(spec.get("clusterIPs")) or [spec.get("clusterIP")])
-    endpoints = [endpoint for each in sorted(slices, key=lambda item: text(metadata(item).get("name")))
-                 for endpoint in _endpoints(each, is_headless=not addresses)]
-    return {**found, "addresses": addresses, "ports": _ports(spec.get("ports"), "port"),
-            "endpoints": endpoints[:MAX_ENDPOINTS]}
+    endpoints = [
+        endpoint
+        for each in sorted(slices, key=lambda item: text(metadata(item).get("name")))
+        for endpoint in _endpoints(each, is_headless=not addresses)
+    ]
+    return {
+        **found,
+        "addresses": addresses,
+        "ports": _ports(spec.get("ports"), "port"),
+        "endpoints": endpoints[:MAX_ENDPOINTS],
+    }
 
 
 def parts_of(document: Document) -> list[Document]:
@@ -93,5 +100,8 @@ def _addresses(values: Iterable[object]) -> list[str]:
 
 def _ports(value: object, number: str) -> list[list[object]]:
     """Return the named ports; unnamed ports have no SRV records."""
-    return [[text(port.get("name")), (text(port.get("protocol")) or "TCP").lower(), port.get(number)]
-            for port in map(mapping, sequence(value)) if port.get("name") and port.get(number)]
+    return [
+        [text(port.get("name")), (text(port.get("protocol")) or "TCP").lower(), port.get(number)]
+        for port in map(mapping, sequence(value))
+        if port.get("name") and port.get(number)
+    ]

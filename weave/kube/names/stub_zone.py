@@ -72,8 +72,10 @@ class StubZoneEditor:
             file = await self._find(is_enabled=False)
             if file is None or await self._update(file, is_enabled=False):
                 return
-        raise EnvironmentFailure(f"cannot remove {self.stub.domain} from the CoreDNS configuration in {NAMESPACE}: "
-                                 "another program keeps changing the ConfigMap; remove the stub zone manually")
+        raise EnvironmentFailure(
+            f"cannot remove {self.stub.domain} from the CoreDNS configuration in {NAMESPACE}: "
+            "another program keeps changing the ConfigMap; remove the stub zone manually"
+        )
 
     def acting_as(self, client: KubeClient) -> "StubZoneEditor":
         """Return an editor for the same stub zone that uses another client's credentials."""
@@ -94,7 +96,8 @@ class StubZoneEditor:
             except BadCorefile as exc:
                 raise EnvironmentFailure(
                     f"cannot add {self.stub.domain} to the ConfigMap {NAMESPACE}/{name}: {exc}; add the lines from "
-                    "docs/kubernetes.md manually, and set DNS_STUB_ZONE=0") from exc
+                    "docs/kubernetes.md manually, and set DNS_STUB_ZONE=0"
+                ) from exc
         return None
 
     async def _update(self, file: _File, *, is_enabled: bool) -> bool:
@@ -103,8 +106,12 @@ class StubZoneEditor:
             return True
         if not await self._write(file):
             return False
-        log.info("updated the CoreDNS configuration", extra=fields(
-            config_map=text(metadata(file.config_map).get("name")), domain=self.stub.domain, forwarded=is_enabled))
+        log.info(
+            "updated the CoreDNS configuration",
+            extra=fields(
+                config_map=text(metadata(file.config_map).get("name")), domain=self.stub.domain, forwarded=is_enabled
+            ),
+        )
         return True
 
     async def _file(self, main: Object, *, is_enabled: bool) -> _File:
@@ -112,8 +119,11 @@ class StubZoneEditor:
         corefile = text(data.get(KEY))
         if not imports_custom_servers(corefile):
             others = [text(value) for key, value in data.items() if key != KEY]
-            return _File(main, KEY, with_stub_zone(corefile, self.stub, others) if is_enabled
-                         else without_stub_zone(corefile, self.stub))
+            return _File(
+                main,
+                KEY,
+                with_stub_zone(corefile, self.stub, others) if is_enabled else without_stub_zone(corefile, self.stub),
+            )
         custom = await self._read(CUSTOM) or {"metadata": {"name": CUSTOM, "namespace": NAMESPACE}}
         others = [text(value) for key, value in mapping(custom.get("data")).items() if key != CUSTOM_KEY]
         return _File(custom, CUSTOM_KEY, custom_file(corefile, self.stub, others) if is_enabled else "")

@@ -50,20 +50,41 @@ _SCHEMA = {
     "type": "object",
     "description": "A network that pods can select by the annotation k8s.v1.cni.cncf.io/networks.",
     "properties": {
-        "apiVersion": {"type": "string"}, "kind": {"type": "string"}, "metadata": {"type": "object"},
-        "spec": {"type": "object", "properties": {"config": {
-            "type": "string", "description": "The CNI configuration: JSON with one plugin, or a list of plugins."}}},
+        "apiVersion": {"type": "string"},
+        "kind": {"type": "string"},
+        "metadata": {"type": "object"},
+        "spec": {
+            "type": "object",
+            "properties": {
+                "config": {
+                    "type": "string",
+                    "description": "The CNI configuration: JSON with one plugin, or a list of plugins.",
+                }
+            },
+        },
     },
 }
 CRD = {
-    "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+    "apiVersion": "apiextensions.k8s.io/v1",
+    "kind": "CustomResourceDefinition",
     "metadata": {"name": f"{NETWORK_DEFINITIONS.plural}.{NETWORK_DEFINITIONS.group}"},
     "spec": {
-        "group": NETWORK_DEFINITIONS.group, "scope": "Namespaced",
-        "names": {"plural": NETWORK_DEFINITIONS.plural, "singular": "network-attachment-definition",
-                  "kind": NETWORK_DEFINITIONS.kind, "shortNames": ["net-attach-def"]},
-        "versions": [{"name": NETWORK_DEFINITIONS.version, "served": True, "storage": True,
-                      "schema": {"openAPIV3Schema": _SCHEMA}}],
+        "group": NETWORK_DEFINITIONS.group,
+        "scope": "Namespaced",
+        "names": {
+            "plural": NETWORK_DEFINITIONS.plural,
+            "singular": "network-attachment-definition",
+            "kind": NETWORK_DEFINITIONS.kind,
+            "shortNames": ["net-attach-def"],
+        },
+        "versions": [
+            {
+                "name": NETWORK_DEFINITIONS.version,
+                "served": True,
+                "storage": True,
+                "schema": {"openAPIV3Schema": _SCHEMA},
+            }
+        ],
     },
 }
 STATUS = "k8s.v1.cni.cncf.io/network-status"
@@ -71,8 +92,9 @@ WEAVE_NETWORK = "weave"
 Row = Mapping[str, object]
 
 
-def network_status(attachments: Iterable[object], extras: Iterable[object],
-                   documents: Mapping[str, Mapping[str, object]]) -> dict[str, str]:
+def network_status(
+    attachments: Iterable[object], extras: Iterable[object], documents: Mapping[str, Mapping[str, object]]
+) -> dict[str, str]:
     """Return the network-status annotation of each pod, keyed by namespace and name.
 
     `attachments` are the weave interfaces and `extras` the interfaces of other plugins, as the router lists them.
@@ -85,8 +107,11 @@ def network_status(attachments: Iterable[object], extras: Iterable[object],
         found.setdefault(pod, {})[text(item.get("interface"))] = _row(WEAVE_NETWORK, item)
     for item in map(mapping, extras):
         found.setdefault(text(item.get("pod")), {})[text(item.get("interface"))] = _row(text(item.get("network")), item)
-    return {pod: json.dumps([rows[name] for name in sorted(rows, key=MAIN_INTERFACE.__ne__)])
-            for pod, rows in found.items() if len(pod) > 1 and rows.keys() >= _selected(documents.get(pod, {}))}
+    return {
+        pod: json.dumps([rows[name] for name in sorted(rows, key=MAIN_INTERFACE.__ne__)])
+        for pod, rows in found.items()
+        if len(pod) > 1 and rows.keys() >= _selected(documents.get(pod, {}))
+    }
 
 
 def _selected(document: Mapping[str, object]) -> set[str]:
@@ -152,8 +177,9 @@ async def _is_served(client: KubeClient) -> bool:
 class PodNetworks:
     """The controller for the secondary networks of the local pods."""
 
-    def __init__(self, options: NodeOptions, client: KubeClient, router: RouterClient, rng: random.Random,
-                 pods: Informer[Object]) -> None:
+    def __init__(
+        self, options: NodeOptions, client: KubeClient, router: RouterClient, rng: random.Random, pods: Informer[Object]
+    ) -> None:
         self._options = options
         self._client = client
         self._router = router
@@ -161,10 +187,18 @@ class PodNetworks:
         self._pods, self._definitions, self._namespaces = pods, Informer(unparsed), Informer(unparsed)
         self._sent: dict[str, Document] | None = None
         """The documents that the router has; None if it needs a full sync."""
-        self._interfaces = Reconciler("pod-interfaces", self._sync, resync_s=limits.POLL_ROUTER_S,
-                                      impact="cannot sync the interfaces of pods to the router")
-        self._statuses = Reconciler("network-status", self._annotate, max_backoff_s=limits.DENIED_RETRY_S,
-                                    impact="cannot update the network-status annotation of pods")
+        self._interfaces = Reconciler(
+            "pod-interfaces",
+            self._sync,
+            resync_s=limits.POLL_ROUTER_S,
+            impact="cannot sync the interfaces of pods to the router",
+        )
+        self._statuses = Reconciler(
+            "network-status",
+            self._annotate,
+            max_backoff_s=limits.DENIED_RETRY_S,
+            impact="cannot update the network-status annotation of pods",
+        )
         """A separate loop, so that a hanging API server does not delay the sync to the router."""
         for informer in (self._pods, self._definitions, self._namespaces):
             informer.subscribe(lambda _: self._interfaces.trigger())
@@ -177,8 +211,11 @@ class PodNetworks:
             nursery.start_soon(watch, NAMESPACES, self._namespaces.apply)
             if self._options.has_networks:
                 nursery.start_soon(self._statuses.run)
-                await retry_until_done("network-crd", partial(create_crd, self._client),
-                                       impact="cannot create the NetworkAttachmentDefinition CRD")
+                await retry_until_done(
+                    "network-crd",
+                    partial(create_crd, self._client),
+                    impact="cannot create the NetworkAttachmentDefinition CRD",
+                )
                 await watch(NETWORK_DEFINITIONS, self._definitions.apply, may_be_absent=True)
 
     async def _sync(self) -> None:
@@ -186,10 +223,15 @@ class PodNetworks:
             return
         if self._sent is None and not await self._router.is_ready():
             return
-        definitions = Definitions(self._definitions.snapshot(), self._options.network_namespaces,
-                                  self._namespaces.snapshot(), partial(find_configuration, MULTUS_DIRECTORY))
-        desired = await trio.to_thread.run_sync(partial(
-            self._documents, self._pods.snapshot(), definitions, has_definitions=self._definitions.is_synced))
+        definitions = Definitions(
+            self._definitions.snapshot(),
+            self._options.network_namespaces,
+            self._namespaces.snapshot(),
+            partial(find_configuration, MULTUS_DIRECTORY),
+        )
+        desired = await trio.to_thread.run_sync(
+            partial(self._documents, self._pods.snapshot(), definitions, has_definitions=self._definitions.is_synced)
+        )
         sent, self._sent = self._sent, None  # if this pass fails halfway, the next pass does a full sync
         for message in list(delta_messages(desired, sent)) or [{}]:
             is_complete = await self._router.send_pods({**message, "used": True})
@@ -198,18 +240,21 @@ class PodNetworks:
         elif sent is not None:  # the router has restarted
             self._interfaces.trigger()
 
-    def _documents(self, pods: Mapping[str, Object], definitions: Definitions, *,
-                   has_definitions: bool) -> dict[str, Document]:
+    def _documents(
+        self, pods: Mapping[str, Object], definitions: Definitions, *, has_definitions: bool
+    ) -> dict[str, Document]:
         """Return each pod's desired interfaces and labels. This method reads files, so it can block.
 
         A pod is omitted until the agent has cached its Namespace and, if the pod selects networks, the
         NetworkAttachmentDefinitions. An omitted pod does not start.
         """
         has_networks = self._options.has_networks and not has_multus(self._options.cni_conf)
-        return {key: with_labels(document_of(pod, definitions, has_networks=has_networks), pod, namespace)
-                for key, pod in pods.items()
-                if (namespace := definitions.namespaces.get(key.partition("/")[0])) is not None
-                and (has_definitions or not has_networks or not selects_networks(pod))}
+        return {
+            key: with_labels(document_of(pod, definitions, has_networks=has_networks), pod, namespace)
+            for key, pod in pods.items()
+            if (namespace := definitions.namespaces.get(key.partition("/")[0])) is not None
+            and (has_definitions or not has_networks or not selects_networks(pod))
+        }
 
     async def _annotate(self) -> None:
         pods = {key: pod for key, pod in self._pods.snapshot().items() if selects_networks(pod)}

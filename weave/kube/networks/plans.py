@@ -43,16 +43,21 @@ class Definitions:
         key = selection.definition
         allowed = {pod_namespace, *self.shared}
         if ALL_NAMESPACES not in allowed and selection.namespace not in allowed:
-            raise LocalError(f"pods of the namespace {pod_namespace} may not use the network {key}; create it in "
-                             f"{pod_namespace}, or add {selection.namespace} to NETWORK_NAMESPACES in the ConfigMap "
-                             "weave-net-options")
+            raise LocalError(
+                f"pods of the namespace {pod_namespace} may not use the network {key}; create it in "
+                f"{pod_namespace}, or add {selection.namespace} to NETWORK_NAMESPACES in the ConfigMap "
+                "weave-net-options"
+            )
         if key not in self.objects:
-            raise LocalError(f"there is no NetworkAttachmentDefinition {selection.name} in the namespace "
-                             f"{selection.namespace}; create it, or correct the annotation")
+            raise LocalError(
+                f"there is no NetworkAttachmentDefinition {selection.name} in the namespace "
+                f"{selection.namespace}; create it, or correct the annotation"
+            )
         configuration = text(mapping(mapping(self.objects[key]).get("spec")).get("config"))
         try:
-            return read_chain(decode(configuration.encode()) if configuration else self._in_file(selection.name),
-                              selection.name)
+            return read_chain(
+                decode(configuration.encode()) if configuration else self._in_file(selection.name), selection.name
+            )
         except CniError as exc:
             raise LocalError(f"the NetworkAttachmentDefinition {key} is invalid: {exc}") from exc
 
@@ -60,8 +65,10 @@ class Definitions:
         found = self.find_file(name)
         if found is not None:
             return found
-        raise LocalError(f"the NetworkAttachmentDefinition {name} has no configuration (spec.config), and no file in "
-                         "/etc/cni/multus/net.d on this node has a network of that name")
+        raise LocalError(
+            f"the NetworkAttachmentDefinition {name} has no configuration (spec.config), and no file in "
+            "/etc/cni/multus/net.d on this node has a network of that name"
+        )
 
 
 def selects_networks(pod: object) -> bool:
@@ -77,8 +84,7 @@ def document_of(pod: object, definitions: Definitions, *, has_networks: bool = T
     """
     meta = metadata(pod)
     annotations, name = mapping(meta.get("annotations")), f"{text(meta.get('namespace'))}/{text(meta.get('name'))}"
-    document: dict[str, object] = {
-        "pod": name, "uid": text(annotations.get(STATIC_POD_UID)) or text(meta.get("uid"))}
+    document: dict[str, object] = {"pod": name, "uid": text(annotations.get(STATIC_POD_UID)) or text(meta.get("uid"))}
     try:
         own = weave_configuration(pod, definitions.namespaces.get(text(meta.get("namespace"))))
     except LocalError as exc:
@@ -112,18 +118,27 @@ def _main_interface(annotation: str, namespace: str, definitions: Definitions) -
     """
     found = read_selections(annotation, SYSTEM_NAMESPACE)
     if len(found) > 1:
-        raise LocalError(f"the default-network annotation lists {len(found)} networks, but a pod can have only "
-                         "one default network")
+        raise LocalError(
+            f"the default-network annotation lists {len(found)} networks, but a pod can have only one default network"
+        )
     offered = replace(definitions, shared={*definitions.shared, SYSTEM_NAMESPACE})
     return [_interface(selection, MAIN_INTERFACE, namespace, offered) for selection in found]
 
 
 def _further_interfaces(annotation: str, namespace: str, definitions: Definitions) -> list[ExtraInterface]:
     selections = read_selections(annotation, namespace)
-    return [_interface(selection, name, namespace, definitions)
-            for selection, name in zip(selections, interface_names(selections), strict=True)]
+    return [
+        _interface(selection, name, namespace, definitions)
+        for selection, name in zip(selections, interface_names(selections), strict=True)
+    ]
 
 
 def _interface(selection: Selection, name: str, pod_namespace: str, definitions: Definitions) -> ExtraInterface:
-    return ExtraInterface(name, selection.definition, definitions.chain(selection, pod_namespace),
-                          selection.capabilities, selection.args, read_gateways(selection.gateways))
+    return ExtraInterface(
+        name,
+        selection.definition,
+        definitions.chain(selection, pod_namespace),
+        selection.capabilities,
+        selection.args,
+        read_gateways(selection.gateways),
+    )

@@ -19,8 +19,11 @@ from weave.kube.resource import mapping, metadata, text
 
 SUBNET, BANDWIDTH, ADDRESSES = "weave.network/subnet", "weave.network/bandwidth", "weave.network/addresses"
 _RATE = re.compile(r"([0-9]{1,15})(|k|M|G|T|Ki|Mi|Gi|Ti)")
-_UNITS: Mapping[str, int] = {"": 1, **{unit: 1000 ** power for power, unit in enumerate("kMGT", 1)},
-          **{f"{unit}i": 1024 ** power for power, unit in enumerate("KMGT", 1)}}
+_UNITS: Mapping[str, int] = {
+    "": 1,
+    **{unit: 1000**power for power, unit in enumerate("kMGT", 1)},
+    **{f"{unit}i": 1024**power for power, unit in enumerate("KMGT", 1)},
+}
 BURST_S = 0.1
 """The burst size is this much time at the configured rate, but at least `LEAST_BURST_BITS`."""
 LEAST_BURST_BITS = 1 << 20
@@ -38,8 +41,10 @@ def weave_configuration(pod: object, namespace: object) -> Mapping[str, object]:
     runtime: dict[str, object] = {}
     args: dict[str, object] = {}
     for key, target, name, read in (
-        (SUBNET, found, "ipam", _subnets), (BANDWIDTH, runtime, "bandwidth", _bandwidth),
-        (ADDRESSES, runtime, "ips", _addresses), (EGRESS, args, "labels", _egress),
+        (SUBNET, found, "ipam", _subnets),
+        (BANDWIDTH, runtime, "bandwidth", _bandwidth),
+        (ADDRESSES, runtime, "ips", _addresses),
+        (EGRESS, args, "labels", _egress),
     ):
         values = [value.strip() for value in given[key].split(",") if value.strip()]
         try:
@@ -69,8 +74,11 @@ def _bandwidth(values: list[str]) -> dict[str, int]:
     if len(values) > 2:
         raise LocalError(f"{len(values)} rates were given; write one for both directions, or two: INGRESS,EGRESS")
     rates = [_rate(value) for value in values]
-    return {f"{direction}{part}": value for direction, rate in zip(("ingress", "egress"), (rates * 2)[:2], strict=True)
-            for part, value in (("Rate", rate), ("Burst", max(int(rate * BURST_S), LEAST_BURST_BITS)))}
+    return {
+        f"{direction}{part}": value
+        for direction, rate in zip(("ingress", "egress"), (rates * 2)[:2], strict=True)
+        for part, value in (("Rate", rate), ("Burst", max(int(rate * BURST_S), LEAST_BURST_BITS)))
+    }
 
 
 def _rate(value: str) -> int:

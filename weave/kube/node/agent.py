@@ -71,8 +71,12 @@ class Agent:
         self._readiness = fast("readiness", self._reconcile_readiness, impact="pods cannot start on this node")
         self._targets = fast("targets", self._reconcile_targets, impact="cannot update the router's peers")
         self._condition = fast("condition", self._reconcile_condition, impact="cannot set the node's network condition")
-        self._reclaim = Reconciler("reclaim", self._reconcile_record, max_backoff_s=inf,  # limited by its poll interval
-                                   impact="cannot reclaim the addresses of deleted nodes")
+        self._reclaim = Reconciler(
+            "reclaim",
+            self._reconcile_record,
+            max_backoff_s=inf,  # limited by its poll interval
+            impact="cannot reclaim the addresses of deleted nodes",
+        )
         self._nodes.subscribe(self._nodes_changed)
 
     async def run(self) -> None:
@@ -82,8 +86,16 @@ class Agent:
         pods = Informer(unparsed)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(partial(list_and_watch, client, NODES, self._nodes.apply, rng=rng))
-            nursery.start_soon(partial(list_and_watch, client, PODS, pods.apply, rng=rng,
-                                       selection={"fieldSelector": f"spec.nodeName={options.node}"}))
+            nursery.start_soon(
+                partial(
+                    list_and_watch,
+                    client,
+                    PODS,
+                    pods.apply,
+                    rng=rng,
+                    selection={"fieldSelector": f"spec.nodeName={options.node}"},
+                )
+            )
             for reconciler in (self._readiness, self._targets, self._condition, self._reclaim):
                 nursery.start_soon(reconciler.run)
             nursery.start_soon(run_dns, options, client, self._router, rng, pods, self._nodes)
@@ -117,8 +129,10 @@ class Agent:
     async def _enter_service(self) -> None:
         await self._router.expose()
         if self._options.expects_npc and not await self._policy.has_rules():
-            raise EnvironmentFailure(f"waiting for the policy controller at {self._options.npc_socket} to load its "
-                                     "rules; to run without network policy, set EXPECT_NPC=0")
+            raise EnvironmentFailure(
+                f"waiting for the policy controller at {self._options.npc_socket} to load its "
+                "rules; to run without network policy, set EXPECT_NPC=0"
+            )
         await trio.to_thread.run_sync(self._install, await supported_versions(self._cni.binaries))
         self._is_in_service, self._condition_uid = True, None
         self._condition.trigger()
@@ -126,15 +140,19 @@ class Agent:
 
     def _install(self, portmap_versions: Sequence[str] | None) -> None:
         if not install(self._cni, hairpin=self._options.hairpin, portmap_versions=portmap_versions):
-            log.info("not overwriting the CNI configuration: it was edited manually",
-                     extra=fields(directory=self._cni.configuration))
+            log.info(
+                "not overwriting the CNI configuration: it was edited manually",
+                extra=fields(directory=self._cni.configuration),
+            )
         write_file(self._options.ready_file, b"", 0o600)
 
     def _leave_service(self) -> None:
         remove_file(self._options.ready_file)
         self._is_in_service = False
-        log.warning("the router is not ready; existing pods keep their network, and new pods wait",
-                    extra=fields(node=self._options.node))
+        log.warning(
+            "the router is not ready; existing pods keep their network, and new pods wait",
+            extra=fields(node=self._options.node),
+        )
 
     async def _reconcile_targets(self) -> None:
         if not self._is_router_ready or not self._nodes.is_synced:
@@ -153,8 +171,9 @@ class Agent:
         if not self._is_in_service or node is None or node.uid == self._condition_uid:
             return
         with trio.fail_after(limits.REQUEST_DEADLINE_S):
-            await self._client.patch(NODES.path(name=node.name, sub="status"),
-                                     network_condition(timestamp(), is_up=True), STRATEGIC_PATCH)
+            await self._client.patch(
+                NODES.path(name=node.name, sub="status"), network_condition(timestamp(), is_up=True), STRATEGIC_PATCH
+            )
         self._condition_uid = node.uid
 
     # --- the cluster record --------------------------------------------------------------------------------------
@@ -177,8 +196,10 @@ class Agent:
             return
         saved = await trio.to_thread.run_sync(load_membership, self._options.state_dir)
         if saved is None or saved.peer != incarnation[0]:
-            raise EnvironmentFailure("the running router's peer name does not match the cluster membership saved in "
-                                     f"{self._options.state_dir}; start the router with `weave-kube router`")
+            raise EnvironmentFailure(
+                "the running router's peer name does not match the cluster membership saved in "
+                f"{self._options.state_dir}; start the router with `weave-kube router`"
+            )
         if self._reclaimer is None or self._reclaimer.saved.peer != saved.peer:
             self._reclaimer = self._reclaim_service(saved)
         await self._reclaimer.work()
@@ -189,5 +210,12 @@ class Agent:
         def remember(birth: str) -> None:
             save_membership(self._options.state_dir, replace(saved, birth=birth))
 
-        return ReclaimService(self._options.node, saved, Registry(self._client, self._options.namespace), self._client,
-                              self._router, lambda: self._nodes.snapshot().keys(), remember)
+        return ReclaimService(
+            self._options.node,
+            saved,
+            Registry(self._client, self._options.namespace),
+            self._client,
+            self._router,
+            lambda: self._nodes.snapshot().keys(),
+            remember,
+        )

@@ -80,8 +80,17 @@ class RouterClient(_Socket):
 
     async def remove_name(self, owner: str, fqdn: str, address: str) -> None:
         """Remove a DNS name."""
-        await _in_thread(partial(self._client.call, "DELETE", "name", owner, address, query={"fqdn": fqdn},
-                                 timeout_s=OPERATION_DEADLINE_S))
+        await _in_thread(
+            partial(
+                self._client.call,
+                "DELETE",
+                "name",
+                owner,
+                address,
+                query={"fqdn": fqdn},
+                timeout_s=OPERATION_DEADLINE_S,
+            )
+        )
 
     async def send_services(self, message: Mapping[str, object]) -> None:
         """Send Kubernetes services to the router's cluster DNS; `weave.kube.delta` describes the message."""
@@ -90,8 +99,11 @@ class RouterClient(_Socket):
     async def send_load_balancers(self, message: Mapping[str, object]) -> ExternalIpState:
         """Send the router the services that have external IPs; return the state of these IPs."""
         response = mapping(await self._value("POST", "load-balancers", message))
-        return ExternalIpState(response.get("complete") is True, frozenset(map(str, sequence(response.get("held")))),
-                            {address: str(why) for address, why in mapping(response.get("vacant")).items()})
+        return ExternalIpState(
+            response.get("complete") is True,
+            frozenset(map(str, sequence(response.get("held")))),
+            {address: str(why) for address, why in mapping(response.get("vacant")).items()},
+        )
 
     async def send_exports(self, message: Mapping[str, object]) -> tuple[bool, dict[str, str]]:
         """Send exported services to the router.

@@ -45,9 +45,14 @@ def conflist(*, hairpin: bool, portmap_versions: Sequence[str] | None) -> str:
 
     If `portmap` did not report its versions, the configuration offers a single version.
     """
-    plugins: list[dict[str, object]] = [{
-        "type": "weave-net", "hairpinMode": hairpin, "podNames": True,
-        "capabilities": dict.fromkeys(CAPABILITIES, True)}]
+    plugins: list[dict[str, object]] = [
+        {
+            "type": "weave-net",
+            "hairpinMode": hairpin,
+            "podNames": True,
+            "capabilities": dict.fromkeys(CAPABILITIES, True),
+        }
+    ]
     if portmap_versions is not None:
         plugins.append({"type": portmap.NAME, "capabilities": {"portMappings": True}, "snat": True})
     document = {**_versions(portmap_versions), "name": "weave", "plugins": plugins}
@@ -72,8 +77,9 @@ def install(paths: CniPaths, *, hairpin: bool, portmap_versions: Sequence[str] |
     """
     content = read_file(paths.source)
     if content is None:
-        raise EnvironmentFailure(f"the CNI plugin {paths.source} is missing; the image is incomplete, or --cni-source "
-                                 "is wrong")
+        raise EnvironmentFailure(
+            f"the CNI plugin {paths.source} is missing; the image is incomplete, or --cni-source is wrong"
+        )
     for plugin in PLUGINS:
         _ensure(paths.binaries / plugin, content, EXECUTABLE)
     path = paths.configuration / CONFLIST
@@ -103,8 +109,13 @@ def purge(paths: CniPaths) -> None:
 
 def has_policy_table() -> bool:
     """Return whether the table `bridge weave-npc` is loaded; it blocks each new pod until the pod's policies apply."""
-    done = subprocess.run(["nft", "list", "table", ADMISSION.family, ADMISSION.name], stdin=subprocess.DEVNULL,
-                          capture_output=True, check=False, timeout=NFT_DEADLINE_S)
+    done = subprocess.run(
+        ["nft", "list", "table", ADMISSION.family, ADMISSION.name],
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        check=False,
+        timeout=NFT_DEADLINE_S,
+    )
     return done.returncode == 0
 
 

@@ -24,8 +24,9 @@ def write_file(path: Path, content: bytes, mode: int) -> None:
             raise
         _sync_directory(path.parent)
     except OSError as exc:
-        raise EnvironmentFailure(f"cannot write {path}: {exc.strerror}; check that the directory is mounted "
-                                 "and the disk is not full") from exc
+        raise EnvironmentFailure(
+            f"cannot write {path}: {exc.strerror}; check that the directory is mounted and the disk is not full"
+        ) from exc
 
 
 def read_file(path: Path) -> bytes | None:

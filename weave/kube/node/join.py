@@ -92,8 +92,10 @@ def decide(now: Situation) -> Verdict:
     """Return this node's next step in joining the cluster."""
     record = now.record
     if record is not None and record.range != now.range:
-        return Refuse(f"the range of this cluster is {record.range}, but this node has IPALLOC_RANGE={now.range}; use "
-                      "the same range on all nodes. To change it, see docs/kubernetes.md")
+        return Refuse(
+            f"the range of this cluster is {record.range}, but this node has IPALLOC_RANGE={now.range}; use "
+            "the same range on all nodes. To change it, see docs/kubernetes.md"
+        )
     if now.range_error and not now.saved.seed and (record is None or not record.seed):
         return Refuse(now.range_error)
     if record is None or (not record.seed and now.saved.seed):
@@ -119,8 +121,10 @@ def _without_record(now: Situation, record: Record | None) -> Verdict:
             base = replace(record, seed=now.saved.seed)
         return Write(admit(base, now.peer, now.node), registers=True)
     if now.ring_members:
-        return Retry("the cluster record is missing, but other nodes run; waiting until one of them restores it: "
-                     + ", ".join(sorted(now.ring_members)[:5]))
+        return Retry(
+            "the cluster record is missing, but other nodes run; waiting until one of them restores it: "
+            + ", ".join(sorted(now.ring_members)[:5])
+        )
     return Write(admit(found(now.fresh_birth, now.range), now.peer, now.node), registers=True)
 
 

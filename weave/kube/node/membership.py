@@ -96,18 +96,25 @@ def finish(record: Record, peer: str) -> Record:
 
 # --- as text ---------------------------------------------------------------------------------------------------------
 
+
 def encode(record: Record) -> str:
     """Return the cluster's membership record as canonical JSON."""
-    return json.dumps({
-        "format": FORMAT,
-        "birth": record.birth,
-        "range": record.range,
-        "seed": list(record.seed),
-        "members": {peer: {"node": member.node, "starts": member.starts}
-                    for peer, member in sorted(record.members.items())},
-        "leaving": {peer: {"node": each.node, "by": each.by, "term": each.term}
-                    for peer, each in sorted(record.leaving.items())},
-    }, separators=(",", ":"))
+    return json.dumps(
+        {
+            "format": FORMAT,
+            "birth": record.birth,
+            "range": record.range,
+            "seed": list(record.seed),
+            "members": {
+                peer: {"node": member.node, "starts": member.starts} for peer, member in sorted(record.members.items())
+            },
+            "leaving": {
+                peer: {"node": each.node, "by": each.by, "term": each.term}
+                for peer, each in sorted(record.leaving.items())
+            },
+        },
+        separators=(",", ":"),
+    )
 
 
 def decode(content: str) -> Record:
@@ -119,18 +126,27 @@ def decode(content: str) -> Record:
     except (ValueError, RecursionError) as exc:
         raise RemoteError("the cluster record is not JSON") from exc
     if not isinstance(document, dict) or document.get("format") != FORMAT:
-        raise RemoteError(f"the cluster record does not have format {FORMAT}; run the same version of weave on "
-                          "all nodes")
+        raise RemoteError(
+            f"the cluster record does not have format {FORMAT}; run the same version of weave on all nodes"
+        )
     seed = document.get("seed")
     if not isinstance(seed, list) or len(seed) > limits.MAX_SEED:
         raise RemoteError("invalid IPAM seed in the cluster record")
     return Record(
-        _name(document.get("birth")), _name(document.get("range")), tuple(_name(peer) for peer in seed),
-        {_name(peer): Member(_name(each.get("node")), _count(each.get("starts")))
-         for peer, each in _entries(document, "members")},
-        {_name(peer): Leaving(_name(each.get("node")), _name(each.get("by"), may_be_empty=True),
-                              _count(each.get("term")))
-         for peer, each in _entries(document, "leaving")})
+        _name(document.get("birth")),
+        _name(document.get("range")),
+        tuple(_name(peer) for peer in seed),
+        {
+            _name(peer): Member(_name(each.get("node")), _count(each.get("starts")))
+            for peer, each in _entries(document, "members")
+        },
+        {
+            _name(peer): Leaving(
+                _name(each.get("node")), _name(each.get("by"), may_be_empty=True), _count(each.get("term"))
+            )
+            for peer, each in _entries(document, "leaving")
+        },
+    )
 
 
 def _entries(document: Mapping[str, object], section: str) -> list[tuple[str, Mapping[str, object]]]:

@@ -37,10 +37,13 @@ def read_node(value: object) -> NodeView | None:
     conditions = {text(mapping(each).get("type")): mapping(each) for each in sequence(status.get("conditions"))}
     network = conditions.get(UNAVAILABLE, {})
     return NodeView(
-        name, text(metadata(value).get("uid")), _addresses(sequence(status.get("addresses"))),
+        name,
+        text(metadata(value).get("uid")),
+        _addresses(sequence(status.get("addresses"))),
         is_ready=mapping(conditions.get("Ready")).get("status") == "True",
         runs_weave=network.get("status") == "False" and network.get("reason") == UP_REASON,
-        has_exclude_label=EXCLUDE_LABEL in mapping(metadata(value).get("labels")))
+        has_exclude_label=EXCLUDE_LABEL in mapping(metadata(value).get("labels")),
+    )
 
 
 def is_excluded(nodes: Mapping[str, NodeView], name: str) -> bool:
@@ -91,11 +94,19 @@ def _family(address: str) -> int:
 
 def network_condition(now: str, *, is_up: bool) -> Mapping[str, object]:
     """Return the patch that sets a node's NetworkUnavailable condition; `now` is an RFC 3339 timestamp."""
-    return {"status": {"conditions": [{
-        "type": UNAVAILABLE,
-        "status": "False" if is_up else "True",
-        "reason": UP_REASON if is_up else STARTING_REASON,
-        "message": "the router of this node is ready" if is_up else "the router of this node is about to start",
-        "lastHeartbeatTime": now,
-        "lastTransitionTime": now,
-    }]}}
+    return {
+        "status": {
+            "conditions": [
+                {
+                    "type": UNAVAILABLE,
+                    "status": "False" if is_up else "True",
+                    "reason": UP_REASON if is_up else STARTING_REASON,
+                    "message": "the router of this node is ready"
+                    if is_up
+                    else "the router of this node is about to start",
+                    "lastHeartbeatTime": now,
+                    "lastTransitionTime": now,
+                }
+            ]
+        }
+    }

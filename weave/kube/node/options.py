@@ -27,8 +27,17 @@ DEFAULT_PROMETHEUS_ADDRESS = "0.0.0.0:6780"
 """The default listen address for metrics. The manifest names this port `metrics`."""
 OTHER_RANGES = ("10.42.0.0/16", "10.244.0.0/16")
 """Common pod ranges: the default of k3s and RKE2, and the default of many other distributions."""
-_RESERVED = ("--ipalloc-range", "--ipalloc-init", "--state-dir", "--socket", "--nickname", "--password", "--wipe",
-         "--dns-address", "--dns-cluster-domain")
+_RESERVED = (
+    "--ipalloc-range",
+    "--ipalloc-init",
+    "--state-dir",
+    "--socket",
+    "--nickname",
+    "--password",
+    "--wipe",
+    "--dns-address",
+    "--dns-cluster-domain",
+)
 """These router options are set by an environment variable or by the cluster record."""
 _ON = ("1", "true", "yes")
 ADDRESSES = {4: ("169.254.253.53", "169.254.253.54"), 6: ("fd57:6561:7665::53", "fd57:6561:7665::54")}
@@ -58,28 +67,40 @@ class NameOptions:
         """Return the DNS options as arguments for `weave router`."""
         if not self.is_enabled:
             return []
-        return [*(["--dns-address", ",".join(self.addresses)] if self.addresses else []),
-                *(["--dns-cluster-domain", self.cluster_domain] if self.cluster_domain else [])]
+        return [
+            *(["--dns-address", ",".join(self.addresses)] if self.addresses else []),
+            *(["--dns-cluster-domain", self.cluster_domain] if self.cluster_domain else []),
+        ]
 
 
-def read_name_options(environ: Mapping[str, str], extra: Sequence[str], version: int, *,
-                      has_stub_zone: bool) -> NameOptions:
+def read_name_options(
+    environ: Mapping[str, str], extra: Sequence[str], version: int, *, has_stub_zone: bool
+) -> NameOptions:
     """Parse the DNS options from the environment and from `extra`, the extra arguments for `weave router`.
 
     `version` is the IP version (4 or 6) of the first pod range; it selects the default DNS server addresses.
     """
     given = environ.get("DNS_ADDRESS", "").strip()
-    addresses = ADDRESSES[version] if not given else () if given.lower() == OFF else tuple(
-        argument.strip() for argument in given.split(","))
+    addresses = (
+        ADDRESSES[version]
+        if not given
+        else ()
+        if given.lower() == OFF
+        else tuple(argument.strip() for argument in given.split(","))
+    )
     try:
         for address in addresses:
             parse_address(address)
     except LocalError as exc:
         raise LocalError(f"DNS_ADDRESS={given} is invalid; use one or two addresses, or none: {exc}") from exc
     return NameOptions(
-        is_enabled="--no-dns" not in extra, addresses=addresses, cluster_name=_argument(extra, "--cluster-name"),
+        is_enabled="--no-dns" not in extra,
+        addresses=addresses,
+        cluster_name=_argument(extra, "--cluster-name"),
         domain=_argument(extra, "--dns-domain", DEFAULT_DOMAIN).strip(".").lower(),
-        has_stub_zone=has_stub_zone, cluster_domain=environ.get("DNS_CLUSTER_DOMAIN", "").strip().strip("."))
+        has_stub_zone=has_stub_zone,
+        cluster_domain=environ.get("DNS_CLUSTER_DOMAIN", "").strip().strip("."),
+    )
 
 
 def _argument(extra: Sequence[str], option: str, default: str = "") -> str:
@@ -148,12 +169,15 @@ class NodeOptions:
         taken = [range_ for range_ in self.ranges if service.version == range_.version and service in range_]
         if not taken:
             return ""
-        other = next(argument for argument in OTHER_RANGES if service.version != 4
-                     or service not in parse_network(argument))
-        return (f"the pod range {taken[0]} contains the address {service} of the service kubernetes.default, so "
-                "pods could not reach services; use another range, the cluster-cidr of kube-proxy if it has one: "
-                "kubectl -n kube-system patch configmap weave-net-options --patch "
-                f"'{{\"data\": {{\"IPALLOC_RANGE\": \"{other}\"}}}}'")
+        other = next(
+            argument for argument in OTHER_RANGES if service.version != 4 or service not in parse_network(argument)
+        )
+        return (
+            f"the pod range {taken[0]} contains the address {service} of the service kubernetes.default, so "
+            "pods could not reach services; use another range, the cluster-cidr of kube-proxy if it has one: "
+            "kubectl -n kube-system patch configmap weave-net-options --patch "
+            f'\'{{"data": {{"IPALLOC_RANGE": "{other}"}}}}\''
+        )
 
     @property
     def wipe_options(self) -> tuple[str, ...]:
@@ -169,44 +193,96 @@ class NodeOptions:
 
     def router_arguments(self, seed: Sequence[str], *, accepts_another: bool = False) -> list[str]:
         """Return the arguments for `weave router`. `accepts_another` makes the router accept a second mesh password."""
-        return ["--nickname", self.node, "--ipalloc-range", self.range, "--ipalloc-init", f"seed={','.join(seed)}",
-                "--state-dir", str(self.state_dir), "--socket", str(self.socket), "--expect-agent",
-                "--docker", "off",  # the pod has no access to Docker, and the driver uses memory
-                *(["--expect-npc"] if self.expects_npc else []), *self.names.router_arguments,
-                *(["--accept-password-file", str(self.accept_file)] if accepts_another else []), *self.extra]
+        return [
+            "--nickname",
+            self.node,
+            "--ipalloc-range",
+            self.range,
+            "--ipalloc-init",
+            f"seed={','.join(seed)}",
+            "--state-dir",
+            str(self.state_dir),
+            "--socket",
+            str(self.socket),
+            "--expect-agent",
+            "--docker",
+            "off",  # the pod has no access to Docker, and the driver uses memory
+            *(["--expect-npc"] if self.expects_npc else []),
+            *self.names.router_arguments,
+            *(["--accept-password-file", str(self.accept_file)] if accepts_another else []),
+            *self.extra,
+        ]
 
 
 def build_parser() -> argparse.ArgumentParser:
     """Return the parser of `weave-kube`."""
     parser = argparse.ArgumentParser(
-        prog="weave-kube", allow_abbrev=False,
+        prog="weave-kube",
+        allow_abbrev=False,
         description="Run weave on a node of a Kubernetes cluster.",
-        epilog="Example: weave-kube router --mtu 1400   (extra arguments are passed to `weave router`)")
+        epilog="Example: weave-kube router --mtu 1400   (extra arguments are passed to `weave router`)",
+    )
     parser.add_argument("--version", action="version", version=f"weave {__version__}")
-    parser.add_argument("command", choices=("router", "agent", "uninstall-node", "uninstall"),
-                        help="router: register this node, then run the router; agent: sync the router with the "
-                             "cluster; uninstall-node: clean up this node after the DaemonSet is deleted; uninstall: "
-                             "wait for all nodes, then clean up the cluster")
+    parser.add_argument(
+        "command",
+        choices=("router", "agent", "uninstall-node", "uninstall"),
+        help="router: register this node, then run the router; agent: sync the router with the "
+        "cluster; uninstall-node: clean up this node after the DaemonSet is deleted; uninstall: "
+        "wait for all nodes, then clean up the cluster",
+    )
     add = parser.add_argument
     add("--node-name", metavar="NAME", help="this node (NODE_NAME)")
     add("--namespace", metavar="NAME", help=f"namespace of the cluster record (POD_NAMESPACE; {DEFAULT_NAMESPACE})")
     add("--kubeconfig", type=Path, metavar="FILE", help="kubeconfig, for use outside a pod (KUBECONFIG)")
     add("--state-dir", metavar="DIR", help=f"directory of the router's state (WEAVE_STATE_DIR; {DEFAULT_STATE_DIR})")
     add("--socket", metavar="PATH", help=f"the router's control API (WEAVE_SOCKET; {DEFAULT_SOCKET})")
-    add("--ready-file", type=Path, default=Path(DEFAULT_READY_FILE), metavar="PATH",
-        help="file that exists while pods can start (default: %(default)s)")
-    add("--npc-socket", type=Path, default=Path(DEFAULT_NPC_SOCKET), metavar="PATH",
-        help="socket of the policy controller (default: %(default)s)")
-    add("--accept-file", type=Path, default=Path(DEFAULT_ACCEPT_FILE), metavar="FILE",
-        help="file with a second password to accept, if it exists and is not empty (default: %(default)s)")
-    add("--cni-source", type=Path, default=Path(DEFAULT_CNI_SOURCE), metavar="FILE",
-        help="the plugin's executable (default: %(default)s)")
-    add("--cni-bin", type=Path, default=Path("/opt/cni/bin"), metavar="DIR",
-        help="directory for the plugins (default: %(default)s)")
-    add("--cni-conf", type=Path, default=Path("/etc/cni/net.d"), metavar="DIR",
-        help="directory for their configuration (default: %(default)s)")
-    add("--purge", action="store_true",
-        help="uninstall, uninstall-node: also remove the datapath and all state, which disconnects running pods")
+    add(
+        "--ready-file",
+        type=Path,
+        default=Path(DEFAULT_READY_FILE),
+        metavar="PATH",
+        help="file that exists while pods can start (default: %(default)s)",
+    )
+    add(
+        "--npc-socket",
+        type=Path,
+        default=Path(DEFAULT_NPC_SOCKET),
+        metavar="PATH",
+        help="socket of the policy controller (default: %(default)s)",
+    )
+    add(
+        "--accept-file",
+        type=Path,
+        default=Path(DEFAULT_ACCEPT_FILE),
+        metavar="FILE",
+        help="file with a second password to accept, if it exists and is not empty (default: %(default)s)",
+    )
+    add(
+        "--cni-source",
+        type=Path,
+        default=Path(DEFAULT_CNI_SOURCE),
+        metavar="FILE",
+        help="the plugin's executable (default: %(default)s)",
+    )
+    add(
+        "--cni-bin",
+        type=Path,
+        default=Path("/opt/cni/bin"),
+        metavar="DIR",
+        help="directory for the plugins (default: %(default)s)",
+    )
+    add(
+        "--cni-conf",
+        type=Path,
+        default=Path("/etc/cni/net.d"),
+        metavar="DIR",
+        help="directory for their configuration (default: %(default)s)",
+    )
+    add(
+        "--purge",
+        action="store_true",
+        help="uninstall, uninstall-node: also remove the datapath and all state, which disconnects running pods",
+    )
     add("--external-ips", action="store_true", help="uninstall: remove weave's external IPs from all services")
     add("--log-level", metavar="LEVEL", help=f"{', '.join(LOG_LEVELS)} (WEAVE_LOG_LEVEL; info)")
     add("--log-format", choices=("text", "json"), default="text", help="format of the log (default: %(default)s)")
@@ -227,28 +303,42 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> NodeOption
     extra = _router_options(rest, environ)
     range_ = environ.get("IPALLOC_RANGE") or DEFAULT_RANGE
     return NodeOptions(
-        command=given.command, node=node,
+        command=given.command,
+        node=node,
         namespace=given.namespace or environ.get("POD_NAMESPACE") or DEFAULT_NAMESPACE,
         kubeconfig=given.kubeconfig,
         range=range_,
         state_dir=Path(given.state_dir or environ.get("WEAVE_STATE_DIR") or DEFAULT_STATE_DIR),
         socket=Path(given.socket or environ.get("WEAVE_SOCKET") or DEFAULT_SOCKET),
         ready_file=given.ready_file,
-        expects_npc=is_on(environ, "EXPECT_NPC", default=True), npc_socket=given.npc_socket,
+        expects_npc=is_on(environ, "EXPECT_NPC", default=True),
+        npc_socket=given.npc_socket,
         accept_file=given.accept_file,
-        cni_source=given.cni_source, cni_bin=given.cni_bin, cni_conf=given.cni_conf,
+        cni_source=given.cni_source,
+        cni_bin=given.cni_bin,
+        cni_conf=given.cni_conf,
         hairpin=is_on(environ, "HAIRPIN_MODE", default=True),
         has_networks=is_on(environ, "NETWORKS", default=True),
         network_namespaces=tuple(environ.get("NETWORK_NAMESPACES", "").replace(",", " ").split()),
         service_host=environ.get("KUBERNETES_SERVICE_HOST", ""),
         has_uninstall_hook=is_on(environ, "UNINSTALL_HOOK", default=False),
-        purge=given.purge, clears_external_ips=given.external_ips,
-        log_level=level, log_format=given.log_format,
-        external=offer_from_environment(environ, _networks(range_) + _networks(environ.get("NETWORK_RANGE", "")),
-                                        takes_all=is_on(environ, "LOAD_BALANCER_DEFAULT", default=True)),
-        names=read_name_options(environ, extra, 6 if ":" in range_.partition(",")[0] else 4,
-                                has_stub_zone=is_on(environ, "DNS_STUB_ZONE", default=True)),
-        extra=extra if given.command != "agent" else ())
+        purge=given.purge,
+        clears_external_ips=given.external_ips,
+        log_level=level,
+        log_format=given.log_format,
+        external=offer_from_environment(
+            environ,
+            _networks(range_) + _networks(environ.get("NETWORK_RANGE", "")),
+            takes_all=is_on(environ, "LOAD_BALANCER_DEFAULT", default=True),
+        ),
+        names=read_name_options(
+            environ,
+            extra,
+            6 if ":" in range_.partition(",")[0] else 4,
+            has_stub_zone=is_on(environ, "DNS_STUB_ZONE", default=True),
+        ),
+        extra=extra if given.command != "agent" else (),
+    )
 
 
 def _networks(text_: str) -> tuple[IPNetwork, ...]:
@@ -262,12 +352,17 @@ def _router_options(rest: Sequence[str], environ: Mapping[str, str]) -> tuple[st
     if is_on(environ, "SLEEVE_APART", default=False):
         arguments.append("--sleeve-apart")
     arguments += ["--prometheus-addr", environ.get("WEAVE_PROMETHEUS_ADDR") or DEFAULT_PROMETHEUS_ADDRESS]
-    for name, option in (("WEAVE_MTU", "--mtu"), ("CONN_LIMIT", "--conn-limit"),
-                         ("TRUSTED_SUBNETS", "--trusted-subnets"),
-                         ("DIRECT_SUBNETS", "--direct-subnets"), ("WEAVE_METRICS_ADDR", "--metrics-addr"),
-                         ("CLUSTER_NAME", "--cluster-name"), ("NETWORK_RANGE", "--network-range"),
-                         ("CLUSTER_PEERS", "--cluster-peer"),
-                         ("PLUGIN_MOUNT_NAMESPACE", "--plugin-mount-namespace")):
+    for name, option in (
+        ("WEAVE_MTU", "--mtu"),
+        ("CONN_LIMIT", "--conn-limit"),
+        ("TRUSTED_SUBNETS", "--trusted-subnets"),
+        ("DIRECT_SUBNETS", "--direct-subnets"),
+        ("WEAVE_METRICS_ADDR", "--metrics-addr"),
+        ("CLUSTER_NAME", "--cluster-name"),
+        ("NETWORK_RANGE", "--network-range"),
+        ("CLUSTER_PEERS", "--cluster-peer"),
+        ("PLUGIN_MOUNT_NAMESPACE", "--plugin-mount-namespace"),
+    ):
         value = text(environ.get(name))
         if value:
             arguments += [option, value]
@@ -277,9 +372,11 @@ def _router_options(rest: Sequence[str], environ: Mapping[str, str]) -> tuple[st
         raise LocalError(f"cannot split EXTRA_ARGS into arguments: {exc}") from exc
     for argument in arguments:
         if argument.partition("=")[0] in _RESERVED:
-            raise LocalError(f"{argument} cannot be used here, because weave-kube controls that option; remove it "
-                             "(the range, password and DNS options have the variables IPALLOC_RANGE, WEAVE_PASSWORD, "
-                             "DNS_ADDRESS and DNS_CLUSTER_DOMAIN)")
+            raise LocalError(
+                f"{argument} cannot be used here, because weave-kube controls that option; remove it "
+                "(the range, password and DNS options have the variables IPALLOC_RANGE, WEAVE_PASSWORD, "
+                "DNS_ADDRESS and DNS_CLUSTER_DOMAIN)"
+            )
     return tuple(arguments)
 
 

@@ -40,8 +40,7 @@ async def supported_versions(binaries: Path) -> tuple[str, ...] | None:
         reason = str(exc)
     versions = read_versions(response)
     if not versions:
-        log.warning("cannot query the CNI versions that a plugin supports", extra=fields(
-            plugin=plugin, reason=reason))
+        log.warning("cannot query the CNI versions that a plugin supports", extra=fields(plugin=plugin, reason=reason))
     return versions
 
 
@@ -57,8 +56,9 @@ def read_versions(response: bytes) -> tuple[str, ...]:
 async def _query(plugin: Path) -> bytes:
     """Run the plugin, and return its output up to the size limit."""
     environment = {"CNI_COMMAND": "VERSION", "CNI_PATH": str(plugin.parent), "PATH": os.defpath}
-    process = await trio.lowlevel.open_process([plugin], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-                                               stderr=subprocess.DEVNULL, env=environment)
+    process = await trio.lowlevel.open_process(
+        [plugin], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, env=environment
+    )
     assert process.stdin is not None
     assert process.stdout is not None
     response = b""

@@ -69,8 +69,11 @@ class Reclaimer:
 
     def deleted(self, record: Record, nodes: Set[str]) -> dict[str, str]:
         """Return the peers whose nodes were deleted, with their node names. The local peer is excluded."""
-        return {peer: member.node for peer, member in sorted(record.members.items())
-                if member.node not in nodes and peer != self.me}
+        return {
+            peer: member.node
+            for peer, member in sorted(record.members.items())
+            if member.node not in nodes and peer != self.me
+        }
 
     def step(self, record: Record, nodes: Set[str], reachable: Set[str], now: float) -> Step:
         """Return the next step in reclaiming the IP ranges of deleted nodes.
@@ -92,8 +95,14 @@ class Reclaimer:
         for peer, node in self.deleted(record, nodes).items():
             if peer not in reachable:
                 return WriteClaim(peer, node)
-        return Idle(min([now + limits.POLL_RECORD_S, *(since + limits.LEASE_S for _, since in self._seen.values()
-                                                       if since + limits.LEASE_S > now)]))
+        return Idle(
+            min(
+                [
+                    now + limits.POLL_RECORD_S,
+                    *(since + limits.LEASE_S for _, since in self._seen.values() if since + limits.LEASE_S > now),
+                ]
+            )
+        )
 
     def claimed(self, peer: str, requested_at: float) -> None:
         """Record this agent's claim on a deleted peer's IP ranges. The lease runs from `requested_at`."""

@@ -26,8 +26,14 @@ class ReclaimService:
     """Reclaims the addresses of deleted nodes, one step per call of `work`."""
 
     def __init__(
-        self, node: str, saved: SavedMembership, registry: Registry, client: KubeClient, router: RouterClient,
-        nodes: Callable[[], Set[str]], remember: Callable[[str], None],
+        self,
+        node: str,
+        saved: SavedMembership,
+        registry: Registry,
+        client: KubeClient,
+        router: RouterClient,
+        nodes: Callable[[], Set[str]],
+        remember: Callable[[str], None],
     ) -> None:
         """Create the service that reclaims IP ranges for this node's agent.
 
@@ -76,16 +82,20 @@ class ReclaimService:
         """Return the peers that the router still reaches although their Nodes are deleted. Log each peer once."""
         found = frozenset(deleted) & await self._router.reachable() if deleted else frozenset()
         for peer in sorted(found - self._reported_reachable):
-            log.info("a deleted node is still reachable; not reclaiming its IP ranges until it is down", extra=fields(
-                peer=peer, node=deleted[peer]))
+            log.info(
+                "a deleted node is still reachable; not reclaiming its IP ranges until it is down",
+                extra=fields(peer=peer, node=deleted[peer]),
+            )
         self._reported_reachable = found
         return found
 
     def _check(self, record: Record) -> None:
         if record.seed != self.saved.seed:
-            raise EnvironmentFailure("the cluster record (ConfigMap weave-net) and this node use different IPAM rings; "
-                                     "restart this node's weave pod to join the cluster's ring, or restore the "
-                                     "ConfigMap")
+            raise EnvironmentFailure(
+                "the cluster record (ConfigMap weave-net) and this node use different IPAM rings; "
+                "restart this node's weave pod to join the cluster's ring, or restore the "
+                "ConfigMap"
+            )
 
     async def _claim(self, stored: VersionedRecord, peer: str, deleted_node: str) -> None:
         assert stored.record is not None
@@ -132,6 +142,8 @@ class ReclaimService:
 
     async def _leave(self) -> None:
         """Stop the router, because other peers took over its IP ranges. The router restarts as a new peer."""
-        log.error("this node was removed from the cluster; restarting its router as a new peer",
-                  extra=fields(peer=self.saved.peer))
+        log.error(
+            "this node was removed from the cluster; restarting its router as a new peer",
+            extra=fields(peer=self.saved.peer),
+        )
         await self._router.stop()

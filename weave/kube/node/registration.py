@@ -72,11 +72,21 @@ class Registration:
 
     def _decide(self, stored: VersionedRecord, nodes: Mapping[str, NodeView]) -> Verdict:
         me = self._options.node
-        return decide(Situation(
-            self._peer, me, self._options.range, self._saved, stored.record, nodes.keys(),
-            frozenset(name for name, node in nodes.items() if name != me and node.is_ready and node.runs_weave),
-            self._is_registered, trio.current_time() - self._started_at, secrets.token_hex(8),
-            self._options.range_error))
+        return decide(
+            Situation(
+                self._peer,
+                me,
+                self._options.range,
+                self._saved,
+                stored.record,
+                nodes.keys(),
+                frozenset(name for name, node in nodes.items() if name != me and node.is_ready and node.runs_weave),
+                self._is_registered,
+                trio.current_time() - self._started_at,
+                secrets.token_hex(8),
+                self._options.range_error,
+            )
+        )
 
     async def _execute(self, verdict: Verdict, stored: VersionedRecord) -> tuple[str, ...]:
         match verdict:
@@ -86,10 +96,13 @@ class Registration:
             case Start(seed):
                 assert stored.record is not None
                 if self._options.range_error:
-                    log.warning("the pod range overlaps the service CIDR, so pods may not reach cluster IPs",
-                                extra=fields(reason=self._options.range_error))
-                save_membership(self._options.state_dir, SavedMembership(
-                    self._peer, seed, self._options.range, stored.record.birth))
+                    log.warning(
+                        "the pod range overlaps the service CIDR, so pods may not reach cluster IPs",
+                        extra=fields(reason=self._options.range_error),
+                    )
+                save_membership(
+                    self._options.state_dir, SavedMembership(self._peer, seed, self._options.range, stored.record.birth)
+                )
                 log.info("node registered; starting the router", extra=fields(peer=self._peer, seed=",".join(seed)))
                 return seed
             case StartOver(reason):
@@ -106,8 +119,9 @@ class Registration:
 
     async def _start_over(self, reason: str) -> None:
         """Delete the router's state, so that the router joins as a new peer without addresses."""
-        log.warning("deleting the state of this node; it joins as a new peer", extra=fields(
-            peer=self._peer, reason=reason))
+        log.warning(
+            "deleting the state of this node; it joins as a new peer", extra=fields(peer=self._peer, reason=reason)
+        )
         await wipe_router(self._options)
         self._saved = _saved_membership(self._options)
         self._peer = await self._identify()
@@ -120,8 +134,11 @@ class Registration:
 
     async def _report_starting(self) -> None:
         """Set the node's NetworkUnavailable condition, so that no pod is scheduled before the router has joined."""
-        await self._client.patch(NODES.path(name=self._options.node, sub="status"),
-                                 network_condition(timestamp(), is_up=False), STRATEGIC_PATCH)
+        await self._client.patch(
+            NODES.path(name=self._options.node, sub="status"),
+            network_condition(timestamp(), is_up=False),
+            STRATEGIC_PATCH,
+        )
 
     async def _nodes(self) -> dict[str, NodeView]:
         found: dict[str, NodeView] = {}
@@ -141,9 +158,11 @@ class Registration:
         if not self._saved.seed or trio.current_time() - self._started_at < limits.OFFLINE_START_S:
             return ()
         if self._saved.range != self._options.range:
-            raise LocalError(f"IPALLOC_RANGE changed from {self._saved.range} to {self._options.range}, and the API "
-                             "server is unreachable, so the new range cannot be verified; wait for the API server, or "
-                             "restore the old range")
+            raise LocalError(
+                f"IPALLOC_RANGE changed from {self._saved.range} to {self._options.range}, and the API "
+                "server is unreachable, so the new range cannot be verified; wait for the API server, or "
+                "restore the old range"
+            )
         log.warning("API server unavailable; starting with the saved cluster membership", extra=fields(peer=self._peer))
         return self._saved.seed
 
@@ -158,8 +177,10 @@ def _saved_membership(options: NodeOptions) -> SavedMembership:
     saved = load_membership(options.state_dir)
     if saved is None:
         if has_state(options.state_dir):
-            raise LocalError(f"{options.state_dir} holds the state of a router that was not started by weave-kube; "
-                             "run `weave reset` on this node, or remove the directory, to let it join this cluster")
+            raise LocalError(
+                f"{options.state_dir} holds the state of a router that was not started by weave-kube; "
+                "run `weave reset` on this node, or remove the directory, to let it join this cluster"
+            )
         return SavedMembership("", (), options.range, "")
     return saved
 
@@ -173,8 +194,15 @@ async def wipe_router(options: NodeOptions) -> None:
 async def run_module(arguments: Sequence[str]) -> str:
     """Run one of weave's Python modules and return its output; raise `EnvironmentFailure` if it fails."""
     command = [sys.executable, "-P", "-m", *arguments]
-    run = partial(subprocess.run, command, capture_output=True, text=True, timeout=MODULE_DEADLINE_S, check=False,
-                  stdin=subprocess.DEVNULL)
+    run = partial(
+        subprocess.run,
+        command,
+        capture_output=True,
+        text=True,
+        timeout=MODULE_DEADLINE_S,
+        check=False,
+        stdin=subprocess.DEVNULL,
+    )
     try:
         done = await trio.to_thread.run_sync(run)
     except subprocess.TimeoutExpired as exc:

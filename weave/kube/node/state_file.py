@@ -20,8 +20,10 @@ def load_membership(state_dir: Path) -> SavedMembership | None:
     try:
         return decode_membership(content)
     except ValueError as exc:
-        raise EnvironmentFailure(f"cannot read {state_dir / FILE}: {exc}; remove {state_dir} with its contents to let "
-                                 "this node join the cluster again") from exc
+        raise EnvironmentFailure(
+            f"cannot read {state_dir / FILE}: {exc}; remove {state_dir} with its contents to let "
+            "this node join the cluster again"
+        ) from exc
 
 
 def decode_membership(content: bytes) -> SavedMembership:
@@ -42,8 +44,13 @@ def decode_membership(content: bytes) -> SavedMembership:
 
 def save_membership(state_dir: Path, saved: SavedMembership) -> None:
     """Save this node's cluster membership (peer name, IPAM seed and range) to a file in `state_dir`."""
-    document = {"format": FORMAT, "peer": saved.peer, "seed": list(saved.seed), "range": saved.range,
-                "birth": saved.birth}
+    document = {
+        "format": FORMAT,
+        "peer": saved.peer,
+        "seed": list(saved.seed),
+        "range": saved.range,
+        "birth": saved.birth,
+    }
     write_file(state_dir / FILE, json.dumps(document).encode(), 0o600)
 
 

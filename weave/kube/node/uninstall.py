@@ -73,8 +73,10 @@ async def _retry(action: Callable[[], Awaitable[None]], deadline_s: float) -> st
 async def _require_deleted(namespace: str, client: KubeClient) -> None:
     with trio.fail_after(limits.REQUEST_DEADLINE_S):
         if await client.find(DAEMON_SETS.path(namespace, DAEMON_SET_NAME)) is not None:
-            raise LocalError("cannot clean up while weave is still installed; first run: "
-                             f"kubectl -n {namespace} delete daemonset {DAEMON_SET_NAME}")
+            raise LocalError(
+                "cannot clean up while weave is still installed; first run: "
+                f"kubectl -n {namespace} delete daemonset {DAEMON_SET_NAME}"
+            )
 
 
 async def _clean_node(options: NodeOptions, client: KubeClient) -> None:
@@ -94,8 +96,10 @@ async def _check_nodes(namespace: str, client: KubeClient) -> None:
     status = mapping((await client.get(DAEMON_SETS.path(namespace, NAME))).get("status"))
     done, nodes = status.get("numberReady"), status.get("desiredNumberScheduled")
     if not status.get("observedGeneration") or done != nodes:
-        raise EnvironmentFailure(f"weave was removed from only {done} of {nodes} nodes; to find the other nodes, run: "
-                                 f"kubectl -n {namespace} get pods -l name={NAME} -o wide")
+        raise EnvironmentFailure(
+            f"weave was removed from only {done} of {nodes} nodes; to find the other nodes, run: "
+            f"kubectl -n {namespace} get pods -l name={NAME} -o wide"
+        )
 
 
 async def _clean_cluster(options: NodeOptions, client: KubeClient) -> None:

@@ -126,8 +126,10 @@ class Planner:
         texts = {dial_key(text, self._config.default_port): text.strip() for text in addresses}
         kept = {key: target for key, target in self._targets.items() if not replace or key in texts}
         if len(kept.keys() | texts.keys()) > MAX_USER_TARGETS:
-            raise LocalError(f"more than {MAX_USER_TARGETS} peer addresses are configured; specify only a few, "
-                             "because discovery finds the other peers")
+            raise LocalError(
+                f"more than {MAX_USER_TARGETS} peer addresses are configured; specify only a few, "
+                "because discovery finds the other peers"
+            )
         for key in [key for key in self._targets if key not in kept]:
             self._drop(key)
         for key, text in texts.items():
@@ -287,8 +289,11 @@ class Planner:
         if self._is_at_limit():
             return
         # Do not dial a discovered peer that is also a configured target, unless that target has failed repeatedly.
-        named = {each.peer for each in self._targets.values()
-                 if (each.failures < UNREACHABLE_AFTER or each.is_restarting) and not each.is_abandoned}
+        named = {
+            each.peer
+            for each in self._targets.values()
+            if (each.failures < UNREACHABLE_AFTER or each.is_restarting) and not each.is_abandoned
+        }
         for name, candidate in chain(self._discovery.candidates.items(), self._discovery.lost.items()):
             if name not in reached.peers and name not in named and candidate.next_key(self._dialling):
                 yield candidate

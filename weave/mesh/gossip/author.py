@@ -74,8 +74,10 @@ class Author:
             raise LocalError(f"a gossip value is limited to {limits.MAX_VALUE_BYTES} bytes, but has {len(value)}")
         held = self._channel.held(self._me)
         if held and not held.has_room_for(key, size_of(key, value, SIGNATURE_BYTES)):
-            raise LocalError(f"this host has reached its limit in the gossip channel {self._channel.name} "
-                             f"({held.live} entries); remove some entries first")
+            raise LocalError(
+                f"this host has reached its limit in the gossip channel {self._channel.name} "
+                f"({held.live} entries); remove some entries first"
+            )
 
     def sweep(self) -> Written:
         """Delete the gossip entries of previous router processes by raising the minimum valid version."""

@@ -89,9 +89,7 @@ def signed_bytes(channel: str, owner: PeerName, key: bytes, version: int, value:
     return wire.pack([_CONTEXT, channel, peer_name_to_bytes(owner), key, version, value])
 
 
-def write_entry(
-    channel: str, owner: PeerName, key: bytes, version: int, value: bytes | None, signer: Signer
-) -> Entry:
+def write_entry(channel: str, owner: PeerName, key: bytes, version: int, value: bytes | None, signer: Signer) -> Entry:
     """Return a new signed entry of this peer."""
     return Entry(owner, key, version, value, signer.sign(signed_bytes(channel, owner, key, version, value)))
 

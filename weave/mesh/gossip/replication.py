@@ -180,9 +180,7 @@ class Gossip:
             replica.merged_at = now
         return received
 
-    def compare_roots(
-        self, connection: Connection, is_first: bool, is_quiet: bool, now: float
-    ) -> list[Message]:
+    def compare_roots(self, connection: Connection, is_first: bool, is_quiet: bool, now: float) -> list[Message]:
         """Compare a heartbeat's root hashes with the local hashes; return the messages that start anti-entropy.
 
         `is_first` marks the first heartbeat on the connection. `is_quiet` means that no peer joined or left recently.
@@ -282,9 +280,7 @@ class Gossip:
             for connection in next_hops(group.owner, conn, now):
                 connection.outbox.add(channel.name, merged)
 
-    def _handle_foreign(
-        self, replica: Replica, fresh: list[Entry], received: Received, now: float
-    ) -> list[Entry]:
+    def _handle_foreign(self, replica: Replica, fresh: list[Entry], received: Received, now: float) -> list[Entry]:
         """Process entries that a previous process or a clone signed with the local key; return the entries to merge.
 
         A durable (persisted) channel merges the entries. In any other channel, this peer overwrites or deletes them.
@@ -326,9 +322,7 @@ class Gossip:
             connection.outbox.add(name, written.entries)
         return self._rows(name, self._me, written.entries, written.dropped) if replica.channel.durable else []
 
-    def _rows(
-        self, name: str, owner: PeerName, entries: Iterable[Entry], dropped: tuple[bytes, ...]
-    ) -> list[Change]:
+    def _rows(self, name: str, owner: PeerName, entries: Iterable[Entry], dropped: tuple[bytes, ...]) -> list[Change]:
         changes: list[Change] = []
         if owner not in self._stored_identities:
             self._stored_identities.add(owner)

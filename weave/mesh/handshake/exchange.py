@@ -298,8 +298,9 @@ class Handshake:
         """Convert a received refusal to a local `HandshakeRefused`; no reply is needed."""
         self._step = _Step.OVER
         reason, detail = decode_refusal(body)
-        return HandshakeRefused(reason, f"reported by the other end: {detail}" if detail else
-                                "reported by the other end")
+        return HandshakeRefused(
+            reason, f"reported by the other end: {detail}" if detail else "reported by the other end"
+        )
 
     # -- helpers ------------------------------------------------------------------------------------------------------
 

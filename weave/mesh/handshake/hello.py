@@ -50,8 +50,9 @@ class Hello:
             raise LocalError(f"a feature cannot be named {min(clash)}, because the hello has a field of that name")
         encoded = pack({**known, **{key: self.features[key] for key in sorted(self.features)}})
         if len(encoded) > MAX_HELLO_BYTES:
-            raise LocalError(f"the hello has {len(encoded)} bytes, over the limit of {MAX_HELLO_BYTES}; "
-                             "shorten the nickname")
+            raise LocalError(
+                f"the hello has {len(encoded)} bytes, over the limit of {MAX_HELLO_BYTES}; shorten the nickname"
+            )
         return encoded
 
     @classmethod

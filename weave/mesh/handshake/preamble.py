@@ -85,8 +85,10 @@ def agree_version(local: tuple[int, int], remote: tuple[int, int]) -> int:
         raise HandshakeRefused(Reason.MALFORMED, f"invalid protocol version range: {remote[0]} to {remote[1]}")
     version = min(local[1], remote[1])
     if version < max(local[0], remote[0]):
-        raise HandshakeRefused(Reason.VERSION_MISMATCH,
-                               f"this router supports protocol {_range(local)}, but the peer supports {_range(remote)}")
+        raise HandshakeRefused(
+            Reason.VERSION_MISMATCH,
+            f"this router supports protocol {_range(local)}, but the peer supports {_range(remote)}",
+        )
     return version
 
 

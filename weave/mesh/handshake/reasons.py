@@ -17,17 +17,29 @@ class Reason(Enum):
     """A reason to refuse a connection: its wire code, its error message, and whether a retry can succeed."""
 
     OTHER = 0, "the other end refused for a reason unknown to this version; upgrade this router", True
-    WRONG_PASSWORD = 1, ("the two ends have different passwords; give both the same (after `weave revoke`, the "
-                         "password that `weave password` prints on a remaining host)"), True
+    WRONG_PASSWORD = (
+        1,
+        (
+            "the two ends have different passwords; give both the same (after `weave revoke`, the "
+            "password that `weave password` prints on a remaining host)"
+        ),
+        True,
+    )
     PASSWORD_MISSING_HERE = 2, "the other end has a password and this one has none; start this router with it", True
     PASSWORD_MISSING_THERE = 3, "this router has a password and the other end has none; start the other with it", True
     VERSION_MISMATCH = 4, "the two ends have no protocol version in common; upgrade the older one", True
     SELF_CONNECTION = 5, "cannot connect to ourself: the address is our own", False
     # do not advise `weave reset`: it would give away address ranges that the other machine uses
     DUPLICATE_NAME = (
-        6, "a peer with another key has this name already; stop one of them and delete its state directory", True)
-    CLONED_IDENTITY = 7, ("two machines have the same identity (a copied disk?); "
-                          "stop one of them and delete its state directory"), True
+        6,
+        "a peer with another key has this name already; stop one of them and delete its state directory",
+        True,
+    )
+    CLONED_IDENTITY = (
+        7,
+        ("two machines have the same identity (a copied disk?); stop one of them and delete its state directory"),
+        True,
+    )
     NOT_WEAVE = 8, "what is at the other end is not a weave router", True
     TIMEOUT = 9, "the handshake was not finished in time", True
     OVERSIZED = 10, "the other end sent an oversized handshake", True
@@ -35,14 +47,26 @@ class Reason(Enum):
     TAMPERED = 12, "the handshake was altered in transit, or the other end is faulty", True
     IDENTITY_MISMATCH = 13, "the other end has the identity of another host", True
     REVOKED = 14, "the other end was revoked; stop its router, and remove its address from all peer lists", True
-    PASSWORD_REPLACED = 15, ("`weave revoke` has replaced the password; run `weave password` on a remaining host, and "
-                             "restart the refused router with that password"), True
+    PASSWORD_REPLACED = (
+        15,
+        (
+            "`weave revoke` has replaced the password; run `weave password` on a remaining host, and "
+            "restart the refused router with that password"
+        ),
+        True,
+    )
     REVOKED_HERE = 16, 'this host was revoked; to join it as a new host, follow "Revoke a host" in the guide', True
     OTHER_CLUSTER = 20, "the two ends are in different clusters; specify such a host with --cluster-peer", True
     NO_CLUSTER = 21, "the dialled router has no --cluster-name; upgrade that router and name its cluster", True
     CLUSTER_CONFLICT = 22, "the clusters cannot be joined", True
-    CLUSTER_LEFT = 23, ("the cluster has left the network; remove its hosts from --cluster-peer in the other clusters, "
-                        "or join it again with a new token"), True
+    CLUSTER_LEFT = (
+        23,
+        (
+            "the cluster has left the network; remove its hosts from --cluster-peer in the other clusters, "
+            "or join it again with a new token"
+        ),
+        True,
+    )
 
     def __init__(self, code: int, sentence: str, retry: bool) -> None:
         self.code = code

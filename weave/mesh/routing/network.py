@@ -143,10 +143,13 @@ class Network:
         if self._sorted_views is None:
             valid, renamed, self._renamed = self._views, self._renamed, set()
             if renamed:
-                valid = {name: view for name, view in valid.items()
-                         if renamed.isdisjoint([link.peer for link in view.links])}
-            self._views = {name: valid.get(name) or self._peer_view(name)
-                           for name in sorted(self._topology.peers.keys() | self.reachable)}
+                valid = {
+                    name: view for name, view in valid.items() if renamed.isdisjoint([link.peer for link in view.links])
+                }
+            self._views = {
+                name: valid.get(name) or self._peer_view(name)
+                for name in sorted(self._topology.peers.keys() | self.reachable)
+            }
             self._sorted_views = list(self._views.values())
         return self._sorted_views.copy()
 

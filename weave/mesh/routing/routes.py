@@ -59,9 +59,7 @@ class Graph:
             _set(neighbours, name, after)
         graph = Graph(neighbours)
         if len(gained) + len(lost) <= limits.MAX_EDGES_CARRIED_OVER:
-            graph._trees = {
-                root: tree for root, tree in self._trees.items() if not _touches(tree, root, gained, lost)
-            }
+            graph._trees = {root: tree for root, tree in self._trees.items() if not _touches(tree, root, gained, lost)}
         return graph
 
     def component(self, name: PeerName) -> frozenset[PeerName]:

@@ -110,8 +110,11 @@ def other_addresses(value: bytes | None, me: LocalPeer) -> tuple[str, ...]:
         return ()
     if record is None or record.uid == me.uid:
         return ()
-    found = (gossiped_key(join_host_port(address, record.control_port))
-             for address in record.addresses if address not in me.addresses)
+    found = (
+        gossiped_key(join_host_port(address, record.control_port))
+        for address in record.addresses
+        if address not in me.addresses
+    )
     return tuple(key for key in found if key is not None)
 
 
@@ -127,9 +130,7 @@ def encode_links(links: tuple[LinkRecord, ...]) -> bytes:
 
 
 def _pack_links(links: Sequence[LinkRecord]) -> bytes:
-    return wire.pack(
-        [[peer_name_to_bytes(link.peer), link.outbound, link.address, link.established] for link in links]
-    )
+    return wire.pack([[peer_name_to_bytes(link.peer), link.outbound, link.address, link.established] for link in links])
 
 
 def decode_links(owner: PeerName, value: bytes) -> LinksRecord:

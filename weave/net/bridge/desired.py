@@ -95,13 +95,18 @@ class DesiredForwarding:
             pairs = [(mac, actual.tunnels.get(mac), self.tunnel(mac, actual)) for mac in macs]
             yield ForwardingChange(
                 tunnels=[(mac, vtep) for mac, current, vtep in pairs if vtep is not None and vtep != current],
-                stale_tunnels=[(mac, current) for mac, current, vtep in pairs
-                              if current is not None and (vtep is None or len(vtep) != len(current))])
+                stale_tunnels=[
+                    (mac, current)
+                    for mac, current, vtep in pairs
+                    if current is not None and (vtep is None or len(vtep) != len(current))
+                ],
+            )
         for addresses in slices(sorted(self._addresses)):
             owners = [(ip, actual.neighbours.get(ip), self.neighbour(ip, actual)) for ip in addresses]
             yield ForwardingChange(
                 neighbours=[(ip, mac) for ip, current, mac in owners if mac is not None and mac != current],
-                stale_neighbours=[(ip, current) for ip, current, mac in owners if current is not None and mac is None])
+                stale_neighbours=[(ip, current) for ip, current, mac in owners if current is not None and mac is None],
+            )
 
     def clear_marks(self) -> None:
         """Clear the dirty marks of all FDB and neighbour entries, because the kernel is now in sync."""
@@ -125,8 +130,11 @@ class DesiredForwarding:
             return local
         if self._vteps is None or self._latest is None:
             return None if address in self._left else actual.neighbours.get(address)
-        candidates = [(endpoint.peer or "", mac) for endpoint in self._by_address.get(address, ())
-                  if (mac := _mac(endpoint)) not in self._local.macs and self._best(mac) is endpoint]
+        candidates = [
+            (endpoint.peer or "", mac)
+            for endpoint in self._by_address.get(address, ())
+            if (mac := _mac(endpoint)) not in self._local.macs and self._best(mac) is endpoint
+        ]
         return min(candidates)[1] if candidates else None
 
     def _best(self, mac: Mac) -> Endpoint | None:
@@ -161,7 +169,7 @@ class DesiredForwarding:
 
 def slices(items: Sequence[T]) -> Iterator[Sequence[T]]:
     """Yield the items in batches that are small enough not to block the event loop."""
-    return (items[start:start + COMPARE_BATCH] for start in range(0, len(items), COMPARE_BATCH))
+    return (items[start : start + COMPARE_BATCH] for start in range(0, len(items), COMPARE_BATCH))
 
 
 def _mac(endpoint: Endpoint) -> Mac:

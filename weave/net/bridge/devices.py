@@ -75,15 +75,27 @@ def desired(config: DatapathConfig, mtu: int, versions: Collection[int], *, ipv6
     An item is an IP version of the underlay (for a VXLAN device) or `SLEEVE_VERSION` (for the sleeve's TAP device).
     """
     bridge = DesiredDevice(config.bridge, "bridge", naming.bridge_mac(config.peer), mtu, options=BRIDGE_OPTIONS)
-    tunnels = [_sleeve(config, mtu, no_link_local=ipv6) if version == SLEEVE_VERSION
-               else _tunnel(config, version, mtu, no_link_local=ipv6) for version in sorted(versions)]
+    tunnels = [
+        _sleeve(config, mtu, no_link_local=ipv6)
+        if version == SLEEVE_VERSION
+        else _tunnel(config, version, mtu, no_link_local=ipv6)
+        for version in sorted(versions)
+    ]
     return [bridge, *tunnels]
 
 
 def _sleeve(config: DatapathConfig, mtu: int, *, no_link_local: bool) -> DesiredDevice:
     """Return the desired state of the sleeve process's TAP device, which has the overlay MTU."""
-    return DesiredDevice(config.sleeve, TAP_KIND, naming.tunnel_mac(config.sleeve, config.peer), mtu,
-                         master=config.bridge, port=TUNNEL_PORT, no_link_local=no_link_local, group=TUNNELS)
+    return DesiredDevice(
+        config.sleeve,
+        TAP_KIND,
+        naming.tunnel_mac(config.sleeve, config.peer),
+        mtu,
+        master=config.bridge,
+        port=TUNNEL_PORT,
+        no_link_local=no_link_local,
+        group=TUNNELS,
+    )
 
 
 def _tunnel(config: DatapathConfig, version: int, mtu: int, *, no_link_local: bool) -> DesiredDevice:
@@ -104,9 +116,16 @@ def _tunnel(config: DatapathConfig, version: int, mtu: int, *, no_link_local: bo
         nl.IFLA_VXLAN_COLLECT_METADATA: _OFF,
     }
     return DesiredDevice(
-        name, "vxlan", naming.tunnel_mac(name, config.peer), mtu, fixed=fixed,
+        name,
+        "vxlan",
+        naming.tunnel_mac(name, config.peer),
+        mtu,
+        fixed=fixed,
         hidden={nl.IFLA_VXLAN_LOCAL6: _UNSPECIFIED} if version == 6 else {},
-        master=config.bridge, port=TUNNEL_PORT, no_link_local=no_link_local, group=TUNNELS,
+        master=config.bridge,
+        port=TUNNEL_PORT,
+        no_link_local=no_link_local,
+        group=TUNNELS,
     )
 
 
@@ -135,8 +154,10 @@ def reconcile(targets: list[DesiredDevice], netlink: Netlink, namespace: int | N
             else:
                 applied += 1
     names = ", ".join(desired.name for desired in targets)
-    raise EnvironmentFailure(f"cannot set up {names}: another program keeps changing them; does another network "
-                             "manager or router run in this network namespace?")
+    raise EnvironmentFailure(
+        f"cannot set up {names}: another program keeps changing them; does another network "
+        "manager or router run in this network namespace?"
+    )
 
 
 def find(netlink: Netlink, name: str) -> NetworkDevice | None:
@@ -153,9 +174,15 @@ def _devices(links: Mapping[str, NetworkDevice]) -> dict[str, Device]:
     names = {link.index: name for name, link in links.items()}
     return {
         name: Device(
-            index=link.index, kind=link.kind, mac=link.mac, mtu=link.mtu, is_up=link.is_up,
+            index=link.index,
+            kind=link.kind,
+            mac=link.mac,
+            mtu=link.mtu,
+            is_up=link.is_up,
             master=names.get(link.master, str(link.master)) if link.master else None,
-            has_no_link_local=link.address_mode in (None, nl.IN6_ADDR_GEN_MODE_NONE), data=link.data, port=link.port,
+            has_no_link_local=link.address_mode in (None, nl.IN6_ADDR_GEN_MODE_NONE),
+            data=link.data,
+            port=link.port,
             group=link.group,
         )
         for name, link in links.items()
@@ -169,8 +196,10 @@ def _name(step: DeviceStep) -> str:
 def _apply(step: DeviceStep, netlink: Netlink, links: Mapping[str, NetworkDevice], namespace: int | None) -> None:
     match step:
         case Foreign(name, kind, desired_kind):
-            raise EnvironmentFailure(f"cannot create the {desired_kind} {name}: the name is taken by a device of kind "
-                                     f"{kind or 'unknown'}; {_advice(name, desired_kind)}")
+            raise EnvironmentFailure(
+                f"cannot create the {desired_kind} {name}: the name is taken by a device of kind "
+                f"{kind or 'unknown'}; {_advice(name, desired_kind)}"
+            )
         case Remove(name, index):
             netlink.run([messages.delete_link(index)], f"remove {name}")
         case Create(desired) if desired.kind == TAP_KIND:

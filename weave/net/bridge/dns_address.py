@@ -22,8 +22,9 @@ from weave.nft.managed import ManagedTable
 from weave.nft.table import IP, MASQUERADE, Table, base_chain, rule
 
 
-def forwarding_table(addresses: Sequence[IPAddress], servers: Sequence[IPAddress], *,
-                     finds_sockets: bool = True) -> Table | None:
+def forwarding_table(
+    addresses: Sequence[IPAddress], servers: Sequence[IPAddress], *, finds_sockets: bool = True
+) -> Table | None:
     """Return the nftables table that DNATs DNS queries round-robin to `servers` on other hosts; None without servers.
 
     `addresses` are the two DNS server IPs that clients use. All queries for the second IP are forwarded. With
@@ -42,10 +43,13 @@ def forwarding_table(addresses: Sequence[IPAddress], servers: Sequence[IPAddress
                 for chain in ("prerouting", "output"):
                     chains[chain].append(rule(f"{query} {dnat}", "DNS to another host"))
             else:
-                chains["prerouting"] += [rule(f"{query} {HAS_LISTENER} accept", "DNS to the local router"),
-                                         rule(f"{query} {dnat}", "DNS while no local router listens")]
-        chains["postrouting"].append(rule(f"ct original {ip} daddr {address} ct status dnat {MASQUERADE}",
-                                          "DNS forwarded to another host"))
+                chains["prerouting"] += [
+                    rule(f"{query} {HAS_LISTENER} accept", "DNS to the local router"),
+                    rule(f"{query} {dnat}", "DNS while no local router listens"),
+                ]
+        chains["postrouting"].append(
+            rule(f"ct original {ip} daddr {address} ct status dnat {MASQUERADE}", "DNS forwarded to another host")
+        )
     if not chains["postrouting"]:
         return None
     return Table(DNS, [], [base_chain(DNS, name, rules) for name, rules in chains.items()])
@@ -66,8 +70,9 @@ class DnsAddresses:
     def __init__(self, bridge: str, addresses: Sequence[IPAddress]) -> None:
         """`addresses` are the one or two DNS server IPs that clients query. The caller must start `table.run`."""
         self.addresses = tuple(addresses)
-        self.table = ManagedTable("dns-failover", (DNS,), self._desired,
-                                  impact="DNS queries are not forwarded to other hosts")
+        self.table = ManagedTable(
+            "dns-failover", (DNS,), self._desired, impact="DNS queries are not forwarded to other hosts"
+        )
         self._bridge = bridge
         self._servers: Sequence[IPAddress] | None = None
         self._socket_match = SocketMatch()

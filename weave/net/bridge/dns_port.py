@@ -39,27 +39,49 @@ def rewrite_table(addresses: Collection[IPAddress], *, finds_sockets: bool = Tru
     name = DNS_PORT_REWRITE
 
     def matching(side: str, port: int, action: str, comment: str) -> list[str]:
-        return [rule(f"th {side}port {port} {ip} {side}addr @listen{version} {action}", comment)
-                for version, ip in IP.items()]
+        return [
+            rule(f"th {side}port {port} {ip} {side}addr @listen{version} {action}", comment)
+            for version, ip in IP.items()
+        ]
 
     def setting(chain: str, field: str, port: int) -> Chain:
         # older versions of nft would turn an absent UDP checksum into a wrong one
-        return Chain(chain, [f"udp checksum 0 udp {field} set {port} udp checksum set 0 return",
-                             *(f"{protocol} {field} set {port}" for protocol in _PROTOCOLS)])
+        return Chain(
+            chain,
+            [
+                f"udp checksum 0 udp {field} set {port} udp checksum set 0 return",
+                *(f"{protocol} {field} set {port}" for protocol in _PROTOCOLS),
+            ],
+        )
 
     hide = matching("d", PORT, "goto to_router", "hide weave DNS from DNAT of port 53")
     restore = matching("d", LISTEN_PORT, "goto to_port_53", "restore port 53 after DNAT")
     deliver = ["jump to_router", *([f"{HAS_LISTENER} accept", "goto to_port_53"] if finds_sockets else [])]
-    sets = [NftSet(f"listen{version}", f"type ipv{version}_addr;",
-                   frozenset(str(address) for address in addresses if address.version == version), Updates.NETLINK)
-            for version in IP]
-    return Table(name, sets, [
-        setting("to_router", "dport", LISTEN_PORT), setting("to_port_53", "dport", PORT),
-        setting("from_port_53", "sport", PORT), Chain("deliver", deliver),
-        base_chain(name, "before_dnat_prerouting", hide), base_chain(name, "after_dnat_prerouting", restore),
-        base_chain(name, "before_dnat_output", hide), base_chain(name, "after_dnat_output", restore),
-        base_chain(name, "queries", matching("d", PORT, "goto deliver", "query to weave DNS")),
-        base_chain(name, "replies", matching("s", LISTEN_PORT, "goto from_port_53", "reply from weave DNS"))])
+    sets = [
+        NftSet(
+            f"listen{version}",
+            f"type ipv{version}_addr;",
+            frozenset(str(address) for address in addresses if address.version == version),
+            Updates.NETLINK,
+        )
+        for version in IP
+    ]
+    return Table(
+        name,
+        sets,
+        [
+            setting("to_router", "dport", LISTEN_PORT),
+            setting("to_port_53", "dport", PORT),
+            setting("from_port_53", "sport", PORT),
+            Chain("deliver", deliver),
+            base_chain(name, "before_dnat_prerouting", hide),
+            base_chain(name, "after_dnat_prerouting", restore),
+            base_chain(name, "before_dnat_output", hide),
+            base_chain(name, "after_dnat_output", restore),
+            base_chain(name, "queries", matching("d", PORT, "goto deliver", "query to weave DNS")),
+            base_chain(name, "replies", matching("s", LISTEN_PORT, "goto from_port_53", "reply from weave DNS")),
+        ],
+    )
 
 
 class SocketMatch:
@@ -90,8 +112,12 @@ class DnsPort:
     """Owns the table that rewrites the DNS port."""
 
     def __init__(self) -> None:
-        self.table = ManagedTable("dns-port", (DNS_PORT_REWRITE,), self._desired,
-                                  impact=f"weave DNS binds port {PORT}, so no other program can bind 0.0.0.0:{PORT}")
+        self.table = ManagedTable(
+            "dns-port",
+            (DNS_PORT_REWRITE,),
+            self._desired,
+            impact=f"weave DNS binds port {PORT}, so no other program can bind 0.0.0.0:{PORT}",
+        )
         self._addresses: frozenset[IPAddress] = frozenset()
         self._socket_match = SocketMatch()
         self._is_rootless = is_in_user_namespace()
@@ -112,8 +138,9 @@ class DnsPort:
         before, self._addresses = self._addresses, frozenset(addresses)
         if before != self._addresses and not self._is_rootless:
             try:
-                self.table.update_elements(transaction(_elements(before - self._addresses),
-                                                       _elements(self._addresses - before)))
+                self.table.update_elements(
+                    transaction(_elements(before - self._addresses), _elements(self._addresses - before))
+                )
             except EnvironmentFailure:
                 self.table.trigger()  # the reconciler retries, and reports a lasting failure
 
@@ -122,5 +149,7 @@ class DnsPort:
 
 
 def _elements(addresses: Collection[IPAddress]) -> list[Element]:
-    return sorted(Element(NFPROTO_INET, DNS_PORT_REWRITE.name, f"listen{address.version}", address.packed)
-                  for address in addresses)
+    return sorted(
+        Element(NFPROTO_INET, DNS_PORT_REWRITE.name, f"listen{address.version}", address.packed)
+        for address in addresses
+    )

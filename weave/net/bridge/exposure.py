@@ -27,8 +27,9 @@ log = logging.getLogger("weave.net")
 class BridgeAddresses:
     """Owns the addresses of the bridge."""
 
-    def __init__(self, config: DatapathConfig, overlay: Overlay, netlink: Netlink, where: int | None,
-                 repairs: Repairs) -> None:
+    def __init__(
+        self, config: DatapathConfig, overlay: Overlay, netlink: Netlink, where: int | None, repairs: Repairs
+    ) -> None:
         self._config = config
         self._overlay = overlay
         self._netlink = netlink
@@ -63,13 +64,21 @@ class BridgeAddresses:
     def reconcile(self) -> None:
         """Add missing addresses to the bridge. Also enable IPv4 forwarding if an IPv4 subnet is masqueraded."""
         if any(item.version == 4 for item in self._masqueraded) and self._enable_forwarding():
-            self._repairs.note("forward", "another program set net.ipv4.ip_forward to 0, which cut off containers from "
-                               "external hosts; the router set it to 1 again", trio.current_time())
+            self._repairs.note(
+                "forward",
+                "another program set net.ipv4.ip_forward to 0, which cut off containers from "
+                "external hosts; the router set it to 1 again",
+                trio.current_time(),
+            )
         missing = self._addresses - set(inspection.interface_addresses(self._netlink, self._overlay.bridge))
         self._add(list(in_order(missing)))
 
-    async def restore(self, interfaces: Collection[IPInterface], masqueraded: Collection[IPInterface],
-                      exposed: Collection[IPInterface]) -> None:
+    async def restore(
+        self,
+        interfaces: Collection[IPInterface],
+        masqueraded: Collection[IPInterface],
+        exposed: Collection[IPInterface],
+    ) -> None:
         """Restore weave's IPs (`interfaces`) on the bridge, and the routing and SNAT of `weave expose`.
 
         The host routes the subnets of `masqueraded` with SNAT, and the subnets of `exposed` without SNAT.
@@ -134,9 +143,11 @@ class BridgeAddresses:
         await self._overlay.set_masqueraded(after)
         for subnet in sorted(after - before, key=str):
             if subnet.version == 6:
-                log.info("weave does not enable IPv6 forwarding, because the host would then ignore router "
-                         "advertisements; to route the exposed subnet anyway, set net.ipv6.conf.all.forwarding=1",
-                         extra=fields(subnet=subnet))
+                log.info(
+                    "weave does not enable IPv6 forwarding, because the host would then ignore router "
+                    "advertisements; to route the exposed subnet anyway, set net.ipv6.conf.all.forwarding=1",
+                    extra=fields(subnet=subnet),
+                )
 
     async def _set_subnets(self, addresses: Collection[IPInterface]) -> None:
         await self._overlay.set_subnets(frozenset(address.network for address in addresses))
@@ -146,12 +157,14 @@ class BridgeAddresses:
         try:
             was_off = run_there(self._namespace, sysctl.enable_forwarding)
         except OSError as exc:
-            raise EnvironmentFailure(f"cannot enable IPv4 forwarding: {exc.strerror}; "
-                                     "set net.ipv4.ip_forward=1 with sysctl") from exc
+            raise EnvironmentFailure(
+                f"cannot enable IPv4 forwarding: {exc.strerror}; set net.ipv4.ip_forward=1 with sysctl"
+            ) from exc
         if was_off:
             self.has_enabled_forwarding = True
-            log.info("IPv4 forwarding enabled for the subnets of `weave expose`",
-                     extra=fields(bridge=self._config.bridge))
+            log.info(
+                "IPv4 forwarding enabled for the subnets of `weave expose`", extra=fields(bridge=self._config.bridge)
+            )
         return was_off
 
     def _add(self, interfaces: list[IPInterface]) -> None:

@@ -195,4 +195,4 @@ def _listed(netlink: Netlink, request: Message, subject: str) -> Iterator[list[E
 
 
 def _slices(items: Sequence[T]) -> Iterator[Sequence[T]]:
-    return (items[start:start + PROGRAM_SLICE] for start in range(0, len(items), PROGRAM_SLICE))
+    return (items[start : start + PROGRAM_SLICE] for start in range(0, len(items), PROGRAM_SLICE))

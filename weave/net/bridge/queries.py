@@ -26,13 +26,26 @@ _NETWORK_CONTROL = 0xC0
 def queries(mac: bytes) -> tuple[bytes, bytes]:
     """Return an IGMP and an MLD general query as Ethernet frames with this source MAC."""
     mld = bytes([_MLD_QUERY, 0, 0, 0]) + (MAX_RESPONSE_S * 1000).to_bytes(2) + bytes(18)
-    return (mac_of(_ALL_SYSTEMS) + mac + ETHERTYPE_IPV4.to_bytes(2) + _igmp_query(),
-            to_all_nodes(mac, _LOWEST, mld, hops=1, options=_ROUTER_ALERT6))
+    return (
+        mac_of(_ALL_SYSTEMS) + mac + ETHERTYPE_IPV4.to_bytes(2) + _igmp_query(),
+        to_all_nodes(mac, _LOWEST, mld, hops=1, options=_ROUTER_ALERT6),
+    )
 
 
 def _igmp_query() -> bytes:
     message = with_checksum(bytes([_IGMP_QUERY, MAX_RESPONSE_S * 10]) + bytes(6), at=2)
     length = _IP4.size + len(message)
-    header = _IP4.pack(4 << 4 | _IP4.size // 4, _NETWORK_CONTROL, length, 0, 0, 1, _IGMP, 0, bytes(4),
-                       _ALL_SYSTEMS.packed, _ROUTER_ALERT4)
+    header = _IP4.pack(
+        4 << 4 | _IP4.size // 4,
+        _NETWORK_CONTROL,
+        length,
+        0,
+        0,
+        1,
+        _IGMP,
+        0,
+        bytes(4),
+        _ALL_SYSTEMS.packed,
+        _ROUTER_ALERT4,
+    )
     return with_checksum(header, at=10) + message

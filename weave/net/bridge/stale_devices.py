@@ -21,9 +21,14 @@ _TUNNEL = re.compile(r"vxlan6?-\d+")
 def stale_tunnels(links: Sequence[NetworkDevice], config: DatapathConfig) -> list[NetworkDevice]:
     """Return weave's VXLAN devices whose UDP port is not the configured port."""
     bridges = {link.index for link in links if link.name == config.bridge}
-    return [link for link in links if link.kind == "vxlan" and _TUNNEL.fullmatch(link.name)
-            and link.name not in config.tunnels.values()
-            and (link.mac == naming.tunnel_mac(link.name, config.peer) or link.master in bridges)]
+    return [
+        link
+        for link in links
+        if link.kind == "vxlan"
+        and _TUNNEL.fullmatch(link.name)
+        and link.name not in config.tunnels.values()
+        and (link.mac == naming.tunnel_mac(link.name, config.peer) or link.master in bridges)
+    ]
 
 
 def stale_bridges(links: Sequence[NetworkDevice], config: DatapathConfig) -> list[NetworkDevice]:
@@ -33,5 +38,11 @@ def stale_bridges(links: Sequence[NetworkDevice], config: DatapathConfig) -> lis
     from a port, such as a VLAN device on top of weave's bridge.
     """
     in_use = {link.master for link in links}
-    return [link for link in links if link.kind == "bridge" and link.name != config.bridge
-            and link.mac == naming.bridge_mac(config.peer) and link.index not in in_use]
+    return [
+        link
+        for link in links
+        if link.kind == "bridge"
+        and link.name != config.bridge
+        and link.mac == naming.bridge_mac(config.peer)
+        and link.index not in in_use
+    ]

@@ -30,9 +30,14 @@ def plan_reserve(bodies: Iterable[bytes], version: int) -> list[list[Message]]:
     """Return netlink messages that give a higher metric to each default route that has the kernel's default metric."""
     routes = [(route_metric(body), body) for body in bodies if _is_default(body)]
     reserved = min((metric for metric, _ in routes if metric > METRICS[version]), default=RESERVE_METRIC + 1)
-    return [[change_route(RTM_NEWROUTE, body, {RTA_PRIORITY: reserved - 1}),
-             change_route(RTM_DELROUTE, body, {RTA_PRIORITY: metric})]
-            for metric, body in routes if metric == METRICS[version]]
+    return [
+        [
+            change_route(RTM_NEWROUTE, body, {RTA_PRIORITY: reserved - 1}),
+            change_route(RTM_DELROUTE, body, {RTA_PRIORITY: metric}),
+        ]
+        for metric, body in routes
+        if metric == METRICS[version]
+    ]
 
 
 def _is_default(body: bytes) -> bool:
@@ -51,9 +56,13 @@ def change_route(kind: int, body: bytes, changes: Mapping[int, int]) -> Message:
     `changes` overrides attributes of the route: its metric or its routing table.
     """
     family, prefix, source, service, table, *fields, flags = read_fixed(messages.ROUTE, body)
-    header = messages.ROUTE.pack(family, prefix, source, service, 0 if RTA_TABLE in changes else table, *fields,
-                                 flags & RTNH_F_ONLINK)
+    header = messages.ROUTE.pack(
+        family, prefix, source, service, 0 if RTA_TABLE in changes else table, *fields, flags & RTNH_F_ONLINK
+    )
     kept = {key: value for key, value in read_attributes(body, messages.ROUTE.size).items() if key not in changes}
-    packed = (header + b"".join(u32(key, value) for key, value in changes.items())
-              + b"".join(attribute(key, value) for key, value in kept.items()))
+    packed = (
+        header
+        + b"".join(u32(key, value) for key, value in changes.items())
+        + b"".join(attribute(key, value) for key, value in kept.items())
+    )
     return Message(kind, NLM_F_CREATE | NLM_F_EXCL if kind == RTM_NEWROUTE else 0, packed)

@@ -41,5 +41,9 @@ async def redirect_dns(netns: Path, servers: Iterable[str], answering: IPAddress
     """DNAT a container's DNS queries for `servers` to the IP `answering`. Do nothing if `answering` is IPv6."""
     if answering.version == 4:
         with namespace(netns) as descriptor:
-            await runner.load(redirect_rules(servers, answering), descriptor, "redirect a container's DNS queries",
-                              "the kernel needs nf_tables with NAT")
+            await runner.load(
+                redirect_rules(servers, answering),
+                descriptor,
+                "redirect a container's DNS queries",
+                "the kernel needs nf_tables with NAT",
+            )

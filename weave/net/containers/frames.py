@@ -28,8 +28,9 @@ _TARGET_LINK_ADDRESS = 2
 def announcement(mac: bytes, packed: bytes) -> bytes:
     """Return a gratuitous ARP frame for an IPv4 address, or an unsolicited neighbour advertisement for IPv6."""
     if len(packed) == _IPV4_BYTES:
-        return _ARP.pack(_BROADCAST, mac, ETHERTYPE_ARP, _ETHERNET, ETHERTYPE_IPV4, 6, 4, _REQUEST,
-                         mac, packed, bytes(6), packed)
+        return _ARP.pack(
+            _BROADCAST, mac, ETHERTYPE_ARP, _ETHERNET, ETHERTYPE_IPV4, 6, 4, _REQUEST, mac, packed, bytes(6), packed
+        )
     message = _ADVERTISEMENT.pack(_NEIGHBOUR_ADVERTISEMENT, 0, 0, _OVERRIDE, packed, _TARGET_LINK_ADDRESS, 1, mac)
     return to_all_nodes(mac, packed, message, hops=_HOPS)
 
@@ -37,6 +38,15 @@ def announcement(mac: bytes, packed: bytes) -> bytes:
 def to_all_nodes(mac: bytes, source: bytes, message: bytes, *, hops: int, options: bytes = b"") -> bytes:
     """Return the Ethernet frame of an ICMPv6 message to all nodes on the link, with these hop-by-hop `options`."""
     pseudo = source + _ALL_NODES + len(message).to_bytes(4) + bytes([0, 0, 0, ICMPV6])
-    header = _IP6.pack(_ALL_NODES_MAC, mac, ETHERTYPE_IPV6, 6 << 28, len(options) + len(message),
-                       _HOP_BY_HOP if options else ICMPV6, hops, source, _ALL_NODES)
+    header = _IP6.pack(
+        _ALL_NODES_MAC,
+        mac,
+        ETHERTYPE_IPV6,
+        6 << 28,
+        len(options) + len(message),
+        _HOP_BY_HOP if options else ICMPV6,
+        hops,
+        source,
+        _ALL_NODES,
+    )
     return header + options + with_checksum(message, at=2, pseudo=pseudo)

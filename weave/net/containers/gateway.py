@@ -33,6 +33,8 @@ def _replace(interface: str, gateways: Sequence[IPAddress]) -> None:
                 replace_default_route(inside, route, gateway.version, interface)
             except NetlinkFailure as exc:
                 if exc.code == errno.ENETUNREACH:
-                    raise LocalError(f"the default gateway {gateway} is in no subnet of {interface}; choose a gateway "
-                                     "inside one of the interface's subnets") from exc
+                    raise LocalError(
+                        f"the default gateway {gateway} is in no subnet of {interface}; choose a gateway "
+                        "inside one of the interface's subnets"
+                    ) from exc
                 raise

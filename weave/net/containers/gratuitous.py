@@ -28,8 +28,9 @@ def announce(interface: str, frames: Sequence[bytes], later: ExitStack) -> None:
         raw.bind((interface, 0))
     except OSError as exc:
         if exc.errno not in GOING_DOWN:
-            raise EnvironmentFailure(f"cannot open a packet socket on {interface}: {exc.strerror}; weave needs "
-                                     "CAP_NET_RAW") from exc
+            raise EnvironmentFailure(
+                f"cannot open a packet socket on {interface}: {exc.strerror}; weave needs CAP_NET_RAW"
+            ) from exc
     else:
         later.callback(_send, raw, interface, frames)
 
@@ -40,6 +41,7 @@ def _send(raw: socket.socket, interface: str, frames: Sequence[bytes]) -> None:
             raw.send(frame)
     except OSError as exc:
         if exc.errno not in GOING_DOWN:
-            log.warning("cannot send gratuitous ARP or multicast queries; neighbour caches may be stale for a few "
-                        "seconds",
-                        extra=fields(interface=interface, reason=exc.strerror))
+            log.warning(
+                "cannot send gratuitous ARP or multicast queries; neighbour caches may be stale for a few seconds",
+                extra=fields(interface=interface, reason=exc.strerror),
+            )

@@ -58,14 +58,21 @@ def plan_hiding(bodies: Iterable[bytes], subnet: IPNetwork) -> list[tuple[Messag
 
 def plan_showing(bodies: Iterable[bytes]) -> list[tuple[Message, Message]]:
     """Return the netlink messages that move routes from the temporary table back to the main table."""
-    return [_moved(body, TABLE, RT_TABLE_MAIN) for body in bodies
-            if (route := read_route(body)) is not None and route.table == TABLE]
+    return [
+        _moved(body, TABLE, RT_TABLE_MAIN)
+        for body in bodies
+        if (route := read_route(body)) is not None and route.table == TABLE
+    ]
 
 
 def _overlaps(body: bytes, subnet: IPNetwork) -> bool:
     route = read_route(body)
-    return (route is not None and route.table == RT_TABLE_MAIN and route.destination.prefixlen > 0
-            and route.destination.overlaps(subnet))
+    return (
+        route is not None
+        and route.table == RT_TABLE_MAIN
+        and route.destination.prefixlen > 0
+        and route.destination.overlaps(subnet)
+    )
 
 
 def _moved(body: bytes, before: int, after: int) -> tuple[Message, Message]:

@@ -28,8 +28,12 @@ class VethRecord:
     @classmethod
     def of(cls, index: int, attachment: Attachment) -> "VethRecord":
         """Return the registry record for a container's interface whose host-side veth has the ifindex `index`."""
-        return cls(index, attachment, Mac(mac_bytes(attachment.mac)),
-                   tuple(Packed(item.packed) for item in attachment.addresses))
+        return cls(
+            index,
+            attachment,
+            Mac(mac_bytes(attachment.mac)),
+            tuple(Packed(item.packed) for item in attachment.addresses),
+        )
 
 
 class VethRegistry:

@@ -52,8 +52,10 @@ def limit(netlink: Netlink, index: int, name: str, bucket: Limit) -> None:
     for error in netlink.attempt([_set_bucket(index, bucket)]):
         if error.code not in _UNKNOWN_QDISC:
             raise NetlinkFailure(f"limit the bandwidth of {name}", error.code, error.reason)
-        raise EnvironmentFailure(f"cannot limit the bandwidth of {name}: this kernel lacks the qdisc tbf; "
-                                 "load the module sch_tbf, or set no bandwidth limit")
+        raise EnvironmentFailure(
+            f"cannot limit the bandwidth of {name}: this kernel lacks the qdisc tbf; "
+            "load the module sch_tbf, or set no bandwidth limit"
+        )
 
 
 def _set_bucket(index: int, bucket: Limit) -> Message:
@@ -64,7 +66,13 @@ def _set_bucket(index: int, bucket: Limit) -> Message:
     parameters = _TBF.pack(0, _ETHERNET, 0, 0, 0, min(bucket.rate, _U32_MAX), 0, 0, 0, 0, 0, 0, size, ticks, 0)
     rate64 = bucket.rate.to_bytes(8, sys.byteorder) if bucket.rate > _U32_MAX else b""
     options = codec.nested(
-        _OPTIONS, codec.attribute(_PARAMETERS, parameters), codec.u32(_BURST, burst),
-        codec.attribute(_RATE64, rate64) if rate64 else b"")
-    return Message(_RTM_NEWQDISC, NLM_F_CREATE | NLM_F_REPLACE,
-                   _TCMSG.pack(AF_UNSPEC, index, _HANDLE, _TC_ROOT, 0) + codec.text(_KIND, "tbf") + options)
+        _OPTIONS,
+        codec.attribute(_PARAMETERS, parameters),
+        codec.u32(_BURST, burst),
+        codec.attribute(_RATE64, rate64) if rate64 else b"",
+    )
+    return Message(
+        _RTM_NEWQDISC,
+        NLM_F_CREATE | NLM_F_REPLACE,
+        _TCMSG.pack(AF_UNSPEC, index, _HANDLE, _TC_ROOT, 0) + codec.text(_KIND, "tbf") + options,
+    )

@@ -98,8 +98,14 @@ def prepare(veth_pair: VethPair, host: Netlink) -> tuple[int, Attachment]:
     if host_end is None:
         raise EnvironmentFailure(f"cannot {veth_pair}: another program removed the interface; try again")
     request = veth_pair.request
-    return host_end.index, Attachment(request.container, request.interface, veth_pair.mac, in_order(request.addresses),
-                                  veth_pair.mtu, veth_pair.host_interface)
+    return host_end.index, Attachment(
+        request.container,
+        request.interface,
+        veth_pair.mac,
+        in_order(request.addresses),
+        veth_pair.mtu,
+        veth_pair.host_interface,
+    )
 
 
 def remove(host_interface: str, host: Netlink) -> bool:
@@ -134,9 +140,16 @@ def inspect(host_interface: str, interface: str, bridge: int, host: Netlink) -> 
         link = link_named(inside, interface)
         if host_end is None or link is None or link.peer != host_end.index or host_end.peer != link.index:
             return None
-        return InsideState(link.mac, link.mtu, link.is_up, frozenset(_addresses(inside, link.index)),
-                           frozenset(_routes(inside, link.index)), host_end.name, host_end.mac,
-                           host_end.master == bridge)
+        return InsideState(
+            link.mac,
+            link.mtu,
+            link.is_up,
+            frozenset(_addresses(inside, link.index)),
+            frozenset(_routes(inside, link.index)),
+            host_end.name,
+            host_end.mac,
+            host_end.master == bridge,
+        )
 
 
 def resize(host_interface: str, interface: str, before: int, after: int, host: Netlink) -> int | None:
@@ -154,8 +167,10 @@ def resize(host_interface: str, interface: str, before: int, after: int, host: N
         if mtu is None:
             return link.mtu
         no_link_local = [messages.set_no_link_local(host_end.index)] if _can_ipv6(mtu) else []
-        ends = [(host, [messages.set_mtu(host_end.index, mtu), *no_link_local]),
-                (inside, [messages.set_mtu(link.index, mtu)])]
+        ends = [
+            (host, [messages.set_mtu(host_end.index, mtu), *no_link_local]),
+            (inside, [messages.set_mtu(link.index, mtu)]),
+        ]
         for connection, batch in ends if mtu > link.mtu else reversed(ends):
             connection.run(batch, f"set the MTU of {interface} behind {host_interface}")
         if link.mtu < limits.MIN_MTU_V6 <= mtu:
@@ -188,8 +203,10 @@ def _present(veth_pair: VethPair, host: Netlink, inside: Netlink) -> NetworkDevi
     link = link_named(inside, request.interface)
     if link is not None and link.peer == host_end.index and host_end.peer == link.index:
         if not _is_configured(veth_pair, host_end):
-            host.run([messages.set_master(host_end.index, veth_pair.bridge),
-                      _host_end_message(veth_pair, host_end.index)], str(veth_pair))
+            host.run(
+                [messages.set_master(host_end.index, veth_pair.bridge), _host_end_message(veth_pair, host_end.index)],
+                str(veth_pair),
+            )
         return link
     remove(host_end.name, host)
     return None
@@ -205,9 +222,15 @@ def _container_end(veth_pair: VethPair, inside: Netlink) -> NetworkDevice:
 def _create(veth_pair: VethPair, host: Netlink) -> None:
     """Create the veth pair and add its host end to the bridge, in one batch. Roll back on failure."""
     request = veth_pair.request
-    create = messages.create_veth(veth_pair.host_interface, veth_pair.host_mac, master=veth_pair.bridge,
-                                  mtu=veth_pair.mtu, peer=request.waits_as or request.interface, peer_mac=veth_pair.mac,
-                                  namespace=veth_pair.namespace)
+    create = messages.create_veth(
+        veth_pair.host_interface,
+        veth_pair.host_mac,
+        master=veth_pair.bridge,
+        mtu=veth_pair.mtu,
+        peer=request.waits_as or request.interface,
+        peer_mac=veth_pair.mac,
+        namespace=veth_pair.namespace,
+    )
     errors = host.attempt([create, _host_end_message(veth_pair, 0)])
     if not errors:
         return
@@ -221,9 +244,13 @@ def _create(veth_pair: VethPair, host: Netlink) -> None:
 
 def _is_configured(veth_pair: VethPair, host_end: NetworkDevice) -> bool:
     alias = naming.alias(veth_pair.request.container, veth_pair.request.interface)
-    return (host_end.is_up and host_end.master == veth_pair.bridge and host_end.alias == alias
-            and host_end.address_mode in (None, IN6_ADDR_GEN_MODE_NONE)
-            and veth_pair.port.items() <= host_end.port.items())
+    return (
+        host_end.is_up
+        and host_end.master == veth_pair.bridge
+        and host_end.alias == alias
+        and host_end.address_mode in (None, IN6_ADDR_GEN_MODE_NONE)
+        and veth_pair.port.items() <= host_end.port.items()
+    )
 
 
 def _host_end_message(veth_pair: VethPair, index: int) -> Message:
@@ -237,12 +264,16 @@ def port_options(*, hairpin: bool, is_guarded: bool) -> dict[int, bytes]:
     Multicast fast leave is enabled only with anti-spoofing (`is_guarded`), which limits the port to one MAC. Without
     that limit, several group members could share the port.
     """
-    return {IFLA_BRPORT_MODE: bytes([hairpin]), IFLA_BRPORT_FAST_LEAVE: bytes([is_guarded]),
-            IFLA_BRPORT_LEARNING: b"\1"}
+    return {
+        IFLA_BRPORT_MODE: bytes([hairpin]),
+        IFLA_BRPORT_FAST_LEAVE: bytes([is_guarded]),
+        IFLA_BRPORT_LEARNING: b"\1",
+    }
 
 
-def set_up_host_end(mtu: int, index: int, port: Mapping[int, bytes], name: str = "", *,
-                    alias: str | None = None) -> Message:
+def set_up_host_end(
+    mtu: int, index: int, port: Mapping[int, bytes], name: str = "", *, alias: str | None = None
+) -> Message:
     """Return the netlink message that makes a host-side veth (by index or name) a bridge port and brings it up."""
     return messages.set_port(index, port, name=name, alias=alias, link_local=not _can_ipv6(mtu), up=True)
 
@@ -251,8 +282,14 @@ def _can_ipv6(mtu: int) -> bool:
     return mtu >= limits.MIN_MTU_V6 and sysctl.has_ipv6()
 
 
-def _complete(veth_pair: VethPair, inside: Netlink, link: NetworkDevice, later: ExitStack,
-              addresses: Sequence[IPInterface] = (), routes: Sequence[Route] = ()) -> tuple[int, Attachment]:
+def _complete(
+    veth_pair: VethPair,
+    inside: Netlink,
+    link: NetworkDevice,
+    later: ExitStack,
+    addresses: Sequence[IPInterface] = (),
+    routes: Sequence[Route] = (),
+) -> tuple[int, Attachment]:
     """Add missing addresses and routes to the container-side veth, and announce the new addresses (ARP or NDP).
 
     `addresses` and `routes` are the current state of the interface. The returned attachment lists only the requested
@@ -264,9 +301,13 @@ def _complete(veth_pair: VethPair, inside: Netlink, link: NetworkDevice, later: 
     mac = mac_bytes(link.mac)
     announce(link.name, [announcement(mac, item.packed) for item in missing.addresses], later)
     return link.peer, Attachment(
-        container=veth_pair.request.container, interface=veth_pair.request.interface, mac=veth_pair.mac,
+        container=veth_pair.request.container,
+        interface=veth_pair.request.interface,
+        mac=veth_pair.mac,
         addresses=in_order(veth_pair.request.addresses),
-        mtu=link.mtu, host_interface=veth_pair.host_interface, left_out=left_out,
+        mtu=link.mtu,
+        host_interface=veth_pair.host_interface,
+        left_out=left_out,
     )
 
 
@@ -274,8 +315,9 @@ def _write_settings(veth_pair: VethPair, addresses: Sequence[IPInterface]) -> No
     try:
         sysctl.prepare_container(veth_pair.request.interface, ipv6=any(item.version == 6 for item in addresses))
     except OSError as exc:
-        raise EnvironmentFailure(f"cannot {veth_pair}: cannot write {exc.filename}: {exc.strerror}; "
-                                 "mount /proc/sys writable for the router") from exc
+        raise EnvironmentFailure(
+            f"cannot {veth_pair}: cannot write {exc.filename}: {exc.strerror}; mount /proc/sys writable for the router"
+        ) from exc
 
 
 def _configure(veth_pair: VethPair, inside: Netlink, link: NetworkDevice, missing: Inside) -> tuple[Route, ...]:
@@ -286,14 +328,16 @@ def _configure(veth_pair: VethPair, inside: Netlink, link: NetworkDevice, missin
     """
     optional = {_route_step(route): route for route in (Route(MULTICAST), *veth_pair.request.optional_routes)}
     left_out: list[Route] = []
-    steps: list[tuple[str, Message]] = [("bring up lo", messages.set_up(LOOPBACK)),
-                                        (f"bring up {link.name}", messages.set_up_container(link.index))]
-    steps += [("set the neighbour timers", _neighbour_times(link.index, version))
-              for version in _families(link.mtu)]
+    steps: list[tuple[str, Message]] = [
+        ("bring up lo", messages.set_up(LOOPBACK)),
+        (f"bring up {link.name}", messages.set_up_container(link.index)),
+    ]
+    steps += [("set the neighbour timers", _neighbour_times(link.index, version)) for version in _families(link.mtu)]
     steps += [(f"add address {item}", messages.add_address(link.index, item)) for item in missing.addresses]
-    steps += [(_route_step(route),
-               messages.add_route(link.index, route.destination, route.gateway, dict(route.options)))
-              for route in missing.routes]
+    steps += [
+        (_route_step(route), messages.add_route(link.index, route.destination, route.gateway, dict(route.options)))
+        for route in missing.routes
+    ]
     for error in inside.attempt([message for _, message in steps]):
         step, message = steps[error.index]
         gateway = veth_pair.request.gateway
@@ -310,8 +354,12 @@ def _configure(veth_pair: VethPair, inside: Netlink, link: NetworkDevice, missin
 
 def _neighbour_times(index: int, version: int) -> Message:
     return messages.set_neighbour_times(
-        index, version, reachable_s=limits.NEIGHBOUR_REACHABLE_S, first_probe_s=limits.NEIGHBOUR_FIRST_PROBE_S,
-        unicast_probes=limits.NEIGHBOUR_UNICAST_PROBES)
+        index,
+        version,
+        reachable_s=limits.NEIGHBOUR_REACHABLE_S,
+        first_probe_s=limits.NEIGHBOUR_FIRST_PROBE_S,
+        unicast_probes=limits.NEIGHBOUR_UNICAST_PROBES,
+    )
 
 
 def _families(mtu: int = limits.MIN_MTU_V6) -> tuple[int, ...]:
@@ -345,7 +393,13 @@ def _addresses(connection: Netlink, index: int) -> list[IPInterface]:
 
 def _routes(connection: Netlink, index: int) -> list[Route]:
     """Return the routes through a device."""
-    found = [read_route(body) for version in _families()
-             for body in connection.dump(messages.dump_routes(version), "list routes")]
-    return [Route(item.destination, item.gateway) for item in found
-            if item is not None and item.device == index and item.table == RT_TABLE_MAIN]
+    found = [
+        read_route(body)
+        for version in _families()
+        for body in connection.dump(messages.dump_routes(version), "list routes")
+    ]
+    return [
+        Route(item.destination, item.gateway)
+        for item in found
+        if item is not None and item.device == index and item.table == RT_TABLE_MAIN
+    ]

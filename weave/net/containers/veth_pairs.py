@@ -39,8 +39,16 @@ T = TypeVar("T")
 class VethPairs:
     """Owns the veth pairs between containers and the bridge."""
 
-    def __init__(self, config: DatapathConfig, mtu: int, netlink: Netlink, where: int | None,
-                 guard: PortGuard, grants: Mapping[Key, Grant], repairs: Repairs) -> None:
+    def __init__(
+        self,
+        config: DatapathConfig,
+        mtu: int,
+        netlink: Netlink,
+        where: int | None,
+        guard: PortGuard,
+        grants: Mapping[Key, Grant],
+        repairs: Repairs,
+    ) -> None:
         self.created = 0
         self.removed = 0
         self._guard = guard
@@ -93,17 +101,23 @@ class VethPairs:
         """Repair host-side veths that are detached from the bridge, down or isolated; return the number of repairs."""
         broken = [(end, fault) for end in inspection.host_ends(self._netlink) if (fault := _fault(end.link, bridge))]
         for end, fault in broken:
-            batch = [messages.set_up(end.link.index),
-                     messages.set_port(end.link.index, {IFLA_BRPORT_ISOLATED: b"\0"})]
+            batch = [messages.set_up(end.link.index), messages.set_port(end.link.index, {IFLA_BRPORT_ISOLATED: b"\0"})]
             if end.link.master != bridge:
                 port = veth.port_options(hairpin=True, is_guarded=self._config.guard_sources)
-                batch = [messages.set_master(end.link.index, bridge),
-                         veth.set_up_host_end(end.link.mtu, end.link.index, port)]
+                batch = [
+                    messages.set_master(end.link.index, bridge),
+                    veth.set_up_host_end(end.link.mtu, end.link.index, port),
+                ]
             self._netlink.run(batch, f"repair the bridge port of container {naming.short_id(end.container)}")
-            log.info("repaired the settings of a container's bridge port", extra=fields(
-                container=end.container, interface=end.interface, device=end.link.name))
-            self._repairs.note("forwarding", f"the bridge port {end.link.name} of {naming.short_id(end.container)} "
-                               f"{fault}; the router reset it", trio.current_time())
+            log.info(
+                "repaired the settings of a container's bridge port",
+                extra=fields(container=end.container, interface=end.interface, device=end.link.name),
+            )
+            self._repairs.note(
+                "forwarding",
+                f"the bridge port {end.link.name} of {naming.short_id(end.container)} {fault}; the router reset it",
+                trio.current_time(),
+            )
         return len(broken)
 
     def is_broken(self, index: int, bridge: int) -> bool:
@@ -112,8 +126,7 @@ class VethPairs:
             link = inspection.link_at(self._netlink, index)
         except NetlinkFailure:
             return False
-        return (link.kind == "veth" and naming.owner_of(link.name, link.alias) is not None
-                and bool(_fault(link, bridge)))
+        return link.kind == "veth" and naming.owner_of(link.name, link.alias) is not None and bool(_fault(link, bridge))
 
     def known(self) -> list[Attachment]:
         """Return the attachments from the registry, without reading the kernel's state."""
@@ -126,8 +139,10 @@ class VethPairs:
         host_netns = Path(f"/proc/self/fd/{self._home if self._namespace is None else self._namespace}")
         with namespace(request.netns if request.waits_as is None else host_netns) as descriptor:
             if request.waits_as is None and identity(descriptor) == self._identity:
-                raise LocalError(f"{request.netns} is the host's own network namespace, not a container's; "
-                                 "a container on the host's network needs no attachment (use `weave expose`)")
+                raise LocalError(
+                    f"{request.netns} is the host's own network namespace, not a container's; "
+                    "a container on the host's network needs no attachment (use `weave expose`)"
+                )
             host_mac = self.host_end(request.container, request.interface)[1]
             veth_pair = VethPair(request, bridge, mac, host_mac, mtu, descriptor, self._config.guard_sources)
             addresses = frozenset(Packed(item.packed) for item in request.addresses)
@@ -154,15 +169,26 @@ class VethPairs:
         for attachment in attachments:
             for sibling in self._in_same_subnet(attachment):
                 for port, others in ((attachment, sibling), (sibling, attachment)):
-                    self._guard.admit(GuardedPort(port.host_interface, Mac(mac_bytes(port.mac)),
-                                                  frozenset(Packed(item.packed) for item in others.addresses)))
+                    self._guard.admit(
+                        GuardedPort(
+                            port.host_interface,
+                            Mac(mac_bytes(port.mac)),
+                            frozenset(Packed(item.packed) for item in others.addresses),
+                        )
+                    )
 
     def _in_same_subnet(self, attachment: Attachment) -> list[Attachment]:
         """Return the container's other interfaces whose subnets overlap a subnet of this interface."""
-        return [known.attachment for interface, known in self.registry.of_container(attachment.container).items()
-                if interface != attachment.interface
-                and any(own.version == other.version and own.network.overlaps(other.network)
-                        for own in attachment.addresses for other in known.attachment.addresses)]
+        return [
+            known.attachment
+            for interface, known in self.registry.of_container(attachment.container).items()
+            if interface != attachment.interface
+            and any(
+                own.version == other.version and own.network.overlaps(other.network)
+                for own in attachment.addresses
+                for other in known.attachment.addresses
+            )
+        ]
 
     async def detach(self, container: str, interface: str) -> bool:
         """Remove a veth pair; return whether it existed."""
@@ -188,20 +214,28 @@ class VethPairs:
         name = naming.host_interface(other, interface)
         known = self.registry.pairs.get((container, interface))
         if known is None:
-            raise EnvironmentFailure(f"cannot rename {interface} of container {naming.short_id(container)}: "
-                                     "the interface no longer exists")
+            raise EnvironmentFailure(
+                f"cannot rename {interface} of container {naming.short_id(container)}: the interface no longer exists"
+            )
         self._guard.admit(GuardedPort(name, known.mac, frozenset(known.packed)))
         async with self._socket() as socket:
-            socket.run([messages.set_down(known.index), messages.rename(known.index, name),
-                        messages.set_port(known.index, {}, alias=naming.alias(other, interface)),
-                        messages.set_up(known.index)], f"rename {interface} of container {container}")
+            socket.run(
+                [
+                    messages.set_down(known.index),
+                    messages.rename(known.index, name),
+                    messages.set_port(known.index, {}, alias=naming.alias(other, interface)),
+                    messages.set_up(known.index),
+                ],
+                f"rename {interface} of container {container}",
+            )
         attachment = replace(known.attachment, container=other, host_interface=name)
         self.registry.drop((container, interface))
         self.registry.put((other, interface), replace(known, attachment=attachment))
         self._guard.revoke(naming.host_interface(container, interface))
 
-    async def remove_addresses(self, container: str, interface: str, netns: Path | int | None,
-                               addresses: Sequence[IPInterface]) -> None:
+    async def remove_addresses(
+        self, container: str, interface: str, netns: Path | int | None, addresses: Sequence[IPInterface]
+    ) -> None:
         """Remove addresses from a container that stays attached. Missing addresses are ignored."""
         where = netns if netns is not None else self._find_namespace(container, interface)
         if where is not None:
@@ -211,8 +245,9 @@ class VethPairs:
         known = self.registry.pairs.get((container, interface))
         if known is not None:
             kept = tuple(item for item in known.attachment.addresses if item not in addresses)
-            self.registry.put((container, interface),
-                            VethRecord.of(known.index, replace(known.attachment, addresses=kept)))
+            self.registry.put(
+                (container, interface), VethRecord.of(known.index, replace(known.attachment, addresses=kept))
+            )
 
     def has_oversized(self) -> bool:
         """Return whether any container interface has an MTU above the current overlay MTU."""
@@ -232,26 +267,29 @@ class VethPairs:
                     raise EnvironmentFailure("cannot find the container's network namespace")
                 await self._resize(end, where, before)
             except WeaveError as exc:
-                log.warning("cannot change the MTU of a container", extra=fields(
-                    container=end.container, interface=end.interface, mtu=mtu, reason=exc))
+                log.warning(
+                    "cannot change the MTU of a container",
+                    extra=fields(container=end.container, interface=end.interface, mtu=mtu, reason=exc),
+                )
 
     async def _resize(self, end: HostEnd, where: Path, before: int) -> None:
         with namespace(where) as descriptor:
             async with self._socket() as socket:
-                mtu = await run_there_async(descriptor, lambda _: veth.resize(
-                    end.link.name, end.interface, before, self._mtu, socket))
+                mtu = await run_there_async(
+                    descriptor, lambda _: veth.resize(end.link.name, end.interface, before, self._mtu, socket)
+                )
         known = self.registry.pairs.get((end.container, end.interface))
         if known is not None and mtu is not None:
-            self.registry.put((end.container, end.interface),
-                            replace(known, attachment=replace(known.attachment, mtu=mtu)))
+            self.registry.put(
+                (end.container, end.interface), replace(known, attachment=replace(known.attachment, mtu=mtu))
+            )
 
     async def inspect(self, container: str, interface: str, netns: Path, bridge: int) -> InsideState | None:
         """Read the state of a container's interface from the kernel; return None if the interface does not exist."""
         name = naming.host_interface(container, interface)
         with namespace(netns) as descriptor:
             async with self._socket() as socket:
-                return await run_there_async(
-                    descriptor, lambda _: veth.inspect(name, interface, bridge, socket))
+                return await run_there_async(descriptor, lambda _: veth.inspect(name, interface, bridge, socket))
 
     async def shape(self, container: str, interface: str, netns: Path, limits: tuple[Limit, Limit]) -> None:
         """Limit the bandwidth to and from a container."""
@@ -270,8 +308,9 @@ class VethPairs:
     async def _socket(self) -> AsyncIterator[Netlink]:
         """Provide a netlink socket for the host's namespace, from a pool of open sockets."""
         async with self._jobs:
-            socket = self._idle.pop() if self._idle else self._sockets.enter_context(
-                run_there(self._namespace, Netlink))
+            socket = (
+                self._idle.pop() if self._idle else self._sockets.enter_context(run_there(self._namespace, Netlink))
+            )
             try:
                 yield socket
             finally:
@@ -299,11 +338,16 @@ class VethPairs:
         mtu = request.mtu or self._mtu
         minimum = limits.MIN_MTU_V6 if any(item.version == 6 for item in request.addresses) else limits.MIN_MTU
         if not minimum <= mtu <= self._mtu:
-            raise LocalError(f"an MTU of {mtu} is out of range; choose one between {minimum} and {self._mtu}, the "
-                             "largest MTU that the underlay of all hosts supports")
+            raise LocalError(
+                f"an MTU of {mtu} is out of range; choose one between {minimum} and {self._mtu}, the "
+                "largest MTU that the underlay of all hosts supports"
+            )
         known = self.registry.pairs.get((request.container, request.interface))
-        mac = request.mac or (naming.container_mac(request.container, request.interface, self._config.peer)
-                              if known is None else known.attachment.mac)
+        mac = request.mac or (
+            naming.container_mac(request.container, request.interface, self._config.peer)
+            if known is None
+            else known.attachment.mac
+        )
         return naming.check_mac(mac), mtu
 
 
@@ -319,6 +363,5 @@ def _fault(port: NetworkDevice, bridge: int) -> str:
 def _joined(index: int, attachment: Attachment, before: VethRecord | None) -> VethRecord:
     """Return a veth pair's new registry record. If the old record (`before`) has the same ifindex, keep its IPs."""
     if before is not None and before.index == index:
-        attachment = replace(attachment, addresses=in_order(
-            [*before.attachment.addresses, *attachment.addresses]))
+        attachment = replace(attachment, addresses=in_order([*before.attachment.addresses, *attachment.addresses]))
     return VethRecord.of(index, attachment)

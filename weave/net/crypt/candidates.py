@@ -65,8 +65,12 @@ class Claim:
 def claim_of(ability: KernelAbility, wireguard_key: bytes, wireguard_port: int, probe_port: int) -> Claim:
     """Return the encrypted tunnel types that this host advertises to its peers."""
     families = {4: ability.esp4, 6: ability.esp6}
-    return Claim(b"" if ability.wireguard else wireguard_key, wireguard_port,
-                 frozenset(version for version, why_not in families.items() if not why_not), probe_port)
+    return Claim(
+        b"" if ability.wireguard else wireguard_key,
+        wireguard_port,
+        frozenset(version for version, why_not in families.items() if not why_not),
+        probe_port,
+    )
 
 
 def features_of(claim: Claim) -> Mapping[str, Plain]:
@@ -86,10 +90,15 @@ def read_features(features: Mapping[str, object]) -> Claim:
     key = expect_bytes(features.get("wg", b""), "a WireGuard key", most=KEY_BYTES)
     if len(key) not in (0, KEY_BYTES):
         raise WireError(f"invalid WireGuard key: {len(key)} bytes, expected {KEY_BYTES}")
-    families = [expect_int(item, "a family", 4, 6) for item in
-                expect_list(features.get("esp", []), "families of ESP", most=2)]
-    return Claim(key, expect_int(features.get("wgp", 1), "a port", 1, MAX_PORT), frozenset(families),
-                 expect_int(features.get("pp"), "a port", 1, MAX_PORT))
+    families = [
+        expect_int(item, "a family", 4, 6) for item in expect_list(features.get("esp", []), "families of ESP", most=2)
+    ]
+    return Claim(
+        key,
+        expect_int(features.get("wgp", 1), "a port", 1, MAX_PORT),
+        frozenset(families),
+        expect_int(features.get("pp"), "a port", 1, MAX_PORT),
+    )
 
 
 def candidates(local: Claim, remote: Claim, version: int, *, translated: bool) -> tuple[KernelTunnel, ...]:

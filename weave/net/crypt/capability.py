@@ -22,8 +22,9 @@ from weave.netlink.generic import get_family
 from weave.netlink.wireguard import FAMILY
 from weave.netlink.xfrm import Association, add_association
 
-_ABSENT = frozenset({errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.ENOENT, errno.ENOSYS, errno.EAFNOSUPPORT,
-                     errno.ENOPROTOOPT})
+_ABSENT = frozenset(
+    {errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.ENOENT, errno.ENOSYS, errno.EAFNOSUPPORT, errno.ENOPROTOOPT}
+)
 _TRIAL_SPI = 0x100
 _TRIAL_ENDS = {4: ("192.0.2.1", "192.0.2.2"), 6: ("2001:db8::1", "2001:db8::2")}
 
@@ -35,19 +36,23 @@ def probe_kernel() -> KernelAbility:
     except (EnvironmentFailure, OSError) as exc:
         return KernelAbility(*[f"cannot test this kernel: {exc}"] * 3)
     try:
-        return run_there(scratch, lambda: KernelAbility(
-            _outcome("WireGuard", "wireguard", _try_wireguard),
-            _outcome("ESP with AES-GCM", "esp4", lambda: _try_esp(4)),
-            _outcome("ESP with AES-GCM over IPv6", "esp6", lambda: _try_esp(6)),
-        ))
+        return run_there(
+            scratch,
+            lambda: KernelAbility(
+                _outcome("WireGuard", "wireguard", _try_wireguard),
+                _outcome("ESP with AES-GCM", "esp4", lambda: _try_esp(4)),
+                _outcome("ESP with AES-GCM over IPv6", "esp6", lambda: _try_esp(6)),
+            ),
+        )
     finally:
         os.close(scratch)
 
 
 def _try_wireguard() -> None:
     if not sysctl.has_ipv6():
-        raise EnvironmentFailure("IPv6 is off on this host, but weave uses IPv6 inside WireGuard; "
-                                 "boot without ipv6.disable=1")
+        raise EnvironmentFailure(
+            "IPv6 is off on this host, but weave uses IPv6 inside WireGuard; boot without ipv6.disable=1"
+        )
     with closing(Netlink()) as netlink, closing(Netlink(nl.NETLINK_GENERIC)) as generic:
         netlink.run([create_message("wg0")], "create a WireGuard device")
         generic.query(get_family(FAMILY), "find WireGuard")
@@ -56,8 +61,10 @@ def _try_wireguard() -> None:
 def _try_esp(version: int) -> None:
     source, destination = map(ip_address, _TRIAL_ENDS[version])
     with closing(Netlink(nl.NETLINK_XFRM)) as netlink:
-        netlink.run([add_association(Association(source, destination, _TRIAL_SPI, os.urandom(ESP_KEY_BYTES)))],
-                    "add an ESP association")
+        netlink.run(
+            [add_association(Association(source, destination, _TRIAL_SPI, os.urandom(ESP_KEY_BYTES)))],
+            "add an ESP association",
+        )
 
 
 def _outcome(what: str, module: str, attempt: Callable[[], None]) -> str:
@@ -65,8 +72,10 @@ def _outcome(what: str, module: str, attempt: Callable[[], None]) -> str:
         attempt()
     except NetlinkFailure as exc:
         if exc.code in _ABSENT:
-            return (f"the kernel {os.uname().release} of this host has no {what}: it is not built in, and the module "
-                    f"{module} cannot be loaded")
+            return (
+                f"the kernel {os.uname().release} of this host has no {what}: it is not built in, and the module "
+                f"{module} cannot be loaded"
+            )
         return str(exc)
     except EnvironmentFailure as exc:
         return str(exc)

@@ -21,14 +21,22 @@ from weave.nft.table import Table
 
 def managed_table(desired: Callable[[], Iterable[Table] | None], netns: int | None) -> ManagedTable:
     """Return the reconciler for the nftables table `weave_links`, which restricts VXLAN to encrypted tunnels."""
-    return ManagedTable("encrypted-links", (LINKS,), desired, impact="VXLAN is not restricted to encrypted tunnels",
-                        kernel=nftables_in(netns))
+    return ManagedTable(
+        "encrypted-links",
+        (LINKS,),
+        desired,
+        impact="VXLAN is not restricted to encrypted tunnels",
+        kernel=nftables_in(netns),
+    )
 
 
 async def wipe_links(config: DatapathConfig, *, netns: int | None = None) -> None:
     """Remove the nftables table, the IPsec policies and associations, and the WireGuard device."""
-    with run_there(netns, Netlink) as netlink, suppress(EnvironmentFailure), \
-            closing(WireGuard(config, 0, netlink, netns)) as wireguard:
+    with (
+        run_there(netns, Netlink) as netlink,
+        suppress(EnvironmentFailure),
+        closing(WireGuard(config, 0, netlink, netns)) as wireguard,
+    ):
         wireguard.wipe()
     with suppress(EnvironmentFailure), closing(Ipsec(netns)) as ipsec:  # a kernel without IPsec has nothing to remove
         ipsec.wipe()

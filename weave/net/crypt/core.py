@@ -40,8 +40,16 @@ class AdoptedState:
 class CryptCore:
     """Manages the encrypted tunnels to all peers."""
 
-    def __init__(self, host: Host, wireguard: KeyPair, found: AdoptedState, *, rng: Random,
-                 entropy: Callable[[int], bytes], now: float) -> None:
+    def __init__(
+        self,
+        host: Host,
+        wireguard: KeyPair,
+        found: AdoptedState,
+        *,
+        rng: Random,
+        entropy: Callable[[int], bytes],
+        now: float,
+    ) -> None:
         self.refused = 0
         """The number of invalid or forged key exchange messages and probes."""
         self._host, self._wireguard = host, wireguard
@@ -62,8 +70,12 @@ class CryptCore:
     def desired_wireguard(self) -> DesiredWireGuardDevice:
         """Return the desired state of the WireGuard device."""
         peers = (peer.desired_wireguard() for peer in self._peers.values())
-        return DesiredWireGuardDevice(self._wireguard.private, self._host.claim.wireguard_port,
-                                      tuple(peer for peer in peers if peer is not None), self._adopted_keys)
+        return DesiredWireGuardDevice(
+            self._wireguard.private,
+            self._host.claim.wireguard_port,
+            tuple(peer for peer in peers if peer is not None),
+            self._adopted_keys,
+        )
 
     def esp_in_use(self) -> dict[AddressPair, int]:
         """Return the outbound SPI of each address pair that has XFRM policies."""
@@ -81,7 +93,8 @@ class CryptCore:
         """Return all IPsec SAs in use."""
         return {
             (association.destination, association.spi)
-            for peer in self._peers.values() for association in peer.key_exchange.installed()
+            for peer in self._peers.values()
+            for association in peer.key_exchange.installed()
         }
 
     def measured(self, traffic: Mapping[bytes | AssociationId, tuple[int, int]]) -> dict[PeerName, TunnelQuality]:
@@ -97,23 +110,32 @@ class CryptCore:
             current = peer.key_exchange.current
             is_ipsec = current is not None and link.mode is KernelTunnel.IPSEC
             held = (current.outbound, current.inbound) if current is not None and is_ipsec else ()
-            keys_ = [peer.desired.claim.wireguard_key] if link.mode is KernelTunnel.WIREGUARD else [
-                (association.destination, association.spi) for association in held if association is not None]
+            keys_ = (
+                [peer.desired.claim.wireguard_key]
+                if link.mode is KernelTunnel.WIREGUARD
+                else [(association.destination, association.spi) for association in held if association is not None]
+            )
             sums = [traffic.get(key, (0, 0)) for key in keys_]
-            found[name] = TunnelQuality(*peer.measured(link.mode), sum(sent for sent, _ in sums),
-                                        sum(received for _, received in sums))
+            found[name] = TunnelQuality(
+                *peer.measured(link.mode), sum(sent for sent, _ in sums), sum(received for _, received in sums)
+            )
         return found
 
     def peers_by(self, tunnel: KernelTunnel) -> list[PeerName]:
         """Return the peers for which a tunnel of this type (WireGuard or IPsec) is to be configured in the kernel."""
         is_wireguard = tunnel is KernelTunnel.WIREGUARD
-        return sorted(name for name, peer in self._peers.items()
-                      if (peer.desired_wireguard() if is_wireguard else peer.esp_in_use) is not None)
+        return sorted(
+            name
+            for name, peer in self._peers.items()
+            if (peer.desired_wireguard() if is_wireguard else peer.esp_in_use) is not None
+        )
 
     def deadline(self) -> float:
         """Return the time at which `tick` must run next."""
-        return min((peer.deadline() for peer in self._peers.values()),
-                   default=inf if not (self._adopted_keys or self._adopted_pairs) else self._kept_until)
+        return min(
+            (peer.deadline() for peer in self._peers.values()),
+            default=inf if not (self._adopted_keys or self._adopted_pairs) else self._kept_until,
+        )
 
     def resize(self, segment_mtu: int) -> None:
         """Set the overlay MTU, which determines the size of the full-size tunnel probes."""
@@ -144,8 +166,9 @@ class CryptCore:
                     effects += known.update(desired, now)
                 continue
             changed.append(name)
-            peer = self._peers[name] = SecurePeer(self._host, desired, adopted=self._adopted(desired), rng=self._rng,
-                                                  entropy=self._entropy, now=now)
+            peer = self._peers[name] = SecurePeer(
+                self._host, desired, adopted=self._adopted(desired), rng=self._rng, entropy=self._entropy, now=now
+            )
             effects += peer.tick(now)
         return self._finish(effects, now, [*removed, *changed])
 
@@ -158,8 +181,14 @@ class CryptCore:
     def release_adopted(self, now: float) -> list[Effect]:
         """Remove the previous router process's tunnels, except those to the peers that were passed to `set_peers`."""
         known = [peer.desired for peer in self._peers.values()]
-        return self._finish(self._release(self._adopted_keys - {peer.claim.wireguard_key for peer in known},
-                                          self._adopted_pairs.keys() - {peer.pair for peer in known}), now, ())
+        return self._finish(
+            self._release(
+                self._adopted_keys - {peer.claim.wireguard_key for peer in known},
+                self._adopted_pairs.keys() - {peer.pair for peer in known},
+            ),
+            now,
+            (),
+        )
 
     def message(self, peer: PeerName, payload: bytes, now: float) -> list[Effect]:
         """Pass a key exchange message to the sending peer's state machine; ignore messages from unknown peers."""
@@ -178,9 +207,13 @@ class CryptCore:
         name = self._epochs.get(probe.epoch, PeerName(""))
         peer = self._peers.get(name)
         epoch = next((epoch for epoch in peer.key_exchange.epochs() if epoch.id == probe.epoch), None) if peer else None
-        if (peer is None or epoch is None or probe.tunnel not in TUNNELS
-                or peer.address(KernelTunnel(probe.tunnel)) != source
-                or not probe_messages.is_authentic(data, keys.probe_key(epoch.receive_key))):
+        if (
+            peer is None
+            or epoch is None
+            or probe.tunnel not in TUNNELS
+            or peer.address(KernelTunnel(probe.tunnel)) != source
+            or not probe_messages.is_authentic(data, keys.probe_key(epoch.receive_key))
+        ):
             self.refused += 1
             return []
         return self._finish(peer.probe(probe, epoch, now), now, [name])
@@ -250,8 +283,9 @@ class CryptCore:
             self._epochs |= {epoch.id: name for epoch in peer.key_exchange.epochs()}
             effects += self._release_replaced(peer, link)
         if len(self._epochs) > MAX_EPOCHS_PER_PEER * (1 + len(self._peers)):
-            self._epochs = {epoch.id: name for name, peer in self._peers.items()
-                            for epoch in peer.key_exchange.epochs()}
+            self._epochs = {
+                epoch.id: name for name, peer in self._peers.items() for epoch in peer.key_exchange.epochs()
+            }
         return [*effects, LinksChanged()] if changed else effects
 
     def _release_replaced(self, peer: SecurePeer, link: SecureLink) -> list[Effect]:

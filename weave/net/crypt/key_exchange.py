@@ -38,8 +38,9 @@ from weave.wire import WireError
 class KeyExchange:
     """The local state of the key exchange with one peer."""
 
-    def __init__(self, me: Party, peer: PeerName, static_key: bytes, *, rng: Random,
-                 entropy: Callable[[int], bytes], now: float) -> None:
+    def __init__(
+        self, me: Party, peer: PeerName, static_key: bytes, *, rng: Random, entropy: Callable[[int], bytes], now: float
+    ) -> None:
         self.current: Epoch | None = None
         self.failure = ""
         """Why the last attempt failed, as shown to the operator."""
@@ -290,13 +291,19 @@ class KeyExchange:
             # The peer's key is invalid. The mesh admits no such peer, but one peer must never stop the others.
             self.failure = str(exc)
             return
-        self._offer = Offer(state, message[:wire.ID_BYTES], terms)
+        self._offer = Offer(state, message[: wire.ID_BYTES], terms)
         self._effects.append(SendMessage(wire.encode(wire.OFFER, b"", message)))
 
     def _handshake(self, psks: Sequence[bytes]) -> HandshakeState:
-        return HandshakeState(wire.PROTOCOL, initiator=self._initiates, prologue=self._prologue,
-                              static=self._me.static, ephemeral=self._entropy(keys.KEY_BYTES), psks=psks,
-                              remote_static=self._static_key if self._initiates else None)
+        return HandshakeState(
+            wire.PROTOCOL,
+            initiator=self._initiates,
+            prologue=self._prologue,
+            static=self._me.static,
+            ephemeral=self._entropy(keys.KEY_BYTES),
+            psks=psks,
+            remote_static=self._static_key if self._initiates else None,
+        )
 
     def _terms(self, remote: Terms | None) -> Terms:
         """Return the local IPsec parameters for a key offer, or for the reply to the peer's offer."""
@@ -338,13 +345,18 @@ class KeyExchange:
         self.failure = ""
         if epoch.outbound is not None:
             pair = AddressPair(epoch.outbound.source, epoch.outbound.destination)
-            self._effects += [key_effects.AddAssociation(epoch.outbound),
-                              key_effects.UseAssociation(pair, epoch.outbound.spi)]
+            self._effects += [
+                key_effects.AddAssociation(epoch.outbound),
+                key_effects.UseAssociation(pair, epoch.outbound.spi),
+            ]
         self._effects.append(key_effects.KeysAgreed(epoch))
 
     def _drop(self, epoch: Epoch) -> None:
-        self._effects += [key_effects.DropAssociation(association) for association in (epoch.outbound, epoch.inbound)
-                          if association is not None]
+        self._effects += [
+            key_effects.DropAssociation(association)
+            for association in (epoch.outbound, epoch.inbound)
+            if association is not None
+        ]
 
     def _require_seal(self, epoch: Epoch, message: wire.KeyMessage) -> None:
         if not wire.is_sealed(keys.confirm_key(epoch.receive_key), message):

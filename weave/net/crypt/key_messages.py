@@ -93,10 +93,10 @@ def decode(data: bytes) -> KeyMessage:
     if kind in (ACCEPT, CONFIRM, DONE, STALE):
         if len(data) <= 1 + ID_BYTES:
             raise WireError("invalid key exchange message: truncated")
-        return KeyMessage(kind, data[1:1 + ID_BYTES], data[1 + ID_BYTES:])
+        return KeyMessage(kind, data[1 : 1 + ID_BYTES], data[1 + ID_BYTES :])
     if kind == OFFER and len(data) <= ID_BYTES:
         raise WireError("truncated key offer")
-    return KeyMessage(kind, data[1:1 + ID_BYTES] if kind == OFFER else b"", data[1:])
+    return KeyMessage(kind, data[1 : 1 + ID_BYTES] if kind == OFFER else b"", data[1:])
 
 
 def epoch_id(handshake_hash: bytes) -> bytes:
@@ -116,8 +116,13 @@ def is_sealed(key: bytes, message: KeyMessage) -> bool:
 
 def pack_terms(terms: Terms) -> bytes:
     """Encode the key exchange parameters."""
-    value: dict[str, Plain] = {"i": terms.incarnation, "n": terms.number, "cur": terms.current, "spi": terms.spi,
-                               "why": terms.why[:MAX_REASON_CHARACTERS]}
+    value: dict[str, Plain] = {
+        "i": terms.incarnation,
+        "n": terms.number,
+        "cur": terms.current,
+        "spi": terms.spi,
+        "why": terms.why[:MAX_REASON_CHARACTERS],
+    }
     if terms.pair is not None:
         value |= {"from": terms.pair.own.packed, "to": terms.pair.other.packed}
     return pack(value)
@@ -130,11 +135,14 @@ def unpack_terms(data: bytes) -> Terms:
     if 0 < spi < MIN_SPI:
         raise WireError(f"invalid key exchange message: SPI {spi} is in the reserved range")
     pair = _pair(body)
-    return Terms(spi if pair is not None else 0, pair,
-                 expect_int(body.get("i"), "an incarnation", high=MAX_SPI),
-                 expect_int(body.get("n"), "a number", high=MAX_NUMBER),
-                 expect_bytes(body.get("cur"), "an epoch", most=ID_BYTES),
-                 expect_str(body.get("why"), "a reason", most=MAX_REASON_CHARACTERS))
+    return Terms(
+        spi if pair is not None else 0,
+        pair,
+        expect_int(body.get("i"), "an incarnation", high=MAX_SPI),
+        expect_int(body.get("n"), "a number", high=MAX_NUMBER),
+        expect_bytes(body.get("cur"), "an epoch", most=ID_BYTES),
+        expect_str(body.get("why"), "a reason", most=MAX_REASON_CHARACTERS),
+    )
 
 
 def pack_floor(floor: tuple[int, int]) -> bytes:

@@ -68,8 +68,16 @@ class Host:
 class SecurePeer:
     """The local state of all tunnels to one peer."""
 
-    def __init__(self, host: Host, desired: Counterpart, *, adopted: Sequence[KernelTunnel], rng: Random,
-                 entropy: Callable[[int], bytes], now: float) -> None:
+    def __init__(
+        self,
+        host: Host,
+        desired: Counterpart,
+        *,
+        adopted: Sequence[KernelTunnel],
+        rng: Random,
+        entropy: Callable[[int], bytes],
+        now: float,
+    ) -> None:
         self.desired = desired
         self.key_exchange = KeyExchange(host.party, desired.peer, desired.static_key, rng=rng, entropy=entropy, now=now)
         self.monitors: dict[KernelTunnel, TunnelMonitor] = {}
@@ -120,13 +128,24 @@ class SecurePeer:
                 reasons.append((tunnel, self._refused[tunnel][0]))
                 continue
             if tunnel not in local:
-                reasons.append((tunnel, why_not(tunnel, self._host.claim, self.desired.claim,
-                                              self.desired.pair.other.version, self._host.ability)))
+                reasons.append(
+                    (
+                        tunnel,
+                        why_not(
+                            tunnel,
+                            self._host.claim,
+                            self.desired.claim,
+                            self.desired.pair.other.version,
+                            self._host.ability,
+                        ),
+                    )
+                )
                 continue
             monitor = self.monitors.get(tunnel)
             if self._is_usable_now(tunnel, now):
-                return SecureLink(self.desired.peer, tunnel, self.address(tunnel), monitor.rtt_s if monitor else None,
-                                  tuple(reasons))
+                return SecureLink(
+                    self.desired.peer, tunnel, self.address(tunnel), monitor.rtt_s if monitor else None, tuple(reasons)
+                )
             reasons.append((tunnel, self._why_unused(tunnel, monitor)))
         return SecureLink(self.desired.peer, None, None, None, tuple(reasons))
 
@@ -137,9 +156,13 @@ class SecurePeer:
 
     def deadline(self) -> float:
         """Return the time at which `tick` must run next."""
-        return min(self.key_exchange.deadline(), self._drop_esp_at, self._adopted_until if self._adopted else inf,
-                   *(until for _, until in self._refused.values()),
-                   *(monitor.deadline() for monitor in self.monitors.values()))
+        return min(
+            self.key_exchange.deadline(),
+            self._drop_esp_at,
+            self._adopted_until if self._adopted else inf,
+            *(until for _, until in self._refused.values()),
+            *(monitor.deadline() for monitor in self.monitors.values()),
+        )
 
     def resize(self, host: Host) -> None:
         """Store the local host's settings (`host`), which contain a new overlay MTU."""
@@ -173,8 +196,18 @@ class SecurePeer:
         datagram = probe_messages.encode(answer, keys.probe_key(epoch.send_key))
         if monitor is not None:
             monitor.note_peer_probe(now, peer_proven=probe.proven)
-        return [SendProbe(self.desired.peer, tunnel, probe.token, self.address(tunnel), self.desired.claim.probe_port,
-                          datagram, is_answer=True), *self.tick(now)]
+        return [
+            SendProbe(
+                self.desired.peer,
+                tunnel,
+                probe.token,
+                self.address(tunnel),
+                self.desired.claim.probe_port,
+                datagram,
+                is_answer=True,
+            ),
+            *self.tick(now),
+        ]
 
     def renew(self, now: float) -> list[Effect]:
         """Rekey, because the current keys have expired or are missing from the kernel."""
@@ -290,8 +323,15 @@ class SecurePeer:
         assert epoch is not None, "tunnels are monitored only once keys are agreed"
         probe = TunnelProbe(REQUEST, tunnel, self._is_proven(tunnel, now), epoch.id, request.token)
         size = self._large(tunnel) if request.large else 0
-        return SendProbe(self.desired.peer, tunnel, request.token, self.address(tunnel), self.desired.claim.probe_port,
-                         probe_messages.encode(probe, keys.probe_key(epoch.send_key), size), is_answer=False)
+        return SendProbe(
+            self.desired.peer,
+            tunnel,
+            request.token,
+            self.address(tunnel),
+            self.desired.claim.probe_port,
+            probe_messages.encode(probe, keys.probe_key(epoch.send_key), size),
+            is_answer=False,
+        )
 
     def _large(self, tunnel: KernelTunnel) -> int:
         """Return the probe size that matches the largest VXLAN-encapsulated container packet."""

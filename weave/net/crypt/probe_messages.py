@@ -54,7 +54,7 @@ def decode(data: bytes) -> TunnelProbe:
 
 def is_authentic(data: bytes, key: bytes) -> bool:
     """Return whether a datagram was authenticated with this key."""
-    return compare_digest(data[_HEADER.size:PROBE_BYTES], _mac(key, data[:_HEADER.size]))
+    return compare_digest(data[_HEADER.size : PROBE_BYTES], _mac(key, data[: _HEADER.size]))
 
 
 def _mac(key: bytes, header: bytes) -> bytes:

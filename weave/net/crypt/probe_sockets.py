@@ -39,9 +39,11 @@ class ProbeSockets:
             self._open(4, socket.AF_INET, port)
         except OSError as exc:
             self.close()
-            raise EnvironmentFailure(f"cannot open UDP port {port} for probes of encrypted links: {exc.strerror}; "
-                                     "is another router or process using it? Choose other ports with "
-                                     "--vxlan-port") from exc
+            raise EnvironmentFailure(
+                f"cannot open UDP port {port} for probes of encrypted links: {exc.strerror}; "
+                "is another router or process using it? Choose other ports with "
+                "--vxlan-port"
+            ) from exc
         try:
             self._open(6, socket.AF_INET6, port)
         except OSError:

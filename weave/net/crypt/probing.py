@@ -263,8 +263,11 @@ class TunnelMonitor:
         """
         backs_off = self.phase == PROVING and not self._is_lossy
         doublings = min(self._lost[False], limits.MAX_DOUBLINGS) if backs_off else 0
-        return (limits.PROVE_INTERVAL_S * (1 << doublings)
-                * max(self._timeout.factor, self.pace / limits.FAST_INTERVAL_RATIO))
+        return (
+            limits.PROVE_INTERVAL_S
+            * (1 << doublings)
+            * max(self._timeout.factor, self.pace / limits.FAST_INTERVAL_RATIO)
+        )
 
     def _count_lost(self, now: float) -> None:
         for token in [token for token, (sent_at, _) in self._overdue.items() if sent_at + limits.OVERDUE_S <= now]:
@@ -290,8 +293,9 @@ class TunnelMonitor:
 
     def _is_steady(self) -> bool:
         """Return whether the tunnel's packet loss is acceptable."""
-        return not self._is_lossy or (len(self._latest) >= limits.PROBES_STEADY
-                                      and sum(self._latest) <= limits.FEW_LOST)
+        return not self._is_lossy or (
+            len(self._latest) >= limits.PROBES_STEADY and sum(self._latest) <= limits.FEW_LOST
+        )
 
     def _why_unproven(self) -> str:
         if self._send_error:

@@ -27,14 +27,26 @@ _DEVICE = f'"{WIREGUARD}"'
 def links_table(plain: Iterable[IPAddress], esp: Iterable[IPAddress], *, port: int, probe_port: int) -> Table:
     """Return the nftables table that allows plain VXLAN for trusted peers, and requires ESP for IPsec peers."""
     protected = frozenset(esp)
-    sets = [NftSet(f"{name}{version}", f"type ipv{version}_addr;",
-                   frozenset(str(ip) for ip in addresses if ip.version == version))
-            for name, addresses in (("plain", frozenset(plain) - protected), ("esp", protected)) for version in (4, 6)]
+    sets = [
+        NftSet(
+            f"{name}{version}",
+            f"type ipv{version}_addr;",
+            frozenset(str(ip) for ip in addresses if ip.version == version),
+        )
+        for name, addresses in (("plain", frozenset(plain) - protected), ("esp", protected))
+        for version in (4, 6)
+    ]
     ports = f"udp dport {{ {port}, {probe_port} }}"
     forward = [_drop(f"iifname {_DEVICE}", "from WireGuard"), _drop(f"oifname {_DEVICE}", "into WireGuard")]
-    return Table(LINKS, sets, [base_chain(LINKS, "output", _output(ports, port)),
-                               base_chain(LINKS, "input", _input(ports, probe_port)),
-                               base_chain(LINKS, "forward", forward)])
+    return Table(
+        LINKS,
+        sets,
+        [
+            base_chain(LINKS, "output", _output(ports, port)),
+            base_chain(LINKS, "input", _input(ports, probe_port)),
+            base_chain(LINKS, "forward", forward),
+        ],
+    )
 
 
 def _output(ports: str, port: int) -> Iterable[str]:

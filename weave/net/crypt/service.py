@@ -87,8 +87,7 @@ class CryptConfig:
 class SecureLinks:
     """Manages the kernel's encrypted tunnels on this host."""
 
-    def __init__(self, config: CryptConfig, netlink: Netlink, namespace: int | None,
-                 sockets: ProbeSockets) -> None:
+    def __init__(self, config: CryptConfig, netlink: Netlink, namespace: int | None, sockets: ProbeSockets) -> None:
         self.on_send: Callable[[PeerName, bytes], None] = lambda _peer, _payload: None
         self.on_changed: Callable[[], None] = lambda: None
         self._config = config
@@ -98,22 +97,32 @@ class SecureLinks:
         self._allowed: tuple[frozenset[IPAddress], frozenset[IPAddress]] | None = None
         """The peer addresses for plain VXLAN and for VXLAN in ESP; None leaves the existing nftables table as is."""
         tunnel_mtu = config.underlay_mtu - limits.WIREGUARD_OVERHEAD
-        self._wireguard = None if config.ability.wireguard else WireGuard(config.datapath, tunnel_mtu, netlink,
-                                                                          namespace)
+        self._wireguard = (
+            None if config.ability.wireguard else WireGuard(config.datapath, tunnel_mtu, netlink, namespace)
+        )
         has_esp = not (config.ability.esp4 and config.ability.esp6)
         self._ipsec = Ipsec(namespace) if has_esp else None
         self._adopted_inner: dict[bytes, IPAddress] = {}
         """The inner addresses of the WireGuard peers that the previous router process left."""
-        party = Party(config.datapath.peer, config.static, config.incarnation,
-                      tuple(map(exchange_psk, config.password_keys)))
+        party = Party(
+            config.datapath.peer, config.static, config.incarnation, tuple(map(exchange_psk, config.password_keys))
+        )
         self._core = CryptCore(
             Host(party, config.ability, config.claim, config.segment_mtu, tunnel_mtu),
-            wireguard_keys(config.static.private), self._read_adopted(), rng=random.SystemRandom(),
-            entropy=secrets.token_bytes, now=trio.current_time())
+            wireguard_keys(config.static.private),
+            self._read_adopted(),
+            rng=random.SystemRandom(),
+            entropy=secrets.token_bytes,
+            now=trio.current_time(),
+        )
         self._trusted: frozenset[IPAddress] = frozenset()
         self._wakeup = trio.Event()
-        self._wireguard_reconciler = Reconciler("wireguard", self._reconcile_wireguard, debounce_s=limits.DEBOUNCE_S,
-                                                impact="the WireGuard device is not up to date")
+        self._wireguard_reconciler = Reconciler(
+            "wireguard",
+            self._reconcile_wireguard,
+            debounce_s=limits.DEBOUNCE_S,
+            impact="the WireGuard device is not up to date",
+        )
 
     @classmethod
     @asynccontextmanager
@@ -147,9 +156,12 @@ class SecureLinks:
         with suppress(EnvironmentFailure):
             own = {pair.own for pair in self._core.esp_in_use()}
             traffic |= {
-                (state.destination, state.spi):
-                    (0, state.byte_count) if state.destination in own else (state.byte_count, 0)
-                for state in ([] if self._ipsec is None else self._ipsec.associations()) if state.reqid == REQID}
+                (state.destination, state.spi): (0, state.byte_count)
+                if state.destination in own
+                else (state.byte_count, 0)
+                for state in ([] if self._ipsec is None else self._ipsec.associations())
+                if state.reqid == REQID
+            }
         return self._core.measured(traffic)
 
     def adopted(self) -> frozenset[IPAddress]:
@@ -251,8 +263,7 @@ class SecureLinks:
                     log.warning("cannot check the IPsec SAs; retrying", extra=fields(reason=exc))
                     continue
                 if missing:
-                    log.warning("IPsec SAs are missing from the kernel; rekeying",
-                                extra=fields(count=len(missing)))
+                    log.warning("IPsec SAs are missing from the kernel; rekeying", extra=fields(count=len(missing)))
                     self._apply(self._core.expired(missing, trio.current_time()))
 
     # -- effects ----------------------------------------------------------------------------------------------------
@@ -316,8 +327,10 @@ class SecureLinks:
                 self._refuse(self._core.peers_by(KernelTunnel.WIREGUARD), KernelTunnel.WIREGUARD, exc)
 
     def _refuse(self, peers: Iterable[PeerName], tunnel: KernelTunnel, exc: EnvironmentFailure) -> None:
-        log.warning("cannot configure a WireGuard or IPsec tunnel in the kernel",
-                    extra=fields(tunnel=tunnel.link_mode, reason=exc))
+        log.warning(
+            "cannot configure a WireGuard or IPsec tunnel in the kernel",
+            extra=fields(tunnel=tunnel.link_mode, reason=exc),
+        )
         now = trio.current_time()
         for peer in peers:
             self._apply(self._core.refuse(peer, tunnel, str(exc), now))
@@ -337,17 +350,24 @@ class SecureLinks:
                 device = self._wireguard.read()
         has_local_key = device is not None and device.private_key == wireguard_keys(self._config.static.private).private
         if device is not None and has_local_key:
-            self._adopted_inner = {peer.public_key: ip_address(network.network_address)
-                                 for peer in device.peers for network in peer.allowed}
+            self._adopted_inner = {
+                peer.public_key: ip_address(network.network_address)
+                for peer in device.peers
+                for network in peer.allowed
+            }
         return AdoptedState(frozenset(self._adopted_inner), self._read_adopted_pairs())
 
     def _read_adopted_pairs(self) -> dict[AddressPair, int]:
         if self._ipsec is None:
             return {}
-        association_ids = {(state.destination, state.spi) for state in self._ipsec.associations()
-                           if state.reqid == REQID}
+        association_ids = {
+            (state.destination, state.spi) for state in self._ipsec.associations() if state.reqid == REQID
+        }
         return {
-            AddressPair(policy.key.source, policy.key.destination): policy.spi for policy in self._ipsec.policies()
-            if policy.reqid == REQID and policy.key.outbound and policy.key.port == self._config.datapath.port
+            AddressPair(policy.key.source, policy.key.destination): policy.spi
+            for policy in self._ipsec.policies()
+            if policy.reqid == REQID
+            and policy.key.outbound
+            and policy.key.port == self._config.datapath.port
             and (policy.key.destination, policy.spi) in association_ids
         }

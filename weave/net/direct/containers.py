@@ -30,8 +30,9 @@ class RemoteEndpoint:
     def texts(self) -> list[tuple[int, str, str]]:
         """Return the nftables map elements for this remote interface."""
         assert self.endpoint.peer is not None
-        return [remote_text(Mac(mac_bytes(self.endpoint.mac)), address, self.endpoint.peer)
-                for address in self.addresses]
+        return [
+            remote_text(Mac(mac_bytes(self.endpoint.mac)), address, self.endpoint.peer) for address in self.addresses
+        ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,8 +61,9 @@ class DirectContainers:
         """Replace the set of remote endpoints (overlay interfaces on other hosts)."""
         if endpoints is not self._endpoints:
             self._endpoints, previous = endpoints, self._endpoints_by_id
-            self._endpoints_by_id = {id(item): previous.get(id(item)) or RemoteEndpoint(item, now, self._direct(item))
-                                     for item in endpoints}
+            self._endpoints_by_id = {
+                id(item): previous.get(id(item)) or RemoteEndpoint(item, now, self._direct(item)) for item in endpoints
+            }
 
     def remote(self) -> Iterator[tuple[int, str, str]]:
         """Yield the nftables map element, in nft syntax, for each remote container IP that uses a direct link."""
@@ -72,8 +74,13 @@ class DirectContainers:
 
         `usable` are the peers with a working direct link. `local` maps the IPs of local containers to their MACs.
         """
-        eligible = {key: item for key, item in self._endpoints_by_id.items() if item.endpoint.peer in usable
-               and item.since + ELIGIBLE_AFTER_S <= now and not _has_any(local, item.addresses)}
+        eligible = {
+            key: item
+            for key, item in self._endpoints_by_id.items()
+            if item.endpoint.peer in usable
+            and item.since + ELIGIBLE_AFTER_S <= now
+            and not _has_any(local, item.addresses)
+        }
         stale = sorted(self._programmed.keys() - eligible.keys())
         new = sorted(eligible.keys() - self._programmed.keys())
         removed = [element for key in stale for element in _elements(self._programmed[key])]
@@ -86,16 +93,26 @@ class DirectContainers:
 
     def next_eligible_at(self, now: float) -> float:
         """Return the next time at which a new remote interface becomes eligible for direct links."""
-        return min((item.since + ELIGIBLE_AFTER_S for item in self._endpoints_by_id.values()
-                    if now < item.since + ELIGIBLE_AFTER_S),
-                   default=inf)
+        return min(
+            (
+                item.since + ELIGIBLE_AFTER_S
+                for item in self._endpoints_by_id.values()
+                if now < item.since + ELIGIBLE_AFTER_S
+            ),
+            default=inf,
+        )
 
     def _direct(self, endpoint: Endpoint) -> tuple[Packed, ...]:
         """Return the IPs of an endpoint that are eligible for direct links. A host's bridge IPs are never eligible."""
         if endpoint.peer is None or endpoint.mac == naming.bridge_mac(endpoint.peer):
             return ()
-        return tuple(dict.fromkeys(Packed(item.packed) for item in endpoint.addresses
-                                   if any(item.ip in network for network in self._networks)))
+        return tuple(
+            dict.fromkeys(
+                Packed(item.packed)
+                for item in endpoint.addresses
+                if any(item.ip in network for network in self._networks)
+            )
+        )
 
 
 def _elements(remote: RemoteEndpoint) -> list[Element]:

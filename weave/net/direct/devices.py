@@ -20,8 +20,11 @@ from weave.nft.hooks import TUNNELS
 OWN_NAMESPACE = Path("/proc/thread-self/ns/net")
 _OFF = b"\0"
 PORT_OPTIONS = {
-    **TUNNEL_PORT, nl.IFLA_BRPORT_UNICAST_FLOOD: _OFF, nl.IFLA_BRPORT_MULTICAST_ROUTER: _OFF,
-    nl.IFLA_BRPORT_MCAST_FLOOD: _OFF, nl.IFLA_BRPORT_BCAST_FLOOD: _OFF,
+    **TUNNEL_PORT,
+    nl.IFLA_BRPORT_UNICAST_FLOOD: _OFF,
+    nl.IFLA_BRPORT_MULTICAST_ROUTER: _OFF,
+    nl.IFLA_BRPORT_MCAST_FLOOD: _OFF,
+    nl.IFLA_BRPORT_BCAST_FLOOD: _OFF,
 }
 
 
@@ -32,15 +35,34 @@ def injector(netlink: Netlink, config: DatapathConfig, bridge: int) -> int:
         return end.index
     remove(netlink)
     with OWN_NAMESPACE.open() as here:
-        netlink.run([messages.create_veth(
-            PORT, naming.tunnel_mac(PORT, config.peer), master=bridge, mtu=MAX_PACKET, peer=INJECTOR,
-            peer_mac=naming.tunnel_mac(INJECTOR, config.peer), namespace=here.fileno())], f"create {PORT}")
+        netlink.run(
+            [
+                messages.create_veth(
+                    PORT,
+                    naming.tunnel_mac(PORT, config.peer),
+                    master=bridge,
+                    mtu=MAX_PACKET,
+                    peer=INJECTOR,
+                    peer_mac=naming.tunnel_mac(INJECTOR, config.peer),
+                    namespace=here.fileno(),
+                )
+            ],
+            f"create {PORT}",
+        )
     port, end = find(netlink, PORT), find(netlink, INJECTOR)
     if port is None or end is None:
         raise EnvironmentFailure(f"another program removed {PORT} or {INJECTOR} right after its creation")
-    netlink.run([messages.set_no_link_local(end.index), messages.set_no_link_local(port.index),
-                 messages.set_group(port.index, TUNNELS), messages.set_port(port.index, PORT_OPTIONS),
-                 messages.set_up(end.index), messages.set_up(port.index)], f"set up {PORT}")
+    netlink.run(
+        [
+            messages.set_no_link_local(end.index),
+            messages.set_no_link_local(port.index),
+            messages.set_group(port.index, TUNNELS),
+            messages.set_port(port.index, PORT_OPTIONS),
+            messages.set_up(end.index),
+            messages.set_up(port.index),
+        ],
+        f"set up {PORT}",
+    )
     return end.index
 
 

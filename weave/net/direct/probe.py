@@ -49,8 +49,10 @@ def encode(probe: VxlanProbe, target: PeerName, source: PeerName, network: IPNet
     else:
         pseudo = b"".join(ends) + size.to_bytes(4) + _PROTOCOL_UDP.to_bytes(4)
         padding = b"\0" * (size % 2)
-        packed = (_IPV6.pack(6 << 28, size, _PROTOCOL_UDP, _TTL, *ends)
-                  + with_checksum(udp + padding, at=_CHECKSUM_AT[6], pseudo=pseudo)[:size])
+        packed = (
+            _IPV6.pack(6 << 28, size, _PROTOCOL_UDP, _TTL, *ends)
+            + with_checksum(udp + padding, at=_CHECKSUM_AT[6], pseudo=pseudo)[:size]
+        )
     return _ETHERNET.pack(mac_bytes(target), mac_bytes(source), ETH_P[network.version]) + packed
 
 

@@ -46,15 +46,21 @@ class DirectProof:
 
         One lost probe disables the path, because the fallback to VXLAN costs little.
         """
-        return frozenset(name for name, monitor in self._monitors.items()
-                         if monitor.is_usable(now) and not monitor.missed)
+        return frozenset(
+            name for name, monitor in self._monitors.items() if monitor.is_usable(now) and not monitor.missed
+        )
 
     def why_not(self, peer: PeerName) -> str:
         """Return why probes have not verified the direct (non-VXLAN) path to a peer."""
         monitor = self._monitors.get(peer)
-        return "it has not been probed yet" if monitor is None else (
-            monitor.reason or ("the last probe was not answered" if monitor.missed else
-                               "the probes of that host do not arrive"))
+        return (
+            "it has not been probed yet"
+            if monitor is None
+            else (
+                monitor.reason
+                or ("the last probe was not answered" if monitor.missed else "the probes of that host do not arrive")
+            )
+        )
 
     def frame(self, frame: bytes, now: float) -> list[Send]:
         """Reply to a received probe, or record a probe reply. Ignore other frames, and probes from unknown peers."""
@@ -79,8 +85,12 @@ class DirectProof:
 
     def tick(self, now: float) -> list[Send]:
         """Return the probes that are due."""
-        return [send for name, monitor in self._monitors.items() if monitor.deadline() <= now
-                for send in self._due_probes(name, monitor, now)]
+        return [
+            send
+            for name, monitor in self._monitors.items()
+            if monitor.deadline() <= now
+            for send in self._due_probes(name, monitor, now)
+        ]
 
     def deadline(self) -> float:
         """Return the time at which `tick` must run next."""

@@ -45,8 +45,9 @@ BATCH = 1024
 class DirectLinks:
     """Owns the nftables table, devices and probes for direct links."""
 
-    def __init__(self, config: DatapathConfig, networks: Sequence[IPNetwork],
-                 near: Callable[[], Mapping[Packed, Mac]]) -> None:
+    def __init__(
+        self, config: DatapathConfig, networks: Sequence[IPNetwork], near: Callable[[], Mapping[Packed, Mac]]
+    ) -> None:
         """`networks` are the container IP ranges; `near` is a callback that returns the local containers' IPs."""
         self.on_changed: Callable[[], None] = lambda: None
         """Called when the set of hosts that get packets directly changes, or the reason why one does not."""
@@ -60,8 +61,14 @@ class DirectLinks:
         self._resolved_at = 0.0
         self._accepted: dict[PeerName, tuple[LanRoute, float]] = {}
         """The hosts from which packets are accepted, and until when."""
-        self._table = ManagedTable("direct-links", (DIRECT,), self._desired, advice=ADVICE, debounce_s=DEBOUNCE_S,
-                                   impact="container traffic uses VXLAN instead of direct links")
+        self._table = ManagedTable(
+            "direct-links",
+            (DIRECT,),
+            self._desired,
+            advice=ADVICE,
+            debounce_s=DEBOUNCE_S,
+            impact="container traffic uses VXLAN instead of direct links",
+        )
         self._table.on_applied = self._applied
         self._planned: frozenset[PeerName] | None = None
         """The peers that have a chain in the latest description of the table; None before the first description."""
@@ -102,8 +109,9 @@ class DirectLinks:
         route = self._routes.get(peer, "its address has not been looked up yet")
         if isinstance(route, str):
             return route
-        return self.failure or ("its router cannot be reached" if not self._peers[peer].is_reachable
-                                else self._proof.why_not(peer))
+        return self.failure or (
+            "its router cannot be reached" if not self._peers[peer].is_reachable else self._proof.why_not(peer)
+        )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Probe the direct paths and reconcile the nftables rules until cancelled."""
@@ -156,8 +164,11 @@ class DirectLinks:
 
     def _probe(self) -> None:
         """Send the due probes to the peers for which the nftables table has a direct route."""
-        eligible = {name for name, peer in self._peers.items()
-                if peer.is_reachable and name in self._routed and isinstance(self._routes.get(name), LanRoute)}
+        eligible = {
+            name
+            for name, peer in self._peers.items()
+            if peer.is_reachable and name in self._routed and isinstance(self._routes.get(name), LanRoute)
+        }
         self._handle(self._proof.set_peers(eligible, trio.current_time()))
 
     def _report(self) -> None:
@@ -177,10 +188,14 @@ class DirectLinks:
             bridge = find(netlink, self._config.bridge)
             if bridge is None:
                 raise EnvironmentFailure(f"the bridge {self._config.bridge} is missing; the router will recreate it")
-            tunnels = [link for version in ETH_P
-                       if (link := find(netlink, self._config.tunnels[version])) is not None]
-            rules = Rules(bridge.mac, tuple((link.name, link.index) for link in tunnels),
-                          devices.injector(netlink, self._config, bridge.index), self._networks, routes)
+            tunnels = [link for version in ETH_P if (link := find(netlink, self._config.tunnels[version])) is not None]
+            rules = Rules(
+                bridge.mac,
+                tuple((link.name, link.index) for link in tunnels),
+                devices.injector(netlink, self._config, bridge.index),
+                self._networks,
+                routes,
+            )
         self._planned = frozenset(routes)
         self._routed &= self._planned
         self._update()
@@ -205,8 +220,11 @@ class DirectLinks:
             if isinstance(route, LanRoute):
                 self._accepted[name] = route, now + ACCEPTED_S
         self._routes = {name: route for name, route in self._routes.items() if name in self._peers}
-        self._accepted = {name: (route, until) for name, (route, until) in self._accepted.items()
-                          if until > now and has_device(netlink, route)}
+        self._accepted = {
+            name: (route, until)
+            for name, (route, until) in self._accepted.items()
+            if until > now and has_device(netlink, route)
+        }
 
     def _update(self) -> None:
         """Update the nftables maps of local and remote containers via netlink, which takes under a millisecond."""
@@ -214,8 +232,10 @@ class DirectLinks:
             return
         self._use(self._proof.usable(trio.current_time()) & self._routed)
         change = self._containers.change(self._used, self._local(), trio.current_time())
-        for changes in (*(transaction(removed, ()) for removed in batches(change.removed)),
-                        *(transaction((), added) for added in batches(change.added))):
+        for changes in (
+            *(transaction(removed, ()) for removed in batches(change.removed)),
+            *(transaction((), added) for added in batches(change.added)),
+        ):
             self._change(changes)
 
     def _use(self, usable: frozenset[PeerName]) -> None:
@@ -260,13 +280,15 @@ async def remove_stale() -> None:
         with closing(Netlink()) as netlink:
             devices.remove(netlink)
     except EnvironmentFailure as exc:
-        log.warning("cannot remove the unused rules of direct links; retrying at the next router start",
-                    extra=fields(reason=exc))
+        log.warning(
+            "cannot remove the unused rules of direct links; retrying at the next router start",
+            extra=fields(reason=exc),
+        )
 
 
 def batches(items: Sequence[Element]) -> Iterator[Sequence[Element]]:
     """Yield nftables set elements in batches that fit into one netlink transaction."""
-    return (items[start:start + BATCH] for start in range(0, len(items), BATCH))
+    return (items[start : start + BATCH] for start in range(0, len(items), BATCH))
 
 
 def _receiver() -> socket.socket:

@@ -68,18 +68,41 @@ def direct_table(rules: Rules, local: Mapping[Packed, Mac], remote: Iterable[tup
     targets = {(version, key): element for version, key, element in remote}
     for version in IP:
         sets += [
-            NftSet(f"remote{version}", f"type ether_addr . ipv{version}_addr : verdict;", frozenset(
-                element for (family, _), element in targets.items() if family == version), Updates.NETLINK),
-            NftSet(f"local{version}", f"type ipv{version}_addr : ether_addr;", frozenset(
-                f"{ip_address(address)} : {mac.hex(':')}" for address, mac in local.items()
-                if _version(address) == version), Updates.NETLINK)]
-    chains = [Chain(_chain(peer), [rule(f"ether saddr set {route.own_mac} ether daddr set {route.mac} "
-                                        f"fwd to {quote_interface(route.device)}", f"ifindex {route.index}")])
-              for peer, route in sorted(rules.routes.items())]
+            NftSet(
+                f"remote{version}",
+                f"type ether_addr . ipv{version}_addr : verdict;",
+                frozenset(element for (family, _), element in targets.items() if family == version),
+                Updates.NETLINK,
+            ),
+            NftSet(
+                f"local{version}",
+                f"type ipv{version}_addr : ether_addr;",
+                frozenset(
+                    f"{ip_address(address)} : {mac.hex(':')}"
+                    for address, mac in local.items()
+                    if _version(address) == version
+                ),
+                Updates.NETLINK,
+            ),
+        ]
+    chains = [
+        Chain(
+            _chain(peer),
+            [
+                rule(
+                    f"ether saddr set {route.own_mac} ether daddr set {route.mac} "
+                    f"fwd to {quote_interface(route.device)}",
+                    f"ifindex {route.index}",
+                )
+            ],
+        )
+        for peer, route in sorted(rules.routes.items())
+    ]
     if rules.routes:
-        chains += [base_chain(DIRECT, "to_lan", _to_lan(rules), [name for name, _ in rules.tunnels]),
-                   base_chain(DIRECT, "from_lan", _from_lan(rules),
-                              sorted({route.device for route in rules.routes.values()}))]
+        chains += [
+            base_chain(DIRECT, "to_lan", _to_lan(rules), [name for name, _ in rules.tunnels]),
+            base_chain(DIRECT, "from_lan", _from_lan(rules), sorted({route.device for route in rules.routes.values()})),
+        ]
     return Table(DIRECT, sets, chains)
 
 
@@ -132,8 +155,10 @@ def _from_lan(rules: Rules) -> Iterator[str]:
     """Yield the NIC ingress rules that redirect direct-link packets from peers into the bridge."""
     peers = ", ".join(sorted({f"{quote_interface(item.device)} . {item.mac}" for item in rules.routes.values()}))
     yield f"iifname . ether saddr != {{ {peers} }} accept"
-    yield (f'{_is_probe(rules.networks[0])} ether type set {ETHERTYPE:#x} ether daddr set {rules.bridge_mac} '
-           f'fwd to "{INJECTOR}"')
+    yield (
+        f"{_is_probe(rules.networks[0])} ether type set {ETHERTYPE:#x} ether daddr set {rules.bridge_mac} "
+        f'fwd to "{INJECTOR}"'
+    )
     for network in rules.networks:
         family = IP[network.version]
         between = f"{family} saddr {network} {family} daddr {network}"
@@ -144,4 +169,3 @@ def _from_lan(rules: Rules) -> Iterator[str]:
 def _is_probe(network: IPNetwork) -> str:
     family = IP[network.version]
     return f"{family} saddr {network.network_address} {family} daddr {network.broadcast_address}"
-

@@ -47,8 +47,10 @@ _RULES = (
     ("has no IPv4 address yet", "ether type ip ip saddr 0.0.0.0 accept"),
     ("wrong IPv4 address", f"ether type ip iifname . ip saddr != @{SOURCES4} counter drop"),
     ("not IPv6", "ether type != ip6 accept"),
-    ("wrong IPv6 address, not link-local",
-     f"ip6 saddr != {{ ::, fe80::/10 }} iifname . ip6 saddr != @{SOURCES6} counter drop"),
+    (
+        "wrong IPv6 address, not link-local",
+        f"ip6 saddr != {{ ::, fe80::/10 }} iifname . ip6 saddr != @{SOURCES6} counter drop",
+    ),
     ("not ICMPv6", f"meta l4proto != {_ICMPV6} accept"),
     ("not the first fragment", "frag frag-off != 0 accept"),
     ("not a neighbour advertisement", f"icmpv6 type != {_ADVERTISEMENT} accept"),
@@ -65,8 +67,13 @@ _ADVERTISED = (
 """These rules have a separate chain, in which `nft` cannot infer that the field belongs to ICMPv6. Otherwise newer
 versions list the field by name and its value as an address, and cannot load their own listing."""
 _UNCHECKED = (("not checked, because nft is too old", "accept"),)
-_TYPES = {SENDERS4: "ether_addr . ipv4_addr", MACS: "ether_addr", SOURCES4: "ipv4_addr", SOURCES6: "ipv6_addr",
-          TARGETS6: "ipv6_addr"}
+_TYPES = {
+    SENDERS4: "ether_addr . ipv4_addr",
+    MACS: "ether_addr",
+    SOURCES4: "ipv4_addr",
+    SOURCES6: "ipv6_addr",
+    TARGETS6: "ipv6_addr",
+}
 _RAW_SETS_VERSION = (1, 0, 3)
 """The first version of `nft` that supports sets of raw header fields (@th,64,128)."""
 
@@ -82,8 +89,11 @@ class GuardedPort:
 
 def port_of(attachment: Attachment) -> GuardedPort:
     """Return the bridge port of a container interface, with its allowed source MAC and IPs."""
-    return GuardedPort(attachment.host_interface, Mac(mac_bytes(attachment.mac)),
-                       frozenset(Packed(item.packed) for item in attachment.addresses))
+    return GuardedPort(
+        attachment.host_interface,
+        Mac(mac_bytes(attachment.mac)),
+        frozenset(Packed(item.packed) for item in attachment.addresses),
+    )
 
 
 def elements(port: GuardedPort) -> list[Element]:
@@ -120,16 +130,26 @@ def port_table(ports: Iterable[GuardedPort], *, targets: bool = True) -> Table:
         if element.name == TARGETS6 and targets:
             value = hex(int.from_bytes(element.key[_NAME_BYTES:]))
         members[element.name].add(f'"{port_name}" . {value}')
-    sets = [NftSet(name, "typeof iifname . @th,64,128;" if name == TARGETS6 and targets else f"type ifname . {kind};",
-                   frozenset(members[name]), Updates.NETLINK) for name, kind in _TYPES.items()]
+    sets = [
+        NftSet(
+            name,
+            "typeof iifname . @th,64,128;" if name == TARGETS6 and targets else f"type ifname . {kind};",
+            frozenset(members[name]),
+            Updates.NETLINK,
+        )
+        for name, kind in _TYPES.items()
+    ]
     advertised = [rule(text, comment) for comment, text in (_ADVERTISED if targets else _UNCHECKED)]
-    return Table(PORTS, sets, [Chain("advertised", advertised),
-                               base_chain(PORTS, GUARD, (rule(text, comment) for comment, text in _RULES))])
+    return Table(
+        PORTS,
+        sets,
+        [Chain("advertised", advertised), base_chain(PORTS, GUARD, (rule(text, comment) for comment, text in _RULES))],
+    )
 
 
 def _parts(element: Element) -> tuple[str, str]:
     port, rest = element.key[:_NAME_BYTES].rstrip(b"\0").decode(), element.key[_NAME_BYTES:]
     if element.name not in (MACS, SENDERS4):
         return port, str(ip_address(rest))
-    mac, address = rest[:6].hex(":"), rest[6 + len(_MAC_PADDING):]
+    mac, address = rest[:6].hex(":"), rest[6 + len(_MAC_PADDING) :]
     return port, f"{mac} . {ip_address(address)}" if address else mac

@@ -25,8 +25,14 @@ class PortGuard:
     """Owns the anti-spoofing table `weave_ports`. If `enabled` is false, the table is deleted."""
 
     def __init__(self, kernel: Nftables, *, enabled: bool) -> None:
-        self.table = ManagedTable("source-guard", (PORTS,), self._desired, kernel=kernel, advice=ADVICE,
-                                  impact="containers can spoof their source addresses")
+        self.table = ManagedTable(
+            "source-guard",
+            (PORTS,),
+            self._desired,
+            kernel=kernel,
+            advice=ADVICE,
+            impact="containers can spoof their source addresses",
+        )
         self._enabled = enabled
         self._ports: dict[str, GuardedPort] = {}
         self._checks_targets = True
@@ -36,8 +42,10 @@ class PortGuard:
         self._ports = {port.name: port for port in ports}
         if self._enabled and not checks_targets(version := await nft.version()):
             self._checks_targets = False
-            log.warning("nft is too old to block spoofed IPv6 neighbour advertisements; install 1.0.3 or newer",
-                        extra=fields(nft=version))
+            log.warning(
+                "nft is too old to block spoofed IPv6 neighbour advertisements; install 1.0.3 or newer",
+                extra=fields(nft=version),
+            )
         await self.table.apply()
 
     async def wipe(self) -> None:
@@ -68,8 +76,12 @@ class PortGuard:
         """Stop accepting these source addresses from a bridge port. If `addresses` is None, drop all its packets."""
         known = self._ports.get(name)
         if known is not None:
-            self._set(name, None if addresses is None else replace(
-                known, addresses=known.addresses - {Packed(item.packed) for item in addresses}))
+            self._set(
+                name,
+                None
+                if addresses is None
+                else replace(known, addresses=known.addresses - {Packed(item.packed) for item in addresses}),
+            )
 
     def _set(self, name: str, port: GuardedPort | None) -> None:
         before = self._ports.pop(name, None)
@@ -77,8 +89,9 @@ class PortGuard:
             self._ports[name] = port
         if self._enabled and port != before:
             old, new = elements(before) if before else [], elements(port) if port else []
-            self.table.update_elements(transaction([item for item in old if item not in new],
-                                                   [item for item in new if item not in old]))
+            self.table.update_elements(
+                transaction([item for item in old if item not in new], [item for item in new if item not in old])
+            )
 
     def _desired(self) -> list[Table]:
         return [port_table(self._ports.values(), targets=self._checks_targets)] if self._enabled else []

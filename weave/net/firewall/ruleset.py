@@ -30,8 +30,9 @@ SOURCE_CHAIN = "source_nat"
 """Not `masquerade`: that is a keyword of nft, so the chain could not be named on its command line."""
 
 
-def guard_table(vteps: Iterable[IPAddress], subnets: Iterable[IPNetwork] | None = None, *, bridge: str, mac: str,
-                port: int) -> Table:
+def guard_table(
+    vteps: Iterable[IPAddress], subnets: Iterable[IPNetwork] | None = None, *, bridge: str, mac: str, port: int
+) -> Table:
     """Return the table that drops VXLAN from all addresses except `vteps`.
 
     `subnets` are the subnets of the bridge's IPs. The table also stops the host from routing from one of these subnets
@@ -44,24 +45,52 @@ def guard_table(vteps: Iterable[IPAddress], subnets: Iterable[IPNetwork] | None 
     not_vxlan = rule(f"th dport != {port} accept", "not VXLAN")  # faster than also comparing the protocol
     isolated = None if subnets is None else _sorted(subnets)
     vxlan = f"th dport {port} meta l4proto 17"
-    return Table(GUARD, address_sets(VTEPS, vteps), [
-        base_chain(GUARD, "guard", [
-            not_vxlan,
-            *(rule(f'{ip} saddr @{VTEPS}{version} iifname != "{bridge}" accept', f"VXLAN from IPv{version} peers")
-              for version, ip in IP.items()),
-            rule(f'{vxlan} iifname "{bridge}" counter drop', "VXLAN from containers"),
-            rule(f"{vxlan} counter drop", "VXLAN from unknown hosts")]),
-        base_chain(GUARD, "untracked", [
-            not_vxlan,
-            *(rule(f"{ip} saddr @{VTEPS}{version} accept", f"VXLAN from IPv{version} peers")
-              for version, ip in IP.items()),
-            rule(f'{vxlan} iifname != "{bridge}" notrack', "no SNAT for VXLAN from unknown hosts")]),
-        base_chain(GUARD, "forward", [
-            rule(f'{vxlan} iifname "{bridge}" oifname != "{bridge}" counter drop',
-                 "VXLAN from containers to other hosts"),
-            *(() if isolated is None else _between_subnets(isolated, bridge, mac))]),
-        *([_drop_redirects(bridge)] if isolated else ()),
-    ])
+    return Table(
+        GUARD,
+        address_sets(VTEPS, vteps),
+        [
+            base_chain(
+                GUARD,
+                "guard",
+                [
+                    not_vxlan,
+                    *(
+                        rule(
+                            f'{ip} saddr @{VTEPS}{version} iifname != "{bridge}" accept',
+                            f"VXLAN from IPv{version} peers",
+                        )
+                        for version, ip in IP.items()
+                    ),
+                    rule(f'{vxlan} iifname "{bridge}" counter drop', "VXLAN from containers"),
+                    rule(f"{vxlan} counter drop", "VXLAN from unknown hosts"),
+                ],
+            ),
+            base_chain(
+                GUARD,
+                "untracked",
+                [
+                    not_vxlan,
+                    *(
+                        rule(f"{ip} saddr @{VTEPS}{version} accept", f"VXLAN from IPv{version} peers")
+                        for version, ip in IP.items()
+                    ),
+                    rule(f'{vxlan} iifname != "{bridge}" notrack', "no SNAT for VXLAN from unknown hosts"),
+                ],
+            ),
+            base_chain(
+                GUARD,
+                "forward",
+                [
+                    rule(
+                        f'{vxlan} iifname "{bridge}" oifname != "{bridge}" counter drop',
+                        "VXLAN from containers to other hosts",
+                    ),
+                    *(() if isolated is None else _between_subnets(isolated, bridge, mac)),
+                ],
+            ),
+            *([_drop_redirects(bridge)] if isolated else ()),
+        ],
+    )
 
 
 def _drop_redirects(bridge: str) -> Chain:
@@ -70,8 +99,14 @@ def _drop_redirects(bridge: str) -> Chain:
     The kernel sends a redirect before the forward chain drops the packet. The redirect would give the container an
     on-link route to the other subnet. IPv6 has no sysctl that turns off sending redirects.
     """
-    return base_chain(GUARD, "redirects", [rule(f'oifname "{bridge}" icmp type 5 drop', "ICMP redirects"),
-                                           rule(f'oifname "{bridge}" icmpv6 type 137 drop', "ICMPv6 redirects")])
+    return base_chain(
+        GUARD,
+        "redirects",
+        [
+            rule(f'oifname "{bridge}" icmp type 5 drop', "ICMP redirects"),
+            rule(f'oifname "{bridge}" icmpv6 type 137 drop', "ICMPv6 redirects"),
+        ],
+    )
 
 
 def _between_subnets(ordered: Sequence[IPNetwork], bridge: str, mac: str) -> Iterator[str]:
@@ -88,12 +123,19 @@ def _between_subnets(ordered: Sequence[IPNetwork], bridge: str, mac: str) -> Ite
     for version, ip in IP.items():
         if sum(subnet.version == version for subnet in ordered) > 1:
             listed = address_list(ordered, version)
-            yield rule(f'iifname "{bridge}" oifname "{bridge}" {ip} saddr {listed} {ip} daddr {listed} drop',
-                       f"bridged between IPv{version} subnets")
+            yield rule(
+                f'iifname "{bridge}" oifname "{bridge}" {ip} saddr {listed} {ip} daddr {listed} drop',
+                f"bridged between IPv{version} subnets",
+            )
 
 
-def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPAddress] | None = None,
-              joined: Sequence[tuple[IPNetwork, IPNetwork]] = ()) -> Table | None:
+def nat_table(
+    subnets: Iterable[IPNetwork],
+    *,
+    bridge: str,
+    local: frozenset[IPAddress] | None = None,
+    joined: Sequence[tuple[IPNetwork, IPNetwork]] = (),
+) -> Table | None:
     """Return the nftables table that masquerades these container subnets; None if `subnets` is empty.
 
     Traffic between a subnet and external hosts is masqueraded in both directions, so that containers need no route to
@@ -113,24 +155,44 @@ def nat_table(subnets: Iterable[IPNetwork], *, bridge: str, local: frozenset[IPA
         ip, comment = IP[subnet.version], f"{MASQUERADE_COMMENT} {subnet}"
         masquerading += [
             rule(f'oifname "{bridge}" {ip} daddr {subnet} {ip} saddr != {subnet} {MASQUERADE}', f"{comment} in"),
-            rule(f'oifname != "{bridge}" {ip} saddr {subnet} {ip} daddr != {subnet} {MASQUERADE}', f"{comment} out")]
-        identity_snat.append(rule(
-            f'oifname "{bridge}" {ip} saddr {subnet} {ip} daddr {subnet} {ip} daddr != @{LOCAL}{subnet.version} '
-            f"snat {ip} to {ip} saddr", f"keep sources between hosts {subnet}"))
-        identity_snat += [rule(
-            f'oifname "{bridge}" {ip} saddr {subnet} {ip} daddr {whole} {ip} daddr != {own} snat {ip} to {ip} saddr',
-            f"keep sources to other clusters {subnet}") for whole, own in joined if own.version == subnet.version]
+            rule(f'oifname != "{bridge}" {ip} saddr {subnet} {ip} daddr != {subnet} {MASQUERADE}', f"{comment} out"),
+        ]
+        identity_snat.append(
+            rule(
+                f'oifname "{bridge}" {ip} saddr {subnet} {ip} daddr {subnet} {ip} daddr != @{LOCAL}{subnet.version} '
+                f"snat {ip} to {ip} saddr",
+                f"keep sources between hosts {subnet}",
+            )
+        )
+        identity_snat += [
+            rule(
+                f'oifname "{bridge}" {ip} saddr {subnet} {ip} daddr {whole} {ip} daddr != {own} '
+                f"snat {ip} to {ip} saddr",
+                f"keep sources to other clusters {subnet}",
+            )
+            for whole, own in joined
+            if own.version == subnet.version
+        ]
     if not masquerading:
         return None
     masquerading[:0] = [
-        rule(f'oifname "{bridge}" {IP[own.version]} saddr {whole} {IP[own.version]} saddr != {own} accept',
-             f"keep sources of other clusters in {whole}") for whole, own in joined]
+        rule(
+            f'oifname "{bridge}" {IP[own.version]} saddr {whole} {IP[own.version]} saddr != {own} accept',
+            f"keep sources of other clusters in {whole}",
+        )
+        for whole, own in joined
+    ]
     if local is None:
         return Table(NAT, [], [base_chain(NAT, SOURCE_CHAIN, masquerading)])
-    exempt = [rule(f'oifname "{bridge}" {ip} daddr @{LOCAL}{version} accept', "keep sources for local containers")
-              for version, ip in IP.items()]
-    return Table(NAT, address_sets(LOCAL, local), [base_chain(NAT, "keep_source", identity_snat),
-                                                   base_chain(NAT, SOURCE_CHAIN, [*exempt, *masquerading])])
+    exempt = [
+        rule(f'oifname "{bridge}" {ip} daddr @{LOCAL}{version} accept', "keep sources for local containers")
+        for version, ip in IP.items()
+    ]
+    return Table(
+        NAT,
+        address_sets(LOCAL, local),
+        [base_chain(NAT, "keep_source", identity_snat), base_chain(NAT, SOURCE_CHAIN, [*exempt, *masquerading])],
+    )
 
 
 def masqueraded(comments: Iterable[str]) -> frozenset[IPNetwork]:

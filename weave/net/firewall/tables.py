@@ -28,8 +28,13 @@ class Firewall:
         """The subnets in which the bridge has an address of the host."""
         self.local: frozenset[IPAddress] | None = None
         """The local containers that see the addresses of external clients despite masquerading; None turns that off."""
-        self.table = ManagedTable("firewall", (GUARD, NAT), self._desired, kernel=kernel,
-                                  impact="the VXLAN guard and masquerading are not up to date")
+        self.table = ManagedTable(
+            "firewall",
+            (GUARD, NAT),
+            self._desired,
+            kernel=kernel,
+            impact="the VXLAN guard and masquerading are not up to date",
+        )
         self._config = config
         self._is_wiped = False
 
@@ -53,7 +58,12 @@ class Firewall:
         if self._is_wiped:
             return []
         config = self._config
-        guard = guard_table(self.vteps, None if config.route_subnets else self.subnets, bridge=config.bridge,
-                            mac=naming.bridge_mac(config.peer), port=config.port)
+        guard = guard_table(
+            self.vteps,
+            None if config.route_subnets else self.subnets,
+            bridge=config.bridge,
+            mac=naming.bridge_mac(config.peer),
+            port=config.port,
+        )
         nat = nat_table(self.masqueraded, bridge=config.bridge, local=self.local, joined=config.joined_ranges)
         return [guard] if nat is None else [guard, nat]

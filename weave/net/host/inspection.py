@@ -104,8 +104,9 @@ def interface_addresses(netlink: Netlink, index: int, where: int | None = None) 
     return [item.interface for item in addresses(netlink, index, where) if not item.interface.ip.is_link_local]
 
 
-def underlay_addresses(netlink: Netlink, config: DatapathConfig,
-                       confirmed: Collection[IPAddress]) -> tuple[IPAddress, ...]:
+def underlay_addresses(
+    netlink: Netlink, config: DatapathConfig, confirmed: Collection[IPAddress]
+) -> tuple[IPAddress, ...]:
     """Return this host's underlay addresses. `confirmed` lists this host's source IPs as observed by peers."""
     return uplink.underlay_addresses(links(netlink), addresses(netlink), _routes(netlink), config.devices, confirmed)
 
@@ -124,8 +125,14 @@ def uplink_bridges(netlink: Netlink) -> frozenset[str]:
 
 def segment_mtu(netlink: Netlink, config: DatapathConfig) -> int:
     """Return the overlay MTU, computed from the underlay MTU."""
-    return uplink.segment_mtu(links(netlink), addresses(netlink), _routes(netlink), config.devices,
-                              advertised=config.advertise, sealing=config.sealing)
+    return uplink.segment_mtu(
+        links(netlink),
+        addresses(netlink),
+        _routes(netlink),
+        config.devices,
+        advertised=config.advertise,
+        sealing=config.sealing,
+    )
 
 
 def underlay_mtu(netlink: Netlink, own: Collection[str]) -> int:
@@ -140,22 +147,34 @@ def largest_payload(netlink: Netlink, own: Collection[str]) -> int:
 
 def routes_into(netlink: Netlink, network: IPNetwork, own: str) -> list[ForeignRoute]:
     """Return the host's routes that overlap a network, except the default route and the routes of weave's bridge."""
-    found = {(route.destination, route.device) for route in _main_routes(netlink, network.version)
-             if route.destination.prefixlen and route.destination.overlaps(network)}
+    found = {
+        (route.destination, route.device)
+        for route in _main_routes(netlink, network.version)
+        if route.destination.prefixlen and route.destination.overlaps(network)
+    }
     if not found:
         return []
     names = {link.index: link.name for link in links(netlink)}
     assigned = addresses(netlink)
-    return [ForeignRoute(destination, names.get(device, "another device"),
-                         tuple(item.interface.ip for item in assigned if item.index == device))
-            for destination, device in sorted(found, key=str) if names.get(device) != own]
+    return [
+        ForeignRoute(
+            destination,
+            names.get(device, "another device"),
+            tuple(item.interface.ip for item in assigned if item.index == device),
+        )
+        for destination, device in sorted(found, key=str)
+        if names.get(device) != own
+    ]
 
 
 def host_addresses(netlink: Netlink, own: Collection[str]) -> dict[IPAddress, str]:
     """Return the host's addresses with their device names, except the addresses on weave's devices."""
     names = {link.index: link.name for link in links(netlink)}
-    return {item.interface.ip: names[item.index] for item in addresses(netlink)
-            if item.index in names and names[item.index] not in own}
+    return {
+        item.interface.ip: names[item.index]
+        for item in addresses(netlink)
+        if item.index in names and names[item.index] not in own
+    }
 
 
 def addresses_by_stability(netlink: Netlink, own: Collection[str]) -> dict[IPAddress, str]:
@@ -164,13 +183,21 @@ def addresses_by_stability(netlink: Netlink, own: Collection[str]) -> dict[IPAdd
     The order is: static, then SLAAC or DHCP, then temporary (secondary in IPv4), then deprecated addresses. Ties are
     sorted by address, because the kernel's order changes when an address is added again.
     """
+
     def rank(item: Address) -> tuple[int, int, bool, bytes]:
-        return (item.flags & IFA_F_DEPRECATED, item.flags & IFA_F_TEMPORARY, not item.flags & IFA_F_PERMANENT,
-                item.interface.ip.packed)
+        return (
+            item.flags & IFA_F_DEPRECATED,
+            item.flags & IFA_F_TEMPORARY,
+            not item.flags & IFA_F_PERMANENT,
+            item.interface.ip.packed,
+        )
 
     devices = host_addresses(netlink, own)
-    return {item.interface.ip: devices[item.interface.ip] for item in sorted(addresses(netlink), key=rank)
-            if item.interface.ip in devices and not item.flags & IFA_F_TENTATIVE}
+    return {
+        item.interface.ip: devices[item.interface.ip]
+        for item in sorted(addresses(netlink), key=rank)
+        if item.interface.ip in devices and not item.flags & IFA_F_TENTATIVE
+    }
 
 
 def _routes(netlink: Netlink) -> list[KernelRoute]:
@@ -192,5 +219,3 @@ def _candidates() -> Iterator[Path]:
         if directory.is_dir():
             yield from sorted(directory.iterdir())
     yield from (Path(f"/proc/{name}/ns/net") for name in os.listdir("/proc") if name.isdigit())
-
-

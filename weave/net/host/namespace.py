@@ -113,6 +113,7 @@ async def run_in_each(descriptors: Sequence[int], job: Callable[[int, ExitStack]
     The job receives the namespace's index in `descriptors`, and an `ExitStack` for slow cleanup. That cleanup runs
     after this function returns.
     """
+
     def visit_all(later: ExitStack) -> list[T | WeaveError]:
         results: list[T | WeaveError] = []
         for index, descriptor in enumerate(descriptors):
@@ -156,8 +157,10 @@ def _needing_a_thread() -> Iterator[None]:
     try:
         yield
     except RuntimeError as exc:
-        raise EnvironmentFailure("cannot start a thread: the process is at its thread limit; raise `ulimit -u` or the "
-                                 "service's TasksMax (pids.max of its control group)") from exc
+        raise EnvironmentFailure(
+            "cannot start a thread: the process is at its thread limit; raise `ulimit -u` or the "
+            "service's TasksMax (pids.max of its control group)"
+        ) from exc
 
 
 def _enter_and_run(descriptor: int | None, job: Callable[[], T]) -> T:
@@ -169,8 +172,9 @@ def _enter_and_run(descriptor: int | None, job: Callable[[], T]) -> T:
 def _return(home: int) -> None:
     """Switch the thread back to its original namespace. Exit on failure, to avoid misconfiguring a container."""
     if _libc.setns(home, CLONE_NEWNET):
-        log.critical("cannot leave a container's network namespace", extra=fields(
-            reason=os.strerror(ctypes.get_errno())))
+        log.critical(
+            "cannot leave a container's network namespace", extra=fields(reason=os.strerror(ctypes.get_errno()))
+        )
         os._exit(EX_OSERR)
 
 
@@ -181,5 +185,7 @@ def _unshare_and_open() -> int:
 
 
 def _failure(what: str) -> EnvironmentFailure:
-    return EnvironmentFailure(f"cannot {what}: {os.strerror(ctypes.get_errno())}; run the router as root, or with "
-                              "CAP_NET_ADMIN and CAP_SYS_ADMIN")
+    return EnvironmentFailure(
+        f"cannot {what}: {os.strerror(ctypes.get_errno())}; run the router as root, or with "
+        "CAP_NET_ADMIN and CAP_SYS_ADMIN"
+    )

@@ -14,8 +14,13 @@ NIC_KINDS = frozenset({"", "bond", "team", "vlan"})
 """The kinds of device that are physical NICs, or that bond or split NICs."""
 
 
-def underlay_addresses(links: Sequence[NetworkDevice], addresses: Iterable[Address], routes: Iterable[KernelRoute],
-                       own: Collection[str], confirmed: Collection[IPAddress] = ()) -> tuple[IPAddress, ...]:
+def underlay_addresses(
+    links: Sequence[NetworkDevice],
+    addresses: Iterable[Address],
+    routes: Iterable[KernelRoute],
+    own: Collection[str],
+    confirmed: Collection[IPAddress] = (),
+) -> tuple[IPAddress, ...]:
     """Return the addresses at which other hosts may reach this host.
 
     The `confirmed` addresses, which peers have seen as this host's source IPs, come first. The addresses of devices
@@ -24,28 +29,43 @@ def underlay_addresses(links: Sequence[NetworkDevice], addresses: Iterable[Addre
     uplinks = _uplinks(links, routes, own)
     rank = {link.index: position for position, link in enumerate(uplinks)}
     others = {link.index for link in links if link.is_up and not link.is_loopback and link.name not in own}
-    usable = [item for item in addresses if item.scope == RT_SCOPE_UNIVERSE and (
-        item.index in rank or (item.index in others and item.interface.ip in confirmed))]
-    usable.sort(key=lambda item: (item.interface.ip not in confirmed, rank.get(item.index, len(rank)),
-                                  item.interface.version))
+    usable = [
+        item
+        for item in addresses
+        if item.scope == RT_SCOPE_UNIVERSE
+        and (item.index in rank or (item.index in others and item.interface.ip in confirmed))
+    ]
+    usable.sort(
+        key=lambda item: (item.interface.ip not in confirmed, rank.get(item.index, len(rank)), item.interface.version)
+    )
     return tuple(dict.fromkeys(item.interface.ip for item in usable))
 
 
-def segment_mtu(links: Sequence[NetworkDevice], addresses: Sequence[Address], routes: Sequence[KernelRoute],
-                own: Collection[str], *, advertised: Collection[IPAddress] = (), sealing: int = 0) -> int:
+def segment_mtu(
+    links: Sequence[NetworkDevice],
+    addresses: Sequence[Address],
+    routes: Sequence[KernelRoute],
+    own: Collection[str],
+    *,
+    advertised: Collection[IPAddress] = (),
+    sealing: int = 0,
+) -> int:
     """Return the overlay MTU: the underlay MTU minus the encapsulation overhead.
 
     VXLAN over IPv6 has larger headers, and its packets are never fragmented. The MTU is chosen before any peer
     connects, so the IPv6 overhead applies whenever peers could use IPv6. Peers cannot use IPv6 if `advertised`
     contains only IPv4 addresses. `sealing` is the encryption overhead in bytes.
     """
-    overhead = max(limits.VXLAN_OVERHEAD_V4 + sealing,
-                   limits.VXLAN_OVERHEAD_V6 if _by_ipv6(links, addresses, routes, own, advertised) else 0)
+    overhead = max(
+        limits.VXLAN_OVERHEAD_V4 + sealing,
+        limits.VXLAN_OVERHEAD_V6 if _by_ipv6(links, addresses, routes, own, advertised) else 0,
+    )
     return min(max(underlay_mtu(links, addresses, routes, own) - overhead, limits.MIN_MTU), limits.MAX_MTU)
 
 
-def underlay_mtu(links: Sequence[NetworkDevice], addresses: Iterable[Address], routes: Sequence[KernelRoute],
-                 own: Collection[str]) -> int:
+def underlay_mtu(
+    links: Sequence[NetworkDevice], addresses: Iterable[Address], routes: Sequence[KernelRoute], own: Collection[str]
+) -> int:
     """Return the lowest MTU of the uplinks, and of the default routes that use them.
 
     A device can have several default routes: one for each address family, and backup routes with a higher metric.
@@ -57,49 +77,66 @@ def underlay_mtu(links: Sequence[NetworkDevice], addresses: Iterable[Address], r
     return min(limits.MAX_PACKET, *primary.values(), *limiting)
 
 
-def container_bridges(links: Sequence[NetworkDevice], routes: Iterable[KernelRoute],
-                      own: Collection[str]) -> frozenset[str]:
+def container_bridges(
+    links: Sequence[NetworkDevice], routes: Iterable[KernelRoute], own: Collection[str]
+) -> frozenset[str]:
     """Return the bridges of other container networks and of virtual machines.
 
     A bridge with the default route or with a NIC is omitted, because it is an uplink.
     """
     defaults = {route.device for route in routes if _is_default(route)}
     with_nics = _with_nics(links)
-    return frozenset(link.name for link in links if link.kind == "bridge" and link.name not in own
-                     and link.index not in defaults and link.index not in with_nics)
+    return frozenset(
+        link.name
+        for link in links
+        if link.kind == "bridge" and link.name not in own and link.index not in defaults and link.index not in with_nics
+    )
 
 
-def _by_ipv6(links: Sequence[NetworkDevice], addresses: Sequence[Address], routes: Sequence[KernelRoute],
-             own: Collection[str], advertised: Collection[IPAddress]) -> bool:
+def _by_ipv6(
+    links: Sequence[NetworkDevice],
+    addresses: Sequence[Address],
+    routes: Sequence[KernelRoute],
+    own: Collection[str],
+    advertised: Collection[IPAddress],
+) -> bool:
     """Return whether peers may reach this host over IPv6."""
     if advertised:
         return any(address.version == 6 for address in advertised)
     primary = {link.index for link in _primary_uplinks(links, addresses, routes, own)}
-    versions = {item.interface.version for item in addresses
-                if item.index in primary and item.scope == RT_SCOPE_UNIVERSE}
+    versions = {
+        item.interface.version for item in addresses if item.index in primary and item.scope == RT_SCOPE_UNIVERSE
+    }
     return 6 in versions or (bool(primary) and not versions)
 
 
-def _primary_uplinks(links: Sequence[NetworkDevice], addresses: Iterable[Address], routes: Sequence[KernelRoute],
-              own: Collection[str]) -> list[NetworkDevice]:
+def _primary_uplinks(
+    links: Sequence[NetworkDevice], addresses: Iterable[Address], routes: Sequence[KernelRoute], own: Collection[str]
+) -> list[NetworkDevice]:
     """Return the uplinks with a default route; if there is no default route, all uplinks that have an address."""
     uplinks = _uplinks(links, routes, own)
     defaults = {route.device for route in routes if _is_default(route)}
     addressed = {item.index for item in addresses if item.scope == RT_SCOPE_UNIVERSE}
-    return ([link for link in uplinks if link.index in defaults]
-            or [link for link in uplinks if link.index in addressed])
+    return [link for link in uplinks if link.index in defaults] or [link for link in uplinks if link.index in addressed]
 
 
-def _uplinks(links: Sequence[NetworkDevice], routes: Iterable[KernelRoute],
-             own: Collection[str]) -> list[NetworkDevice]:
+def _uplinks(
+    links: Sequence[NetworkDevice], routes: Iterable[KernelRoute], own: Collection[str]
+) -> list[NetworkDevice]:
     """Return the host's uplink devices. The uplinks with a default route come first.
 
     A bridge that has a NIC as a port is an uplink, because such a bridge has the host's IP (Proxmox, libvirt, LXD).
     """
     defaults = {route.device for route in routes if _is_default(route)}
-    uplinks = [link for link in links if link.is_up and not link.is_loopback and not link.master
-               and link.name not in own
-               and (link.index in defaults | _with_nics(links) or link.kind not in INTERNAL_KINDS)]
+    uplinks = [
+        link
+        for link in links
+        if link.is_up
+        and not link.is_loopback
+        and not link.master
+        and link.name not in own
+        and (link.index in defaults | _with_nics(links) or link.kind not in INTERNAL_KINDS)
+    ]
     return sorted(uplinks, key=lambda link: (link.index not in defaults, link.index))
 
 

@@ -35,8 +35,10 @@ class _Legacy(NamedTuple):
     """The file that lists the tables in use."""
 
 
-_LEGACY = {4: _Legacy(socket.AF_INET, socket.IPPROTO_IP, "ip_tables_names"),
-           6: _Legacy(socket.AF_INET6, socket.IPPROTO_IPV6, "ip6_tables_names")}
+_LEGACY = {
+    4: _Legacy(socket.AF_INET, socket.IPPROTO_IP, "ip_tables_names"),
+    6: _Legacy(socket.AF_INET6, socket.IPPROTO_IPV6, "ip6_tables_names"),
+}
 
 
 _PROGRAMS = {4: "iptables", 6: "ip6tables"}
@@ -74,8 +76,7 @@ class NftFilter:
 
     async def read(self) -> FilterTable:
         """Read the table; a missing table counts as empty."""
-        return nftables.read_table(
-            await nft.raw_listing(self.table_name, self.namespace) or {})
+        return nftables.read_table(await nft.raw_listing(self.table_name, self.namespace) or {})
 
     async def change(self, edits: Sequence[Edit]) -> None:
         """Apply rule edits, with `iptables-restore` for iptables-nft tables and with `nft` for all other tables.

@@ -24,8 +24,9 @@ MARK = "Written by the weave router; `weave reset` removes it."
 ZONE = "zones/weave.xml"
 FILES = (ZONE, "policies/weave-hosts.xml", "policies/weave-out.xml", "policies/weave-in.xml")
 _HEAD = '<?xml version="1.0" encoding="utf-8"?>'
-_WEAVE_SETTINGS = frozenset(f"{'zone' if name == ZONE else 'policy'} {name.partition('/')[2].removesuffix('.xml')}"
-                          for name in FILES)
+_WEAVE_SETTINGS = frozenset(
+    f"{'zone' if name == ZONE else 'policy'} {name.partition('/')[2].removesuffix('.xml')}" for name in FILES
+)
 _PODMAN_ZONE = "zone trusted"
 _SUBNET = re.compile(r'"subnet":\s*"([^"]+)"')
 
@@ -36,8 +37,9 @@ _POLICY = '<policy target="CONTINUE" priority="100">'
 """With a priority above 0, a policy applies after the rules of zones."""
 
 
-def desired_files(bridge: str, exposed: Iterable[IPNetwork], ports: Iterable[OpenPort], *,
-                 has_zone: bool) -> dict[str, str]:
+def desired_files(
+    bridge: str, exposed: Iterable[IPNetwork], ports: Iterable[OpenPort], *, has_zone: bool
+) -> dict[str, str]:
     """Return the desired contents of weave's firewalld zone and policy files, keyed by relative path.
 
     `has_zone` means that the bridge already belongs to another zone. weave's zone then omits the bridge.
@@ -46,8 +48,9 @@ def desired_files(bridge: str, exposed: Iterable[IPNetwork], ports: Iterable[Ope
     inside = [port for port in ports if port.is_for_containers]
     outside = [port for port in ports if not port.is_for_containers]
     found = {
-        ZONE: _file("<zone>", *([] if has_zone else [f"<interface {_name(bridge)}/>"]),
-                    *map(_service, inside), "<forward/>"),
+        ZONE: _file(
+            "<zone>", *([] if has_zone else [f"<interface {_name(bridge)}/>"]), *map(_service, inside), "<forward/>"
+        ),
         "policies/weave-hosts.xml": _file(_POLICY, *_between("ANY", "HOST"), *map(_service, outside)),
     }
     if subnets:
@@ -102,9 +105,12 @@ def is_loaded(running: Settings, permanent: Settings) -> bool:
 def unsaved(running: Settings, permanent: Settings, podman_subnets: Iterable[str]) -> list[str]:
     """Return the runtime-only firewalld settings that a reload would discard, ignoring Podman networks."""
     restored = {f"sources: {subnet}" for subnet in podman_subnets}
-    return sorted(name for name in (running.keys() | permanent.keys()) - _WEAVE_SETTINGS
-                  if running.get(name, frozenset()) - (restored if name == _PODMAN_ZONE else set())
-                  != permanent.get(name, frozenset()) - (restored if name == _PODMAN_ZONE else set()))
+    return sorted(
+        name
+        for name in (running.keys() | permanent.keys()) - _WEAVE_SETTINGS
+        if running.get(name, frozenset()) - (restored if name == _PODMAN_ZONE else set())
+        != permanent.get(name, frozenset()) - (restored if name == _PODMAN_ZONE else set())
+    )
 
 
 def subnets_of_podman(networks: str) -> list[str]:
@@ -136,8 +142,9 @@ def plan_podman_reload(containers: str, weave_networks: frozenset[str]) -> tuple
 
 def _file(opening: str, *lines: str) -> str:
     kind = opening[1:].partition(" ")[0].rstrip(">")
-    return "\n".join([_HEAD, opening, f"  <description>{MARK}</description>", *(f"  {line}" for line in lines),
-                      f"</{kind}>", ""])
+    return "\n".join(
+        [_HEAD, opening, f"  <description>{MARK}</description>", *(f"  {line}" for line in lines), f"</{kind}>", ""]
+    )
 
 
 def _between(source: str, destination: str) -> Iterator[str]:

@@ -35,15 +35,20 @@ from weave.system.commands import first_line, run_program
 log = logging.getLogger("weave.net")
 
 DIRECTORY = Path("/etc/firewalld")
-ADVICE = ("run the router where firewall-cmd is installed, or start it with --no-host-firewall and add the rules that "
-          "`weave launch` prints then")
+ADVICE = (
+    "run the router where firewall-cmd is installed, or start it with --no-host-firewall and add the rules that "
+    "`weave launch` prints then"
+)
 PODMAN_LOCK_DEADLINE_S = 8.0
 """Podman locks its networks while it waits for weave's plugin, and that request may be waiting for the firewall."""
 PODMAN_ADVICE = "run `podman network reload --all`, or published ports and containers of Podman stay cut off"
 UNKNOWN_OPTION = 2
 """Exit status of a firewall-cmd that does not know an option. firewalld before 0.9 has no policies."""
-_OTHERS = {"direct rules": ("--direct", "--get-all-rules"), "passthroughs": ("--direct", "--get-all-passthroughs"),
-           "ipsets": ("--get-ipsets",)}
+_OTHERS = {
+    "direct rules": ("--direct", "--get-all-rules"),
+    "passthroughs": ("--direct", "--get-all-passthroughs"),
+    "ipsets": ("--get-ipsets",),
+}
 _FILES_OF_OTHERS = ("direct.xml", "ipsets/*.xml")
 """Permanent settings of other programs. If neither these files nor such run-time settings exist, there is nothing to
 compare."""
@@ -60,8 +65,11 @@ class Firewalld:
 
     async def reconcile(self, bridge: str, exposed: Iterable[IPNetwork], ports: Iterable[OpenPort]) -> bool:
         """Put the bridge into a zone, and allow weave's traffic; return whether any file had to be changed."""
-        others = [path.read_text(errors="replace") for path in sorted(self._directory.glob("zones/*.xml"))
-                  if path != self._directory / ZONE]
+        others = [
+            path.read_text(errors="replace")
+            for path in sorted(self._directory.glob("zones/*.xml"))
+            if path != self._directory / ZONE
+        ]
         return await self._apply(desired_files(bridge, exposed, ports, has_zone=is_in_a_zone(bridge, others)))
 
     async def wipe(self) -> bool:
@@ -69,8 +77,7 @@ class Firewalld:
         return await self._apply({})
 
     async def _apply(self, desired: Mapping[str, str]) -> bool:
-        actual = {name: path.read_text(errors="replace") for name in FILES
-                  if (path := self._directory / name).exists()}
+        actual = {name: path.read_text(errors="replace") for name in FILES if (path := self._directory / name).exists()}
         changes = plan_files(desired, actual)
         for name, text in changes.items():
             self._write(self._directory / name, text)
@@ -110,7 +117,8 @@ class Firewalld:
             raise EnvironmentFailure(
                 "firewalld must reload to accept container traffic, but a reload would discard runtime-only settings "
                 f"({', '.join(lost)}); to keep them, run `firewall-cmd --runtime-to-permanent`, "
-                "then run `firewall-cmd --reload`")
+                "then run `firewall-cmd --reload`"
+            )
         await self._firewall_cmd("--reload")
         if shutil.which("podman"):
             await self._reload_podman(weave_networks)
@@ -123,19 +131,28 @@ class Firewalld:
         containers = await self._podman("ps", "--format", "{{.Names}} {{.Networks}}")
         reloaded, skipped = plan_podman_reload(containers, weave_networks)
         if skipped:
-            log.warning("the firewalld reload may have removed Podman's rules for containers that are in both a weave "
-                        "network and another network; run `podman network reload` with their names",
-                        extra=fields(containers=",".join(skipped)))
+            log.warning(
+                "the firewalld reload may have removed Podman's rules for containers that are in both a weave "
+                "network and another network; run `podman network reload` with their names",
+                extra=fields(containers=",".join(skipped)),
+            )
         if reloaded:
             await self._podman("network", "reload", *reloaded)
 
     async def _zones_and_policies(self) -> tuple[dict[str, frozenset[str]], dict[str, frozenset[str]]]:
         """Return firewalld's runtime configuration and its permanent configuration."""
-        zones, policies, saved_zones, saved_policies = await self._query_all([
-            ["--list-all-zones"], ["--list-all-policies"],
-            ["--permanent", "--list-all-zones"], ["--permanent", "--list-all-policies"]])
-        return (read_listed("zone", zones) | read_listed("policy", policies),
-                read_listed("zone", saved_zones) | read_listed("policy", saved_policies))
+        zones, policies, saved_zones, saved_policies = await self._query_all(
+            [
+                ["--list-all-zones"],
+                ["--list-all-policies"],
+                ["--permanent", "--list-all-zones"],
+                ["--permanent", "--list-all-policies"],
+            ]
+        )
+        return (
+            read_listed("zone", zones) | read_listed("policy", policies),
+            read_listed("zone", saved_zones) | read_listed("policy", saved_policies),
+        )
 
     async def _rules_and_sets(self, *which: str) -> Settings:
         """Return firewalld's direct rules and ipsets."""
@@ -172,8 +189,9 @@ class Firewalld:
         if done.returncode == UNKNOWN_OPTION:
             return ""
         if done.returncode:
-            raise EnvironmentFailure(f"`firewall-cmd {' '.join(options)}` failed: "
-                                     f"{first_line(done.stderr or done.stdout)}")
+            raise EnvironmentFailure(
+                f"`firewall-cmd {' '.join(options)}` failed: {first_line(done.stderr or done.stdout)}"
+            )
         return done.stdout.decode(errors="replace")
 
     async def _podman_networks(self) -> str:
@@ -183,12 +201,15 @@ class Firewalld:
         with trio.move_on_after(PODMAN_LOCK_DEADLINE_S):
             names = (await self._podman("network", "ls", "--quiet")).split()
             return await self._podman("network", "inspect", *names) if names else ""
-        raise EnvironmentFailure("timed out listing Podman's networks; the reload of firewalld is postponed, because "
-                                 "it could remove Podman's rules")
+        raise EnvironmentFailure(
+            "timed out listing Podman's networks; the reload of firewalld is postponed, because "
+            "it could remove Podman's rules"
+        )
 
     async def _podman(self, *arguments: str) -> str:
         done = await run_program(["podman", *arguments], b"", self._namespace, PODMAN_ADVICE, SLOW_PROGRAM_DEADLINE_S)
         if done.returncode:
-            raise EnvironmentFailure(f"`podman {' '.join(arguments)}` failed: {first_line(done.stderr)}; "
-                                     f"{PODMAN_ADVICE}")
+            raise EnvironmentFailure(
+                f"`podman {' '.join(arguments)}` failed: {first_line(done.stderr)}; {PODMAN_ADVICE}"
+            )
         return done.stdout.decode(errors="replace")

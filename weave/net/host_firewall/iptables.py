@@ -23,8 +23,10 @@ from weave.net.host_firewall.rules import (
 )
 
 TABLE = "filter"
-_TARGET = re.compile(r'(?P<for_all>^(?:-m comment --comment (?:\S+|".*?") )?)?'
-                     r"-[jg] (?P<target>\S+)(?: --reject-with \S+)?$")
+_TARGET = re.compile(
+    r'(?P<for_all>^(?:-m comment --comment (?:\S+|".*?") )?)?'
+    r"-[jg] (?P<target>\S+)(?: --reject-with \S+)?$"
+)
 _DROPPING = frozenset({"DROP", "REJECT"})
 _PORT_TWICE = ("--dport", "-m multiport --dports")
 """Each rule names its port twice, because a rule that loses its port when it is saved and restored opens the host.
@@ -48,7 +50,9 @@ def read_table(saved: str) -> FilterTable:
             steps.append(HostStep(chain, len(rules[chain]), target, found["for_all"] is not None))
     bases: dict[str, tuple[Hook, bool]] = {
         hook.value: (hook, hook is Hook.FORWARD or policies[hook.value] == DROP)
-        for hook in Hook if hook.value in policies}
+        for hook in Hook
+        if hook.value in policies
+    }
     return FilterTable(bases, tuple(steps), {chain: tuple(rules[chain]) for chain in WEAVE_CHAINS & policies.keys()})
 
 
@@ -74,8 +78,14 @@ def _lines(edit: Edit) -> Iterator[str]:
 
 def options_of(rule: HostRule, port_options: Sequence[str] = ("--dport",)) -> str:
     """Return the options of iptables for a rule, without its chain."""
-    options = (("-i", rule.in_device), ("-o", rule.out_device), ("-s", rule.source), ("-d", rule.destination),
-               ("-p", rule.protocol), *((option, rule.port) for option in port_options))
+    options = (
+        ("-i", rule.in_device),
+        ("-o", rule.out_device),
+        ("-s", rule.source),
+        ("-d", rule.destination),
+        ("-p", rule.protocol),
+        *((option, rule.port) for option in port_options),
+    )
     matches = "".join(f"{option} {_quoted(str(value))} " for option, value in options if value)
     return f"{matches}-j {rule.verdict.upper()}"
 

@@ -11,13 +11,21 @@ from weave.net.model import OpenPort
 
 def by_hand(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[OpenPort]) -> str:
     """Return instructions for adding weave's firewall rules by hand with iptables, ufw or firewalld."""
-    return "\n".join([
-        "The router does not change the firewall of this host. If the firewall drops by default, add these rules.",
-        "Rules marked (exposed) are needed on hosts that run `weave expose`.",
-        "", "iptables (and ip6tables):", *_indented(_iptables(bridge, ranges, ports)),
-        "", "ufw:", *_indented(_ufw(bridge, ranges, ports)),
-        "", "firewalld:", *_indented(_firewalld(bridge, ranges, ports)),
-    ])
+    return "\n".join(
+        [
+            "The router does not change the firewall of this host. If the firewall drops by default, add these rules.",
+            "Rules marked (exposed) are needed on hosts that run `weave expose`.",
+            "",
+            "iptables (and ip6tables):",
+            *_indented(_iptables(bridge, ranges, ports)),
+            "",
+            "ufw:",
+            *_indented(_ufw(bridge, ranges, ports)),
+            "",
+            "firewalld:",
+            *_indented(_firewalld(bridge, ranges, ports)),
+        ]
+    )
 
 
 def _indented(lines: Iterable[str]) -> Iterator[str]:
@@ -49,13 +57,17 @@ def _ufw(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[OpenPort]) ->
 def _firewalld(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[OpenPort]) -> Iterator[str]:
     yield "firewall-cmd --permanent --new-zone=containers"
     yield f"firewall-cmd --permanent --zone=containers --add-forward --add-interface={bridge}"
-    yield from (f"firewall-cmd --permanent --zone=containers {_added(port)}"
-                for port in ports if port.is_for_containers)
+    yield from (
+        f"firewall-cmd --permanent --zone=containers {_added(port)}" for port in ports if port.is_for_containers
+    )
     yield from _policy("mesh", "ANY", "HOST", [_added(item) for item in ports if not item.is_for_containers])
-    for name, source, destination, end in (("containers-out", "containers", "ANY", "source"),
-                                           ("containers-in", "ANY", "containers", "destination")):
-        rules = [f"--add-rich-rule='rule family=ipv{subnet.version} {end} address={subnet} accept'"
-                 for subnet in ranges]
+    for name, source, destination, end in (
+        ("containers-out", "containers", "ANY", "source"),
+        ("containers-in", "ANY", "containers", "destination"),
+    ):
+        rules = [
+            f"--add-rich-rule='rule family=ipv{subnet.version} {end} address={subnet} accept'" for subnet in ranges
+        ]
         yield from (f"{line}    (exposed)" for line in _policy(name, source, destination, rules))
     yield "firewall-cmd --reload"
 

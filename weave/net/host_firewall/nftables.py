@@ -43,27 +43,44 @@ _FIELDS = {"chain": {"family", "table", "name"}, "rule": {"chain", "handle", "ex
 
 def dropping_tables(listing: Json) -> list[TableName]:
     """Return the tables in `nft -j list chains` output that may drop weave's traffic or contain weave's chains."""
-    return sorted({_table_of(chain) for chain in _foreign_chains(listing)
-                   if chain["name"] in WEAVE_CHAINS or (_hook(chain) is not None and _may_drop(chain))})
+    return sorted(
+        {
+            _table_of(chain)
+            for chain in _foreign_chains(listing)
+            if chain["name"] in WEAVE_CHAINS or (_hook(chain) is not None and _may_drop(chain))
+        }
+    )
 
 
 def is_of_iptables(table_name: TableName, listing: Json) -> bool:
     """Return whether iptables-nft manages this nftables table."""
-    return table_name.name == iptables.TABLE and table_name.family in ("ip", "ip6") and any(
-        _table_of(chain) == table_name and chain["name"] in Hook.__members__ for chain in _foreign_chains(listing))
+    return (
+        table_name.name == iptables.TABLE
+        and table_name.family in ("ip", "ip6")
+        and any(
+            _table_of(chain) == table_name and chain["name"] in Hook.__members__ for chain in _foreign_chains(listing)
+        )
+    )
 
 
 def undecided(listing: Json) -> list[tuple[TableName, str]]:
     """Return other programs' base chains with the policy `accept`. Such chains may still end in a drop-all rule."""
     known = dropping_tables(listing)
-    return sorted({(_table_of(chain), chain["name"]) for chain in _foreign_chains(listing)
-                   if _hook(chain) is not None and _table_of(chain) not in known})
+    return sorted(
+        {
+            (_table_of(chain), chain["name"])
+            for chain in _foreign_chains(listing)
+            if _hook(chain) is not None and _table_of(chain) not in known
+        }
+    )
 
 
 def is_firewalld(listing: Json) -> bool:
     """Return whether firewalld manages the firewall of this host."""
-    return any(chain["table"].startswith(FIREWALLD) or chain["name"] == _FIREWALLD_CHAIN
-               for chain in _objects(listing, "chain"))
+    return any(
+        chain["table"].startswith(FIREWALLD) or chain["name"] == _FIREWALLD_CHAIN
+        for chain in _objects(listing, "chain")
+    )
 
 
 def has_rule_for_all(listing: Json) -> bool:
@@ -79,17 +96,30 @@ def read_table(listing: Json) -> FilterTable:
     """
     chains, rules = _objects(listing, "chain"), _objects(listing, "rule")
     table = next((found["handle"] for found in _objects(listing, "table")), 0)
-    steps = [HostStep(rule["chain"], rule["handle"], *target) for rule in rules
-             for target in [_target(rule["expr"])] if target is not None]
+    steps = [
+        HostStep(rule["chain"], rule["handle"], *target)
+        for rule in rules
+        for target in [_target(rule["expr"])]
+        if target is not None
+    ]
     bases = {chain["name"]: (hook, _may_drop(chain)) for chain in chains for hook in [_hook(chain)] if hook is not None}
-    return FilterTable(bases, tuple(steps), {
-        chain["name"]: tuple(f"{table}/{rule['handle']}" for rule in rules if rule["chain"] == chain["name"])
-        for chain in chains if chain["name"] in WEAVE_CHAINS})
+    return FilterTable(
+        bases,
+        tuple(steps),
+        {
+            chain["name"]: tuple(f"{table}/{rule['handle']}" for rule in rules if rule["chain"] == chain["name"])
+            for chain in chains
+            if chain["name"] in WEAVE_CHAINS
+        },
+    )
 
 
 def _foreign_chains(listing: Json) -> list[Mapping[str, Any]]:
-    return [chain for chain in _objects(listing, "chain") if chain["family"] in VERSIONS
-            and not chain["table"].startswith((WEAVE_TABLES, FIREWALLD))]
+    return [
+        chain
+        for chain in _objects(listing, "chain")
+        if chain["family"] in VERSIONS and not chain["table"].startswith((WEAVE_TABLES, FIREWALLD))
+    ]
 
 
 def _table_of(chain: Mapping[str, Any]) -> TableName:
@@ -113,8 +143,9 @@ def _target(expression: Sequence[Json]) -> tuple[str, bool] | None:
 
     Return None if the rule neither jumps nor drops. `goto` counts as a jump, and `reject` as a drop.
     """
-    parts = [part for part in expression
-             if "counter" not in part and part != {"xt": {"type": "match", "name": "comment"}}]
+    parts = [
+        part for part in expression if "counter" not in part and part != {"xt": {"type": "match", "name": "comment"}}
+    ]
     for part in parts:
         if "drop" in part or "reject" in part or part == {"xt": {"type": "target", "name": "REJECT"}}:
             return DROP, len(parts) == 1
@@ -140,8 +171,11 @@ def _objects(listing: Json, kind: str) -> list[Mapping[str, Any]]:
 
 def commands(table_name: TableName, edits: Sequence[Edit]) -> list[Json]:
     """Return the nftables commands that apply these rule edits to a table in one transaction."""
-    return [command for edit in edits
-            for command in _commands({"family": table_name.family, "table": table_name.name}, edit)]
+    return [
+        command
+        for edit in edits
+        for command in _commands({"family": table_name.family, "table": table_name.name}, edit)
+    ]
 
 
 def _commands(at: Json, edit: Edit) -> Iterator[Json]:
@@ -164,11 +198,20 @@ def _commands(at: Json, edit: Edit) -> Iterator[Json]:
 def _expression(rule: HostRule) -> list[Json]:
     devices = (("iifname", rule.in_device), ("oifname", rule.out_device))
     networks = (("saddr", rule.source), ("daddr", rule.destination))
-    return [*(_match({"meta": {"key": key}}, device) for key, device in devices if device),
-            *(_match(_payload(IP[network.version], field),
-                     {"prefix": {"addr": str(network.network_address), "len": network.prefixlen}})
-              for field, network in networks if network is not None),
-            *_service(rule.protocol, rule.port), {"counter": None}, {rule.verdict: None}]
+    return [
+        *(_match({"meta": {"key": key}}, device) for key, device in devices if device),
+        *(
+            _match(
+                _payload(IP[network.version], field),
+                {"prefix": {"addr": str(network.network_address), "len": network.prefixlen}},
+            )
+            for field, network in networks
+            if network is not None
+        ),
+        *_service(rule.protocol, rule.port),
+        {"counter": None},
+        {rule.verdict: None},
+    ]
 
 
 def _service(protocol: str, port: int) -> list[Json]:

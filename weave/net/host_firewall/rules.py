@@ -153,9 +153,14 @@ def forwarding_rules(bridge: str, exposed: Iterable[IPNetwork], segments: Iterab
     return (
         HostRule("accept", in_device=bridge, out_device=bridge),
         *(HostRule("return", out_device=segment) for segment in sorted(segments)),
-        *(rule for subnet in subnets for rule in (
-            HostRule("accept", in_device=bridge, source=subnet),
-            HostRule("accept", out_device=bridge, destination=subnet))),
+        *(
+            rule
+            for subnet in subnets
+            for rule in (
+                HostRule("accept", in_device=bridge, source=subnet),
+                HostRule("accept", out_device=bridge, destination=subnet),
+            )
+        ),
     )
 
 
@@ -165,11 +170,13 @@ def input_rules(bridge: str, ports: Iterable[OpenPort]) -> tuple[HostRule, ...]:
     if not ports:
         return ()
     return (
-        *(HostRule("accept", in_device=bridge, protocol=port.protocol, port=port.port)
-          for port in ports if port.is_for_containers),
+        *(
+            HostRule("accept", in_device=bridge, protocol=port.protocol, port=port.port)
+            for port in ports
+            if port.is_for_containers
+        ),
         HostRule("return", in_device=bridge),
-        *(HostRule("accept", protocol=port.protocol, port=port.port)
-          for port in ports if not port.is_for_containers),
+        *(HostRule("accept", protocol=port.protocol, port=port.port) for port in ports if not port.is_for_containers),
     )
 
 
@@ -232,8 +239,11 @@ def plan(table: FilterTable, hook: Hook, desired: tuple[HostRule, ...], written:
     # From the last to the first, because iptables identifies rules by number, and a removal changes the later numbers.
     stale = [jump for jump in jumps if jump.chain not in drops]
     edits += [RemoveJump(jump) for jump in sorted(stale, key=lambda jump: -jump.rule)]
-    edits += [AddJump(chain, position, hook.weave_chain) for chain, position in sorted(drops.items())
-              if chain not in {jump.chain for jump in jumps}]
+    edits += [
+        AddJump(chain, position, hook.weave_chain)
+        for chain, position in sorted(drops.items())
+        if chain not in {jump.chain for jump in jumps}
+    ]
     if not drops and listed is not None:
         edits.append(RemoveChain(hook.weave_chain))
     return edits

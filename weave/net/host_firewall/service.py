@@ -77,8 +77,12 @@ class HostFirewall:
             await self._apply(NO_RULES)
             return
         others = inspection.container_bridges(self._netlink, self._config) if self._exposed else ()
-        await self._apply({Hook.FORWARD: forwarding_rules(self._config.bridge, self._exposed, others),
-                           Hook.INPUT: input_rules(self._config.bridge, self._config.services)})
+        await self._apply(
+            {
+                Hook.FORWARD: forwarding_rules(self._config.bridge, self._exposed, others),
+                Hook.INPUT: input_rules(self._config.bridge, self._config.services),
+            }
+        )
 
     async def wipe(self) -> None:
         """Remove weave's rules; raise `FirewallNotCleaned` if some rules remain."""
@@ -86,8 +90,10 @@ class HostFirewall:
         await self._apply(NO_RULES)
         if self._failures:
             reasons = "; ".join(f"{subject}: {reason}" for subject, reason in sorted(self._failures.items()))
-            raise FirewallNotCleaned(f"cannot remove weave's rules from the host's firewall ({reasons}); repair the "
-                                     "firewall, then run `weave reset --force`")
+            raise FirewallNotCleaned(
+                f"cannot remove weave's rules from the host's firewall ({reasons}); repair the "
+                "firewall, then run `weave reset --force`"
+            )
 
     def is_legacy_changed(self) -> bool:
         """Return whether an iptables-legacy table has changed since it was last read."""
@@ -105,8 +111,10 @@ class HostFirewall:
             deciding: set[str] = set()
             with self._reporting("nftables"):
                 listing = await nft.chains(self._namespace)
-                filters += [NftFilter(table_name, self._namespace, nftables.is_of_iptables(table_name, listing))
-                            for table_name in await self._dropping_tables(listing, deciding)]
+                filters += [
+                    NftFilter(table_name, self._namespace, nftables.is_of_iptables(table_name, listing))
+                    for table_name in await self._dropping_tables(listing, deciding)
+                ]
                 if nftables.is_firewalld(listing):
                     with self._reporting("firewalld"):
                         await self._update_firewalld(enabled=rules is not NO_RULES)
@@ -134,13 +142,17 @@ class HostFirewall:
         for table_name, chain in nftables.undecided(listing):
             deciding.add(chain)
             if table_name not in found and nftables.has_rule_for_all(
-                    await nft.raw_chain(table_name, chain, self._namespace) or {}):
+                await nft.raw_chain(table_name, chain, self._namespace) or {}
+            ):
                 found.add(table_name)
         return sorted(found)
 
     async def _update_firewalld(self, *, enabled: bool) -> None:
-        changed = (await self._firewalld.reconcile(self._config.bridge, self._exposed or (), self._config.services)
-                   if enabled else await self._firewalld.wipe())
+        changed = (
+            await self._firewalld.reconcile(self._config.bridge, self._exposed or (), self._config.services)
+            if enabled
+            else await self._firewalld.wipe()
+        )
         if changed:
             log.info("updated weave's firewalld zone and policies", extra=fields(bridge=self._config.bridge))
 
@@ -148,19 +160,24 @@ class HostFirewall:
         """Add weave's missing rules to a filter table; return the chains that may contain a catch-all drop."""
         found = await table.read()
         desired = {hook: of_versions(rules[hook], table.versions) for hook in Hook}
-        edits = [edit for hook in Hook
-                 for edit in plan(found, hook, desired[hook], self._written.get((str(table), hook)))]
+        edits = [
+            edit for hook in Hook for edit in plan(found, hook, desired[hook], self._written.get((str(table), hook)))
+        ]
         if edits:
             await table.change(edits)
             log.info("updated weave's rules in the host's firewall", extra=fields(table=table))
             before = {hook: self._written.get((str(table), hook)) for hook in Hook}
             if all(written is None or written.rules == desired[hook] for hook, written in before.items()):
                 chains = ", ".join(sorted(deciding_chains(found))) or "FORWARD"
-                self._repairs.note("firewall", f"{chains} in {table} dropped packets of containers; the router added "
-                                   "rules that accept them", trio.current_time())
+                self._repairs.note(
+                    "firewall",
+                    f"{chains} in {table} dropped packets of containers; the router added rules that accept them",
+                    trio.current_time(),
+                )
             found = await table.read()
-        self._written |= {(str(table), hook): Written(desired[hook], found.weave_chains.get(hook.weave_chain))
-                          for hook in Hook}
+        self._written |= {
+            (str(table), hook): Written(desired[hook], found.weave_chains.get(hook.weave_chain)) for hook in Hook
+        }
         return deciding_chains(found)
 
     @contextmanager
@@ -171,6 +188,8 @@ class HostFirewall:
             self._failures.pop(subject, None)
         except EnvironmentFailure as exc:
             if self._failures.get(subject) != str(exc):
-                log.warning("cannot add weave's rules to the host's firewall, which may drop container traffic",
-                            extra=fields(table=subject, reason=exc))
+                log.warning(
+                    "cannot add weave's rules to the host's firewall, which may drop container traffic",
+                    extra=fields(table=subject, reason=exc),
+                )
             self._failures[subject] = str(exc)

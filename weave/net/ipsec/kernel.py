@@ -35,8 +35,9 @@ class Ipsec:
 
     def install(self, association: Association) -> None:
         """Install an IPsec SA."""
-        self._netlink.run([xfrm.add_association(association)],
-                          f"install an ESP association to {association.destination}")
+        self._netlink.run(
+            [xfrm.add_association(association)], f"install an ESP association to {association.destination}"
+        )
 
     def drop(self, association_id: AssociationId) -> None:
         """Remove an IPsec SA; ignore a missing SA."""
@@ -68,8 +69,10 @@ class Ipsec:
 
     def associations(self) -> list[AssociationState]:
         """Return all IPsec SAs in the kernel, including those of other software."""
-        return [xfrm.read_association(body) for body in
-                self._netlink.dump(xfrm.dump_associations(), "list the IPsec associations")]
+        return [
+            xfrm.read_association(body)
+            for body in self._netlink.dump(xfrm.dump_associations(), "list the IPsec associations")
+        ]
 
     def policies(self) -> list[PolicyState]:
         """Return weave's XFRM policies in the kernel."""
@@ -89,8 +92,9 @@ class Ipsec:
 
 def open_monitor() -> socket.socket:
     """Return a socket for notifications about expired and missing associations, in the calling thread's namespace."""
-    return listener.listen(nl.NETLINK_XFRM, (xfrm.XFRMNLGRP_ACQUIRE, xfrm.XFRMNLGRP_EXPIRE),
-                           subject="listen for IPsec notifications")
+    return listener.listen(
+        nl.NETLINK_XFRM, (xfrm.XFRMNLGRP_ACQUIRE, xfrm.XFRMNLGRP_EXPIRE), subject="listen for IPsec notifications"
+    )
 
 
 async def listen(monitor: socket.socket, handle: Callable[[Expired | Acquire], None]) -> None:

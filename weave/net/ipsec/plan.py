@@ -44,8 +44,9 @@ def desired_policies(esp_in_use: Mapping[AddressPair, int], ports: Collection[in
     return desired
 
 
-def plan_policies(desired: Mapping[PolicyKey, int], actual: Iterable[PolicyState],
-                  kept: Collection[AddressPair] = ()) -> PolicyChange:
+def plan_policies(
+    desired: Mapping[PolicyKey, int], actual: Iterable[PolicyState], kept: Collection[AddressPair] = ()
+) -> PolicyChange:
     """Return the XFRM policies to set and to remove. Policies of the IP pairs in `kept` are not removed."""
     has = {state.key: state.spi for state in actual if state.reqid == REQID}
     spared = {(pair.own, pair.other) for pair in kept}
@@ -55,15 +56,21 @@ def plan_policies(desired: Mapping[PolicyKey, int], actual: Iterable[PolicyState
     )
 
 
-def orphans(actual: Iterable[AssociationState], known: Collection[AssociationId],
-            kept: Collection[AddressPair]) -> list[AssociationId]:
+def orphans(
+    actual: Iterable[AssociationState], known: Collection[AssociationId], kept: Collection[AddressPair]
+) -> list[AssociationId]:
     """Return weave's unused SAs, except the SAs of the address pairs in `kept`."""
     spared = {(pair.own, pair.other) for pair in kept} | {(pair.other, pair.own) for pair in kept}
-    return sorted((
-        (state.destination, state.spi) for state in actual
-        if state.reqid == REQID and (state.destination, state.spi) not in known
-        and (state.source, state.destination) not in spared
-    ), key=lambda association_id: (association_id[0].version, association_id))
+    return sorted(
+        (
+            (state.destination, state.spi)
+            for state in actual
+            if state.reqid == REQID
+            and (state.destination, state.spi) not in known
+            and (state.source, state.destination) not in spared
+        ),
+        key=lambda association_id: (association_id[0].version, association_id),
+    )
 
 
 def missing(actual: Iterable[AssociationState], known: Collection[AssociationId]) -> set[AssociationId]:

@@ -86,7 +86,7 @@ class SleeveCore:
 
     def set_peers(self, configs: Sequence[PeerConfig], now: float) -> None:
         """Replace the list of peers. An existing peer keeps its sessions unless its key changed."""
-        desired = {config.name: config for config in configs[:limits.MAX_PEERS]}
+        desired = {config.name: config for config in configs[: limits.MAX_PEERS]}
         for name in sorted(self.peers.keys() - desired.keys()):
             self._remove(name)
         for name, config in sorted(desired.items()):
@@ -208,8 +208,9 @@ class SleeveCore:
         due = self._timers[0][0] if self._timers else FAR
         if not self.incomplete:
             return due
-        return min(due, *(min(inbox.recovery.deadline(), inbox.reorder_buffer.until)
-                          for inbox in self.incomplete.values()))
+        return min(
+            due, *(min(inbox.recovery.deadline(), inbox.reorder_buffer.until) for inbox in self.incomplete.values())
+        )
 
     # -- handshakes ---------------------------------------------------------------------------------------------
 
@@ -218,8 +219,14 @@ class SleeveCore:
         cookie = peer.cookie if now < peer.cookie_until else None
         try:
             initiation = handshake.initiate(
-                self._static, peer.config.key, self._psks[0], local=self._number(), ephemeral=self._random(32),
-                cookie=cookie, now=now)
+                self._static,
+                peer.config.key,
+                self._psks[0],
+                local=self._number(),
+                ephemeral=self._random(32),
+                cookie=cookie,
+                now=now,
+            )
         except RemoteError as exc:
             # An invalid key. The mesh admits no such peer, but one peer must never stop the others.
             self.refused[str(exc)] += 1
@@ -258,7 +265,7 @@ class SleeveCore:
         self._drop(peer.offer(self._add(peer, session)))
         self.send(peer, response, address)
         if not peer.is_established and address not in peer.hints and relay_of(address) is None:
-            peer.hints = (address, *peer.hints)[:limits.MAX_HINTS]
+            peer.hints = (address, *peer.hints)[: limits.MAX_HINTS]
         self.schedule(peer, now)
 
     def _response(self, data: bytes, address: Address, now: float) -> None:
@@ -398,7 +405,7 @@ class SleeveCore:
         if peer is None or not (peer.is_idle or peer.relay is not None or peer.needs_handshake(now)):
             return
         if location not in peer.hints:
-            peer.hints = (location, *peer.hints)[:limits.MAX_HINTS]
+            peer.hints = (location, *peer.hints)[: limits.MAX_HINTS]
             peer.attempts, peer.handshake_at = 0, now
             self.schedule(peer, now)
 

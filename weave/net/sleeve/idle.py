@@ -27,8 +27,15 @@ WAKE_FAILED = "frames dropped: an idle link did not wake"
 class IdleLinks:
     """Decides when on-demand links are idle, and queues the frames for links that are waking."""
 
-    def __init__(self, own_key: Key, peers: Mapping[str, Peer], relaying: Relaying, refused: Counter[str],
-                 send: Callable[[Peer, bytes, Address], None], schedule: Callable[[Peer, float], None]) -> None:
+    def __init__(
+        self,
+        own_key: Key,
+        peers: Mapping[str, Peer],
+        relaying: Relaying,
+        refused: Counter[str],
+        send: Callable[[Peer, bytes, Address], None],
+        schedule: Callable[[Peer, float], None],
+    ) -> None:
         self._own_key = own_key
         self._peers = peers
         self._relaying = relaying
@@ -61,9 +68,15 @@ class IdleLinks:
 
     def _is_unused(self, peer: Peer, now: float) -> bool:
         """Return whether an on-demand link is healthy, and carries neither recent frames nor another link."""
-        return (peer.config.on_demand and peer.is_established and now - peer.frames_at >= limits.IDLE_AFTER_S
-                and peer.probes.rtt_s is not None and not peer.probes.lost_in_row
-                and peer.probes.loss <= limits.LOSS_WATCHED and not self._relaying.is_relay(peer))
+        return (
+            peer.config.on_demand
+            and peer.is_established
+            and now - peer.frames_at >= limits.IDLE_AFTER_S
+            and peer.probes.rtt_s is not None
+            and not peer.probes.lost_in_row
+            and peer.probes.loss <= limits.LOSS_WATCHED
+            and not self._relaying.is_relay(peer)
+        )
 
     # -- waking ---------------------------------------------------------------------------------------------------
 

@@ -35,8 +35,13 @@ def main() -> int:
     configure(args.log_level, args.log_format)
     signal.signal(signal.SIGTERM, _exit_on_signal)
     try:
-        process = Process(socket=args.socket, device=args.device, port=args.port, most=args.most,
-                          listen=parse_address(args.listen) if args.listen else None)
+        process = Process(
+            socket=args.socket,
+            device=args.device,
+            port=args.port,
+            most=args.most,
+            listen=parse_address(args.listen) if args.listen else None,
+        )
         raise_priority(os.getpid())
         gc.collect()
         gc.freeze()

@@ -144,8 +144,7 @@ class PathComparison:
 
     def reconcile(self, now: float) -> None:
         """Count unanswered path-quality probes as lost once they time out."""
-        for number in [number for number, pair in self._open.items()
-                       if now - pair.sent_at > limits.TRIAL_TIMEOUT_S]:
+        for number in [number for number, pair in self._open.items() if now - pair.sent_at > limits.TRIAL_TIMEOUT_S]:
             self._close(number)
 
     # -- queries --------------------------------------------------------------------------------------------------
@@ -159,7 +158,8 @@ class PathComparison:
         """Return whether to probe at the fast interval, because a path switch may be imminent."""
         if self.is_relayed:
             return self._is_recovering() and (
-                now >= self._holddown_until or self._lost(PathKind.RELAYED) > limits.RETURN_LOST)
+                now >= self._holddown_until or self._lost(PathKind.RELAYED) > limits.RETURN_LOST
+            )
         return is_suspect or any(direct is None for direct, _ in self._pairs) or self._is_slow(limits.TRIALS_FEW)
 
     def next_at(self, interval_s: float) -> float:
@@ -186,20 +186,25 @@ class PathComparison:
         """Return whether the direct path is significantly and persistently worse than the relayed path."""
         if self._is_lossier(PathKind.DIRECT):
             return True
-        return (len(self._pairs) == limits.TRIALS_KEPT and self._is_slow(limits.TRIALS_KEPT)
-                and self._lost_alone(PathKind.RELAYED) <= self._lost_alone(PathKind.DIRECT) + limits.RETURN_LOST)
+        return (
+            len(self._pairs) == limits.TRIALS_KEPT
+            and self._is_slow(limits.TRIALS_KEPT)
+            and self._lost_alone(PathKind.RELAYED) <= self._lost_alone(PathKind.DIRECT) + limits.RETURN_LOST
+        )
 
     def _is_lossier(self, path: PathKind) -> bool:
         """Return whether a path has significantly and persistently higher loss than the other path."""
         lost, other = self._lost_alone(path), self._lost_alone(PathKind(1 - path))
-        return (lost >= limits.LEAVE_LOST + limits.LEAVE_LOST_TIMES * other
-                and self._spans_with_losses(path) >= limits.LEAVE_SPANS)
+        return (
+            lost >= limits.LEAVE_LOST + limits.LEAVE_LOST_TIMES * other
+            and self._spans_with_losses(path) >= limits.LEAVE_SPANS
+        )
 
     def _has_recovered(self) -> bool:
         """Return whether the direct path is about as good as the relayed path."""
         if len(self._pairs) < self._needed:
             return False
-        latest = list(self._pairs)[-self._needed:]
+        latest = list(self._pairs)[-self._needed :]
         direct, through = (sum(map(_is_lost_alone(path), latest)) for path in PathKind)
         spare = limits.RETURN_LOST if self._needed == limits.RETURN_TRIALS else 0
         return direct <= through + spare and self._is_near(self._needed)
@@ -214,26 +219,33 @@ class PathComparison:
 
     def _spans_with_losses(self, path: PathKind) -> int:
         latest = list(map(_is_lost_alone(path), reversed(self._pairs)))
-        return sum(any(latest[at:at + limits.TRIALS_SPAN]) for at in range(0, len(latest), limits.TRIALS_SPAN))
+        return sum(any(latest[at : at + limits.TRIALS_SPAN]) for at in range(0, len(latest), limits.TRIALS_SPAN))
 
     def _is_recovering(self) -> bool:
         """Return whether the direct path is improving, so that more probes could justify a failback."""
         enough = limits.TRIALS_FEW if self._needed == limits.RETURN_TRIALS else 1
         few = list(self._pairs)[-enough:]
-        return (len(few) == enough and all(direct is not None for direct, _ in few)
-                and (self._is_near(limits.TRIALS_FEW) or self._lost(PathKind.RELAYED) > limits.RETURN_LOST))
+        return (
+            len(few) == enough
+            and all(direct is not None for direct, _ in few)
+            and (self._is_near(limits.TRIALS_FEW) or self._lost(PathKind.RELAYED) > limits.RETURN_LOST)
+        )
 
     def _is_slow(self, count: int) -> bool:
         """Return whether the direct path was much slower than the relayed path in their last `count` probes."""
         direct_s, through_s = (self._least(path, count) for path in PathKind)
-        return (direct_s is not None and through_s is not None
-                and direct_s > limits.LEAVE_RTT_TIMES * through_s + limits.LEAVE_RTT_S)
+        return (
+            direct_s is not None
+            and through_s is not None
+            and direct_s > limits.LEAVE_RTT_TIMES * through_s + limits.LEAVE_RTT_S
+        )
 
     def _is_near(self, count: int) -> bool:
         """Return whether the direct path was about as fast as the relayed path in their last `count` probes."""
         direct_s, through_s = (self._least(path, count) for path in PathKind)
         return direct_s is not None and (
-            through_s is None or direct_s <= limits.RETURN_RTT_TIMES * through_s + limits.RETURN_RTT_S)
+            through_s is None or direct_s <= limits.RETURN_RTT_TIMES * through_s + limits.RETURN_RTT_S
+        )
 
     def _lost(self, path: PathKind) -> int:
         return sum(pair[path] is None for pair in self._pairs)

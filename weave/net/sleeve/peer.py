@@ -53,8 +53,9 @@ class ReorderBuffer:
     def release(self, oldest_missing: int | None, now: float) -> list[bytes]:
         """Return the frame batches that can now be delivered in sequence order."""
         is_over = now >= self.until
-        ready = [counter for counter in sorted(self.waiting)
-                 if is_over or oldest_missing is None or counter < oldest_missing]
+        ready = [
+            counter for counter in sorted(self.waiting) if is_over or oldest_missing is None or counter < oldest_missing
+        ]
         if is_over and ready:
             self.passed = ready[-1]
         released = [self.waiting.pop(counter) for counter in ready]
@@ -193,7 +194,7 @@ class Peer:
         The current address comes first, then the addresses for NAT hole punching, then the configured addresses.
         """
         known: Iterable[Address | None] = (self.address, *self.hints, *self.config.addresses)
-        return tuple(dict.fromkeys(location for location in known if location is not None))[:limits.MAX_CANDIDATES]
+        return tuple(dict.fromkeys(location for location in known if location is not None))[: limits.MAX_CANDIDATES]
 
     def needs_handshake(self, now: float) -> bool:
         """Return whether a new session is needed."""
@@ -230,7 +231,7 @@ class Peer:
         """
         at = self.pending.index(inbox)
         dropped = self.pending[:at]
-        del self.pending[:at + 1]
+        del self.pending[: at + 1]
         return dropped
 
     def promote(self, inbox: Inbox) -> Inbox | None:
@@ -307,6 +308,17 @@ class Peer:
         is_idle = self.is_idle or self.is_queueing
         is_up = is_idle or (self.is_established and self.probes.lost_in_row < limits.PROBES_LOST)
         direct, through = (self.comparison.quality_of(path) if self.relay is not None else None for path in PathKind)
-        return PeerStatus(self.config.name, is_up, None if self.relay is not None else self.address,
-                          self.probes.rtt_s, self.probes.loss, self.sizes.size, self.sent, self.received,
-                          self.relay or "", direct, through, is_idle)
+        return PeerStatus(
+            self.config.name,
+            is_up,
+            None if self.relay is not None else self.address,
+            self.probes.rtt_s,
+            self.probes.loss,
+            self.sizes.size,
+            self.sent,
+            self.received,
+            self.relay or "",
+            direct,
+            through,
+            is_idle,
+        )

@@ -219,13 +219,22 @@ class Process:
         core = self._core = SleeveCore(KeyPair.from_private(static), psks, os.urandom, self._most)
         sender = self._sender = Sender(core, self._sockets, self._tap)
         sender.macs = self._macs
-        self._receivers = {descriptor: Receiver(core, self._sockets, descriptor, self._tap, self._most,
-                                                merges=self._accepts_large_udp)
-                           for descriptor in self._udp_descriptors()}
+        self._receivers = {
+            descriptor: Receiver(core, self._sockets, descriptor, self._tap, self._most, merges=self._accepts_large_udp)
+            for descriptor in self._udp_descriptors()
+        }
         if self._fast_path is not None:
             self._fast_path.close()
-        self._fast_path = FastPath.create(core, self._sockets, sender, self._receivers, tap=self._tap,
-                                          poll=self._poll.fileno(), most=self._most, merges=self._accepts_large_udp)
+        self._fast_path = FastPath.create(
+            core,
+            self._sockets,
+            sender,
+            self._receivers,
+            tap=self._tap,
+            poll=self._poll.fileno(),
+            most=self._most,
+            merges=self._accepts_large_udp,
+        )
 
     def _greeting(self) -> list[Message]:
         """Return the messages for a router that connects: the current configuration, then the version and pid."""

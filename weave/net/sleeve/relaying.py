@@ -83,8 +83,13 @@ class Relaying:
         belong to an authenticated peer. A datagram is forwarded only if its relay header names that peer as the origin.
         """
         sender = self._at.get(address)
-        if (sender is None or sender.address != address or self._peers.get(sender.config.name) is not sender
-                or len(data) <= RELAY_BYTES or data[RELAY_BYTES] == Kind.RELAYED):
+        if (
+            sender is None
+            or sender.address != address
+            or self._peers.get(sender.config.name) is not sender
+            or len(data) <= RELAY_BYTES
+            or data[RELAY_BYTES] == Kind.RELAYED
+        ):
             self._refused["relayed datagrams of strangers"] += count
             return None
         _, hops, to, origin = RELAY_HEAD.unpack_from(data)
@@ -103,10 +108,16 @@ class Relaying:
         on-demand peers are the last choice of relay.
         """
         able = [other for other in self._peers.values() if other is not peer and other.is_direct]
-        able.sort(key=lambda other: (other.config.on_demand, other.probes.loss > LOSSY, other.probes.rtt_s or FAR,
-                                     other.config.name))
+        able.sort(
+            key=lambda other: (
+                other.config.on_demand,
+                other.probes.loss > LOSSY,
+                other.probes.rtt_s or FAR,
+                other.config.name,
+            )
+        )
         first = [other for other in able if other.config.rendezvous] if peer.config.on_demand else []
-        return list(dict.fromkeys(relay.config.name for relay in (*first, *able[:limits.MAX_RELAYS])))
+        return list(dict.fromkeys(relay.config.name for relay in (*first, *able[: limits.MAX_RELAYS])))
 
     def rendezvous(self) -> list[str]:
         """Return the rendezvous relays that are directly reachable, sorted."""
@@ -115,9 +126,14 @@ class Relaying:
     def locators(self, peer: Peer) -> list[Peer]:
         """Return the peers to ask for a peer's address. Hosts whose link to that peer may be idle come last."""
         able = [other for other in self._peers.values() if other is not peer and other.is_direct]
-        able.sort(key=lambda other: (peer.config.on_demand and not other.config.rendezvous, other.config.on_demand,
-                                     other.config.name))
-        return able[:limits.MAX_LOCATE_PEERS]
+        able.sort(
+            key=lambda other: (
+                peer.config.on_demand and not other.config.rendezvous,
+                other.config.on_demand,
+                other.config.name,
+            )
+        )
+        return able[: limits.MAX_LOCATE_PEERS]
 
     def handshake_addresses(self, peer: Peer) -> list[Address]:
         """Return the addresses to which a handshake initiation is sent.

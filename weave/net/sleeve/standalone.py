@@ -42,18 +42,29 @@ def build_parser() -> argparse.ArgumentParser:
     """Return the parser of `weave-sleeve`."""
     standard = DatapathConfig(PLACEHOLDER_PEER)
     parser = argparse.ArgumentParser(
-        prog="weave-sleeve", allow_abbrev=False,
+        prog="weave-sleeve",
+        allow_abbrev=False,
         description="Run the sleeve of this host for a router that was started with --sleeve-apart. Options that "
-                    "the router also has must have the same values.")
+        "the router also has must have the same values.",
+    )
     add = parser.add_argument
-    add("--socket", type=Path, default=Path("/run/weave/weave-sleeve.sock"), metavar="PATH",
-        help="unix socket for the router, in the directory of the router's own socket (default: %(default)s)")
+    add(
+        "--socket",
+        type=Path,
+        default=Path("/run/weave/weave-sleeve.sock"),
+        metavar="PATH",
+        help="unix socket for the router, in the directory of the router's own socket (default: %(default)s)",
+    )
     add("--host", metavar="ADDRESS", help="underlay address to listen on (default: all)")
     add("--port", type=int, default=6783, help="UDP port of the sleeve, TCP port of the mesh (default: %(default)s)")
     add("--bridge", metavar="NAME", default=standard.bridge, help="bridge of the containers (default: %(default)s)")
     add("--vxlan-port", type=int, default=standard.port, help="UDP port of VXLAN (default: %(default)s)")
-    add("--log-level", metavar="LEVEL", default=os.environ.get("WEAVE_LOG_LEVEL", "info"),
-        help="debug, info, warning or error (WEAVE_LOG_LEVEL; info)")
+    add(
+        "--log-level",
+        metavar="LEVEL",
+        default=os.environ.get("WEAVE_LOG_LEVEL", "info"),
+        help="debug, info, warning or error (WEAVE_LOG_LEVEL; info)",
+    )
     add("--log-format", choices=("text", "json"), default="text", help="log format (default: %(default)s)")
     return parser
 

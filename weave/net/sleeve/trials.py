@@ -64,7 +64,8 @@ class Trials:
     def _interval_s(self, peer: Peer, now: float) -> float:
         name = peer.config.name
         urgent = peer.comparison.is_unknown or (
-            self._decides(peer) and peer.comparison.is_urgent(now, is_suspect=peer.probes.loss > LOSSY / 2))
+            self._decides(peer) and peer.comparison.is_urgent(now, is_suspect=peer.probes.loss > LOSSY / 2)
+        )
         if urgent and (name in self._urgent or len(self._urgent) < limits.MAX_URGENT):
             self._urgent.add(name)
             return limits.TRIAL_URGENT_S
@@ -75,8 +76,10 @@ class Trials:
         """Send two path-quality probes simultaneously: one on the direct path and one through the relay."""
         assert peer.current is not None, "only established peers are compared"
         session, number = peer.current.session, peer.comparison.start_pair(now)
-        for path, addresses in ((PathKind.DIRECT, direct_addresses(peer)),
-                                (PathKind.RELAYED, [via(peer.comparison.relay)])):
+        for path, addresses in (
+            (PathKind.DIRECT, direct_addresses(peer)),
+            (PathKind.RELAYED, [via(peer.comparison.relay)]),
+        ):
             trial = session.seal_control(encode_control(Probe(0, number << 1 | path, session.sent, is_trial=True)))
             for location in addresses:
                 self._send(peer, trial, location)

@@ -38,8 +38,16 @@ class VxlanProbe:
 
 def encode(probe: VxlanProbe, target: PeerName, source: PeerName, *, vni: int, packet: int = 0) -> bytes:
     """Encode the probe, padded to the size of a VXLAN packet with a payload of `packet` bytes."""
-    data = _HEAD.pack(_VNI_PRESENT, vni << 8, mac_bytes(target), mac_bytes(source), ETHERTYPE, probe.kind,
-                      PROVEN if probe.proven else 0, probe.token)
+    data = _HEAD.pack(
+        _VNI_PRESENT,
+        vni << 8,
+        mac_bytes(target),
+        mac_bytes(source),
+        ETHERTYPE,
+        probe.kind,
+        PROVEN if probe.proven else 0,
+        probe.token,
+    )
     return data.ljust(_VXLAN_BYTES + _ETHERNET_BYTES + packet, b"\0")
 
 

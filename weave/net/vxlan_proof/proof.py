@@ -154,8 +154,15 @@ class VxlanProof:
             elif peer.grace_from == inf and name not in self.broken:
                 peer.grace_from = now  # the peer's router may have restarted, and must prove the path again
         self._due[name] = peer.deadline()
-        return [self._emit(name, peer, VxlanProbe(REQUEST, peer.monitor.phase == PROVEN, request.token),
-                           self.mtu if request.large else 0) for request in requests]
+        return [
+            self._emit(
+                name,
+                peer,
+                VxlanProbe(REQUEST, peer.monitor.phase == PROVEN, request.token),
+                self.mtu if request.large else 0,
+            )
+            for request in requests
+        ]
 
     def _emit(self, name: PeerName, peer: _Peer, probe: VxlanProbe, packet: int = 0) -> Emit:
         return Emit(name, probe.token, encode(probe, name, self._me, vni=self._vni, packet=packet), peer.path.address)

@@ -31,8 +31,9 @@ BURST = 64
 class VxlanProver:
     """Owns the VXLAN probe sockets of one network namespace, and the state machine (`VxlanProof`) that uses them."""
 
-    def __init__(self, config: DatapathConfig, proof: VxlanProof, inbox: socket.socket,
-                 outlets: Mapping[int, socket.socket]) -> None:
+    def __init__(
+        self, config: DatapathConfig, proof: VxlanProof, inbox: socket.socket, outlets: Mapping[int, socket.socket]
+    ) -> None:
         self.on_changed: Callable[[], None] = lambda: None
         """Called when the set of peers that VXLAN reaches changes."""
         self._config = config

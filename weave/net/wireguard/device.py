@@ -104,8 +104,9 @@ class WireGuard:
             self._netlink.run([create_message(NAME)], f"create {NAME}")
             link = devices.find(self._netlink, NAME)
         if link is None or link.kind != KIND:
-            raise EnvironmentFailure(f"cannot create {NAME}: a non-WireGuard device has this name; remove "
-                                     f"it (ip link delete {NAME})")
+            raise EnvironmentFailure(
+                f"cannot create {NAME}: a non-WireGuard device has this name; remove it (ip link delete {NAME})"
+            )
         steps = self._steps(link)
         if steps:
             self._netlink.run(steps, f"set up {NAME}")

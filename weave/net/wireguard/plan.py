@@ -70,6 +70,10 @@ def _plan_peer(desired: DesiredWireGuardPeer, peer: WireGuardPeer | None, unix_t
     is_live = peer.endpoint is not None and unix_time_s - peer.last_handshake_s < HANDSHAKE_STALE_S
     if is_live or desired.endpoint in (None, peer.endpoint):
         update = replace(update, endpoint=None)
-    same = (peer.preshared_key == update.preshared_key and peer.allowed == allowed
-            and peer.keepalive_s == update.keepalive_s and update.endpoint is None)
+    same = (
+        peer.preshared_key == update.preshared_key
+        and peer.allowed == allowed
+        and peer.keepalive_s == update.keepalive_s
+        and update.endpoint is None
+    )
     return None if same else update

@@ -63,14 +63,17 @@ class PacketSender:
         try:
             for version, family in FAMILIES.items():
                 opened = self._sockets[version] = socket.socket(
-                    family, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, socket.IPPROTO_RAW)
+                    family, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, socket.IPPROTO_RAW
+                )
                 opened.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, RESENT)
                 opened.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, bridge.encode())
         except OSError as exc:
             if exc.errno != errno.EAFNOSUPPORT:  # a kernel without IPv6 does not have these packets
                 self.__exit__()
-                raise EnvironmentFailure(f"cannot send packets to {bridge}: {exc.strerror}; run weave-npc as root, "
-                                         "and start the router first") from exc
+                raise EnvironmentFailure(
+                    f"cannot send packets to {bridge}: {exc.strerror}; run weave-npc as root, "
+                    "and start the router first"
+                ) from exc
 
     def __enter__(self) -> Self:
         return self
@@ -149,8 +152,9 @@ class NameLearner:
                 await self._run()
             except* EnvironmentFailure as group:
                 self.problem = "; ".join(map(str, group.exceptions))
-                log.error("cannot learn the addresses of domain names; retrying",  # noqa: TRY400 - one line
-                          extra=fields(reason=self.problem))
+                log.error(  # noqa: TRY400 - one line
+                    "cannot learn the addresses of domain names; retrying", extra=fields(reason=self.problem)
+                )
             finally:
                 self.enforcer.is_learning = False
             await trio.sleep(RETRY_S)
@@ -220,8 +224,10 @@ class NameLearner:
                 await self.enforcer.add_addresses(fresh)
                 await self.prepared(fresh)
         except EnvironmentFailure as exc:
-            log.warning("cannot add a domain name's resolved IPs to the nftables sets; reloading the policy rules",
-                        extra=fields(reason=exc))
+            log.warning(
+                "cannot add a domain name's resolved IPs to the nftables sets; reloading the policy rules",
+                extra=fields(reason=exc),
+            )
             self.changed()
         finally:
             self._waiting -= 1

@@ -60,7 +60,7 @@ def _read_answers(message: bytes, at: int, count: int) -> _Answers:
         at += _RECORD.size
         if kind in ADDRESS_TYPES:
             size, make = ADDRESS_TYPES[kind]
-            address = make(message[at:at + size])
+            address = make(message[at : at + size])
             if length == size and _is_grantable(address):
                 found.addresses.setdefault(owner, []).append(address)
         elif kind == CNAME:
@@ -101,6 +101,6 @@ def _read_name(message: bytes, at: int) -> tuple[str, int]:
         at += 1
         if not length:
             return b".".join(labels).decode("latin-1").lower(), at if end < 0 else end
-        labels.append(message[at:at + length])
+        labels.append(message[at : at + length])
         at += length
     raise ValueError("unterminated name")

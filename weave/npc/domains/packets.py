@@ -42,12 +42,12 @@ class ParsedPacket(NamedTuple):
     @property
     def payload(self) -> bytes:
         """Return the payload of TCP or UDP."""
-        return self.data[self.payload_at:]
+        return self.data[self.payload_at :]
 
     @property
     def stream(self) -> bytes:
         """Return the identifier of the TCP connection."""
-        return self.addresses + self.data[self.transport_at:self.transport_at + _PORTS.size]
+        return self.addresses + self.data[self.transport_at : self.transport_at + _PORTS.size]
 
     @property
     def sequence(self) -> int:
@@ -102,13 +102,13 @@ def _truncated(packet: ParsedPacket) -> bytes:
 def _segments(packet: ParsedPacket, mtu: int) -> Iterator[bytes]:
     room = mtu - packet.payload_at
     for start in range(0, len(packet.payload), room):
-        part = packet.payload[start:start + room]
+        part = packet.payload[start : start + room]
         yield _resized(packet, part, start, is_last=start + room >= len(packet.payload))
 
 
 def _resized(packet: ParsedPacket, payload: bytes, offset: int, *, is_last: bool) -> bytes:
     """Return a copy of the packet with a new payload. For TCP, `offset` is added to the sequence number."""
-    data = bytearray(packet.data[:packet.payload_at] + payload)
+    data = bytearray(packet.data[: packet.payload_at] + payload)
     at = packet.transport_at
     if packet.version == 4:
         _SHORT.pack_into(data, 2, len(data))
@@ -126,7 +126,7 @@ def _resized(packet: ParsedPacket, payload: bytes, offset: int, *, is_last: bool
 
 def _with_checksum(packet: ParsedPacket, data: bytearray) -> bytes:
     at, place = packet.transport_at, packet.transport_at + _CHECKSUM_AT[packet.protocol]
-    data[place:place + 2] = b"\0\0"
+    data[place : place + 2] = b"\0\0"
     length = len(data) - at
     covered = packet.addresses + _LONG.pack(packet.protocol) + _LONG.pack(length) + data[at:] + bytes(length % 2)
     _SHORT.pack_into(data, place, checksum(covered) or MOST)  # in UDP, 0 means no checksum

@@ -44,8 +44,10 @@ def allowed_requests(cluster: Cluster, family: int) -> list[AllowedRequests]:
     """Return the requests that are allowed on ports with HTTP rules."""
     found = mentions_of([cluster])
     matrix = Matrix(Policies(cluster), group_ends(cluster, found, family), group_ports(cluster, found))
-    return [AllowedRequests(matrix.groups[row], matrix.groups[column], port, requests)
-            for (row, column, port), requests in sorted(_limited(matrix).items())]
+    return [
+        AllowedRequests(matrix.groups[row], matrix.groups[column], port, requests)
+        for (row, column, port), requests in sorted(_limited(matrix).items())
+    ]
 
 
 def request_changes(before: Cluster, after: Cluster, family: int) -> list[RequestChange]:
@@ -62,8 +64,10 @@ def request_changes(before: Cluster, after: Cluster, family: int) -> list[Reques
         if place not in was:
             changes.append(RequestChange(*ends_and_port, limits=becomes[place]))
         elif place in becomes:
-            opens, closes = (tuple(one for one in some if one not in others) for some, others in (
-                (becomes[place], was[place]), (was[place], becomes[place])))
+            opens, closes = (
+                tuple(one for one in some if one not in others)
+                for some, others in ((becomes[place], was[place]), (was[place], becomes[place]))
+            )
             changes += [RequestChange(*ends_and_port, opens, closes)] if opens or closes else []
         elif _is_open(new, place):
             changes.append(RequestChange(*ends_and_port, opens=("any request",)))
@@ -83,17 +87,23 @@ def _limited(matrix: Matrix) -> Mapping[_Place, tuple[str, ...]]:
                     for other in members(matched):
                         row, column = (other, index) if direction is Direction.INGRESS else (index, other)
                         found.setdefault((row, column, port), set()).add(pattern)
-    return {place: tuple(sorted(map(describe_request, patterns))) for place, patterns in found.items()
-            if reported_destinations(matrix.groups, place[0]) >> place[1] & 1 and _is_open(matrix, place)}
+    return {
+        place: tuple(sorted(map(describe_request, patterns)))
+        for place, patterns in found.items()
+        if reported_destinations(matrix.groups, place[0]) >> place[1] & 1 and _is_open(matrix, place)
+    }
 
 
 def _is_open(matrix: Matrix, place: _Place) -> bool:
     row, column, port = place
-    return any(contains_port(ports, Protocol.TCP, port) and reachable[row] >> column & 1
-               for ports, reachable in zip(matrix.ports, matrix.reachable, strict=True))
+    return any(
+        contains_port(ports, Protocol.TCP, port) and reachable[row] >> column & 1
+        for ports, reachable in zip(matrix.ports, matrix.reachable, strict=True)
+    )
 
 
 # Output
+
 
 def requests_text(found: Iterable[AllowedRequests], selected: tuple[Protocol | None, int] | None = None) -> str:
     """Format the allowed HTTP requests as text: for all ports, or only for the port `selected`.
@@ -104,24 +114,40 @@ def requests_text(found: Iterable[AllowedRequests], selected: tuple[Protocol | N
     for one in found:
         if selected in (None, (Protocol.TCP, one.port)):
             lines.setdefault((str(one.destination), one.port, one.requests), []).append(str(one.source))
-    return "\n".join(f"    from {', '.join(sources)} to {destination} tcp/{number}: {', or '.join(requests)}"
-                     for (destination, number, requests), sources in lines.items())
+    return "\n".join(
+        f"    from {', '.join(sources)} to {destination} tcp/{number}: {', or '.join(requests)}"
+        for (destination, number, requests), sources in lines.items()
+    )
 
 
 def request_changes_text(changes: Sequence[RequestChange]) -> str:
     """Format as text how a policy change affects the allowed HTTP requests."""
-    return "\n".join(f"{verb:<7} {change.source} → {change.destination}  tcp/{change.port} {', or '.join(requests)}"
-                     for change in changes for verb, requests in (
-                         ("limits", change.limits), ("opens", change.opens), ("closes", change.closes)) if requests)
+    return "\n".join(
+        f"{verb:<7} {change.source} → {change.destination}  tcp/{change.port} {', or '.join(requests)}"
+        for change in changes
+        for verb, requests in (("limits", change.limits), ("opens", change.opens), ("closes", change.closes))
+        if requests
+    )
 
 
 def requests_json(found: Iterable[AllowedRequests]) -> list[object]:
     """Return the allowed requests as JSON: `[{"from", "to", "port", "requests"}]`."""
-    return [{"from": str(one.source), "to": str(one.destination), "port": one.port, "requests": list(one.requests)}
-            for one in found]
+    return [
+        {"from": str(one.source), "to": str(one.destination), "port": one.port, "requests": list(one.requests)}
+        for one in found
+    ]
 
 
 def request_changes_json(changes: Iterable[RequestChange]) -> list[object]:
     """Return request changes as JSON: `[{"from", "to", "port", "opens", "closes", "limits"}]`."""
-    return [{"from": str(one.source), "to": str(one.destination), "port": one.port, "opens": list(one.opens),
-             "closes": list(one.closes), "limits": list(one.limits)} for one in changes]
+    return [
+        {
+            "from": str(one.source),
+            "to": str(one.destination),
+            "port": one.port,
+            "opens": list(one.opens),
+            "closes": list(one.closes),
+            "limits": list(one.limits),
+        }
+        for one in changes
+    ]

@@ -48,6 +48,7 @@ PREPOSITIONS = {Direction.EGRESS: "to", Direction.INGRESS: "from"}
 
 # Text
 
+
 def traces_text(policies: Policies, connections: Sequence[PodConnection]) -> str:
     """Explain the policy verdicts for these connections as text; identical explanations are printed once."""
     alike: dict[object, list[PodConnection]] = {}
@@ -63,14 +64,19 @@ def traces_text(policies: Policies, connections: Sequence[PodConnection]) -> str
 def trace_text(policies: Policies, connection: PodConnection) -> str:
     """Explain the verdict for a connection, for egress and for ingress."""
     verdict = evaluate(policies, connection)
-    head = (f"{_end(connection.source)} → {_end(connection.destination)}, {_format_port(connection)}: "
-            f"{_allowed(verdict.allowed)}")
+    head = (
+        f"{_end(connection.source)} → {_end(connection.destination)}, {_format_port(connection)}: "
+        f"{_allowed(verdict.allowed)}"
+    )
     is_partial = any(_other_cluster(policies, end) for end in (connection.source, connection.destination))
     lines = [f"{head} by this cluster" if is_partial else head]
     for decision, end in ((verdict.egress, connection.source), (verdict.ingress, connection.destination)):
         if cluster := _other_cluster(policies, end):
-            lines += ["", f"{decision.direction.value} of {_end(end)}: decided by {cluster}",
-                      "  to evaluate that cluster's policies, run `weave policy trace` on one of its hosts"]
+            lines += [
+                "",
+                f"{decision.direction.value} of {_end(end)}: decided by {cluster}",
+                "  to evaluate that cluster's policies, run `weave policy trace` on one of its hosts",
+            ]
             continue
         lines += ["", f"{decision.direction.value} of {_end(end)}: {_allowed(decision.allowed)}"]
         lines += [f"  {text}" for text in _decision_lines(policies, decision)]
@@ -84,8 +90,10 @@ def _other_cluster(policies: Policies, end: ConnectionEnd) -> str:
     """Describe the other cluster that an endpoint is in; empty if the endpoint is local or external."""
     if end.pod is not None or not is_in_other_cluster(policies, end):
         return ""
-    return next((f"the cluster {one.cluster}" for one in policies.cluster.joined_endpoints
-                 if end.address in one.addresses), "another cluster")
+    return next(
+        (f"the cluster {one.cluster}" for one in policies.cluster.joined_endpoints if end.address in one.addresses),
+        "another cluster",
+    )
 
 
 def _other_requests(policies: Policies, connection: PodConnection, denied: Decision) -> Iterator[str]:
@@ -112,8 +120,10 @@ def summary(policies: Policies, connection: PodConnection) -> str:
     """Describe an allowed connection in one line, with the policies that allow it."""
     verdict = evaluate(policies, connection)
     names = [name for decision in (verdict.egress, verdict.ingress) for name in decision.findings[-1].policies]
-    return (f"{_end(connection.source)} → {_end(connection.destination)} {_format_port(connection)} "
-            f"({'allowed by ' + ', '.join(names) if names else 'no policy restricts the connection'})")
+    return (
+        f"{_end(connection.source)} → {_end(connection.destination)} {_format_port(connection)} "
+        f"({'allowed by ' + ', '.join(names) if names else 'no policy restricts the connection'})"
+    )
 
 
 def _end(end: ConnectionEnd) -> str:
@@ -148,8 +158,9 @@ def _finding_lines(policies: Policies, direction: Direction, finding: PolicyFind
         case PolicyFinding(stage=Stage.DEFAULT):
             yield "no policy decides: everything is allowed"
         case PolicyFinding(stage=stage, policies=(name,), rule=int(number)) if stage in CLUSTER_STAGES:
-            verb = {StageVerdict.ACCEPT: "accepts", StageVerdict.DENY: "denies",
-                    StageVerdict.NEXT: "passes"}[finding.verdict]
+            verb = {StageVerdict.ACCEPT: "accepts", StageVerdict.DENY: "denies", StageVerdict.NEXT: "passes"}[
+                finding.verdict
+            ]
             title = f" {finding.rule_name!r}" if finding.rule_name else ""
             rule = tier_rules_of(policies.cluster.cluster_policies[name], direction)[number]
             place = rule.place or f"{direction.value}[{number}]"
@@ -194,11 +205,15 @@ def describe_peer(peer: Peer) -> str:
             which = f"pods {describe(pods)}" if pods.requirements else "all pods"
             if namespaces is None:
                 return f"{which} of its namespace"
-            return f"{which} of namespaces {describe(namespaces)}" if namespaces.requirements else (
-                f"{which} of all namespaces")
+            return (
+                f"{which} of namespaces {describe(namespaces)}"
+                if namespaces.requirements
+                else (f"{which} of all namespaces")
+            )
         case ClusterPeer(clusters, local):
             return f"{describe_peer(local)} in " + (
-                f"clusters {describe(clusters)}" if clusters.requirements else "all clusters")
+                f"clusters {describe(clusters)}" if clusters.requirements else "all clusters"
+            )
         case BlockPeer(block, excepts):
             return f"{block}" + (f" except {', '.join(map(str, excepts))}" if excepts else "")
         case DomainPeer(names):
@@ -234,13 +249,17 @@ def _problems(policies: Policies, decision: Decision) -> Iterator[tuple[str, str
     """Yield the errors of the policies that took part in a decision."""
     for finding in decision.findings:
         for name in finding.policies:
-            found = (policies.cluster.cluster_policies[name] if finding.stage in CLUSTER_STAGES
-                     else policies.cluster.policies[_key(name)])
+            found = (
+                policies.cluster.cluster_policies[name]
+                if finding.stage in CLUSTER_STAGES
+                else policies.cluster.policies[_key(name)]
+            )
             for problem in found.problems:
                 yield name, problem
 
 
 # JSON
+
 
 def traces_json(policies: Policies, connections: Sequence[PodConnection]) -> dict[str, object]:
     """Explain the policy verdicts for these connections as JSON.
@@ -255,23 +274,39 @@ def trace_json(policies: Policies, connection: PodConnection) -> dict[str, objec
     """Explain the verdict for a connection as JSON."""
     verdict = evaluate(policies, connection)
     return {
-        "source": _end_json(connection.source), "destination": _end_json(connection.destination),
-        "protocol": connection.protocol.value if connection.protocol else None, "port": connection.port,
+        "source": _end_json(connection.source),
+        "destination": _end_json(connection.destination),
+        "protocol": connection.protocol.value if connection.protocol else None,
+        "port": connection.port,
         **({"request": str(connection.request)} if connection.request else {}),
-        "allowed": verdict.allowed, "egress": _decision_json(policies, verdict.egress),
+        "allowed": verdict.allowed,
+        "egress": _decision_json(policies, verdict.egress),
         "ingress": _decision_json(policies, verdict.ingress),
     }
 
 
 def _end_json(end: ConnectionEnd) -> object:
     domain = {"domain": end.domain} if end.domain else {}
-    return {**domain, "pod": None if end.pod is None else f"{end.pod.namespace}/{end.pod.name}",
-            "address": None if end.address is None else str(end.address)}
+    return {
+        **domain,
+        "pod": None if end.pod is None else f"{end.pod.namespace}/{end.pod.name}",
+        "address": None if end.address is None else str(end.address),
+    }
 
 
 def _decision_json(policies: Policies, decision: Decision) -> object:
-    return {"allowed": decision.allowed,
-            "findings": [{"stage": finding.stage.value, "verdict": finding.verdict.value,
-                          "policies": list(finding.policies), "rule": finding.rule, "rule_name": finding.rule_name,
-                          "reason": finding.reason} for finding in decision.findings],
-            "problems": [{"policy": name, "problem": problem} for name, problem in _problems(policies, decision)]}
+    return {
+        "allowed": decision.allowed,
+        "findings": [
+            {
+                "stage": finding.stage.value,
+                "verdict": finding.verdict.value,
+                "policies": list(finding.policies),
+                "rule": finding.rule,
+                "rule_name": finding.rule_name,
+                "reason": finding.reason,
+            }
+            for finding in decision.findings
+        ],
+        "problems": [{"policy": name, "problem": problem} for name, problem in _problems(policies, decision)],
+    }

@@ -27,30 +27,43 @@ class CurrentAccess:
         self._known: dict[object, bool] = {}
         self._ends: dict[tuple[Workload, int], Collection[ConnectionEnd]] = {}
 
-    def is_open(self, subject: Workload, direction: Direction, peer: Workload | IPAddress, protocol: Protocol,
-                port: int) -> bool:
+    def is_open(
+        self, subject: Workload, direction: Direction, peer: Workload | IPAddress, protocol: Protocol, port: int
+    ) -> bool:
         """Return whether the current policies already allow all traffic between `subject` and `peer` on a port."""
-        return all(self._is_open(own, direction, other, protocol, port)
-                   for family in (FAMILIES if isinstance(peer, Workload) else (peer.version,))
-                   for own in self._restricted(subject, direction, family)
-                   for other in (self._ends_of(peer, family) if isinstance(peer, Workload) else [ConnectionEnd(peer)]))
+        return all(
+            self._is_open(own, direction, other, protocol, port)
+            for family in (FAMILIES if isinstance(peer, Workload) else (peer.version,))
+            for own in self._restricted(subject, direction, family)
+            for other in (self._ends_of(peer, family) if isinstance(peer, Workload) else [ConnectionEnd(peer)])
+        )
 
     def has_any_dns(self, subject: Workload) -> bool:
         """Return whether a workload may send DNS queries to every destination."""
-        return all(self._is_open(own, Direction.EGRESS, group.end, protocol, DNS_PORT)
-                   for family in FAMILIES for own in self._restricted(subject, Direction.EGRESS, family)
-                   for group in self._groups[family] for protocol in (Protocol.UDP, Protocol.TCP))
+        return all(
+            self._is_open(own, Direction.EGRESS, group.end, protocol, DNS_PORT)
+            for family in FAMILIES
+            for own in self._restricted(subject, Direction.EGRESS, family)
+            for group in self._groups[family]
+            for protocol in (Protocol.UDP, Protocol.TCP)
+        )
 
     @cached_property
     def _groups(self) -> Mapping[int, list[EndGroup]]:
         cluster = self._policies.cluster
-        return {family: [group for group in group_ends(cluster, mentions_of([cluster]), family) if group.end.address]
-                for family in FAMILIES}
+        return {
+            family: [group for group in group_ends(cluster, mentions_of([cluster]), family) if group.end.address]
+            for family in FAMILIES
+        }
 
     @cached_property
     def _representatives(self) -> Mapping[tuple[str, int], ConnectionEnd]:
-        return {(member, family): group.end for family in FAMILIES for group in self._groups[family]
-                for member in group.members}
+        return {
+            (member, family): group.end
+            for family in FAMILIES
+            for group in self._groups[family]
+            for member in group.members
+        }
 
     def _ends_of(self, workload: Workload, family: int) -> Collection[ConnectionEnd]:
         if (workload, family) not in self._ends:
@@ -61,19 +74,30 @@ class CurrentAccess:
     def _restricted(self, workload: Workload, direction: Direction, family: int) -> Iterator[ConnectionEnd]:
         """Yield the workload's pods that a NetworkPolicy or a Baseline policy selects in this direction."""
         if self._policies.cluster.policies or self._policies.cluster.cluster_policies:
-            yield from (end for end in self._ends_of(workload, family) if end.pod is not None and (
-                self._policies.governing(end.pod, direction) or self._policies.tier(end.pod, direction, Tier.BASELINE)))
+            yield from (
+                end
+                for end in self._ends_of(workload, family)
+                if end.pod is not None
+                and (
+                    self._policies.governing(end.pod, direction)
+                    or self._policies.tier(end.pod, direction, Tier.BASELINE)
+                )
+            )
 
-    def _is_open(self, own: ConnectionEnd, direction: Direction, other: ConnectionEnd, protocol: Protocol,
-                 port: int) -> bool:
+    def _is_open(
+        self, own: ConnectionEnd, direction: Direction, other: ConnectionEnd, protocol: Protocol, port: int
+    ) -> bool:
         key = (id(own), direction, other.address, protocol, port)
         if key not in self._known:
             assert own.pod is not None
             # Other pods of the group are not exempt, even if the representative is the peer or runs on the peer.
             if other.pod is own.pod:
                 other = replace(other, pod=replace(own.pod, name=""))
-            ends = (own, other) if direction is Direction.EGRESS else (
-                other, replace(own, pod=replace(own.pod, node=None)))
+            ends = (
+                (own, other)
+                if direction is Direction.EGRESS
+                else (other, replace(own, pod=replace(own.pod, node=None)))
+            )
             decision = decide(self._policies, PodConnection(*ends, protocol, port, NOT_HTTP), direction)
             self._known[key] = decision.allowed or decision.findings[-1].stage is Stage.ADMIN  # Admin cannot be lifted
         return self._known[key]

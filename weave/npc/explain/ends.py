@@ -34,8 +34,9 @@ def parse_port(text: str) -> tuple[Protocol | None, int]:
     return Protocol(name.upper()), int(number)
 
 
-def find_connections(policies: Policies, source: str, destination: str, port: PortQuery = None,
-                     namespace: str = DEFAULT_NAMESPACE) -> Sequence[PodConnection]:
+def find_connections(
+    policies: Policies, source: str, destination: str, port: PortQuery = None, namespace: str = DEFAULT_NAMESPACE
+) -> Sequence[PodConnection]:
     """Return the connections from `source` to `destination`, IPv4 first; raise `LocalError` if there are none.
 
     Without `port`, a service is reached on its only port, and any other destination on tcp/80.
@@ -49,11 +50,15 @@ def find_connections(policies: Policies, source: str, destination: str, port: Po
     if isinstance(receiver, PolicyService):
         offered = _service_port(receiver, port)
         pairs: list[tuple[ConnectionEnd, Protocol | None, int]] = [
-            (end, offered.protocol, number) for end, number in _backends(policies, receiver, offered)]
+            (end, offered.protocol, number) for end, number in _backends(policies, receiver, offered)
+        ]
     else:
         pairs = [(receiver, *(port or DEFAULT_PORT))]
-    found = [PodConnection(one, other, protocol, number)
-             for end, protocol, number in pairs for one, other in _over_families(sender, end)]
+    found = [
+        PodConnection(one, other, protocol, number)
+        for end, protocol, number in pairs
+        for one, other in _over_families(sender, end)
+    ]
     if not found:
         raise LocalError(f"{source} and {destination} have no address family in common, so they cannot connect")
     return found
@@ -68,8 +73,11 @@ def find(policies: Policies, query: str, namespace: str = DEFAULT_NAMESPACE) -> 
         return ConnectionEnd(None, pod)
     if service is not None:
         return service
-    alike = sorted(str(other) for other in policies.cluster.pods
-                   if other.namespace == key.namespace and other.name.startswith((f"{name}@", f"{name}-")))
+    alike = sorted(
+        str(other)
+        for other in policies.cluster.pods
+        if other.namespace == key.namespace and other.name.startswith((f"{name}@", f"{name}-"))
+    )
     if alike:
         raise LocalError(f"there is no pod {query}, but there are {', '.join(alike)}; specify one of these pods")
     if slash:
@@ -97,8 +105,9 @@ def _outside(policies: Policies, query: str, namespace: str) -> ConnectionEnd:
         name = query.lower().removesuffix(".")
         if is_domain(name):
             return ConnectionEnd(None, domain=name)
-        raise UnknownEndError(f"{query} is not a pod in namespace {namespace}, an address or a domain name; "
-                              "write a pod as NAMESPACE/POD") from exc
+        raise UnknownEndError(
+            f"{query} is not a pod in namespace {namespace}, an address or a domain name; write a pod as NAMESPACE/POD"
+        ) from exc
 
 
 def _over_families(source: ConnectionEnd, destination: ConnectionEnd) -> Iterator[tuple[ConnectionEnd, ConnectionEnd]]:
@@ -106,8 +115,10 @@ def _over_families(source: ConnectionEnd, destination: ConnectionEnd) -> Iterato
     families = [_families(end) for end in (source, destination)]
     shared = families[0] & families[1] if all(families) else families[0] | families[1] or {4}
     for family in sorted(shared):
-        one, other = (end if end.pod is None or end.address is not None else end_of(end.pod, family)
-                      for end in (source, destination))
+        one, other = (
+            end if end.pod is None or end.address is not None else end_of(end.pod, family)
+            for end in (source, destination)
+        )
         yield one, other
 
 
@@ -118,6 +129,7 @@ def _families(end: ConnectionEnd) -> set[int]:
 
 
 # Services
+
 
 def _service_port(service: PolicyService, port: PortQuery) -> ServicePort:
     """Return the service's port that matches `port`, or its only port if `port` is None; else raise `LocalError`."""
@@ -130,12 +142,17 @@ def _service_port(service: PolicyService, port: PortQuery) -> ServicePort:
 
 def _backends(policies: Policies, service: PolicyService, port: ServicePort) -> Sequence[tuple[ConnectionEnd, int]]:
     """Return the backend pods of a service port, each with its target port."""
-    pods = [pod for pod in policies.cluster.pods.values() if service.selector and pod.namespace == service.namespace
-            and service.selector.items() <= pod.labels.items()]
+    pods = [
+        pod
+        for pod in policies.cluster.pods.values()
+        if service.selector and pod.namespace == service.namespace and service.selector.items() <= pod.labels.items()
+    ]
     found = [(ConnectionEnd(None, pod), number) for pod in pods for number in _targets(port, pod)]
     if not found:
-        raise LocalError(f"service {service.namespace}/{service.name} has no backend pods; it "
-                         f"selects {dict(service.selector) or 'no pods'}")
+        raise LocalError(
+            f"service {service.namespace}/{service.name} has no backend pods; it "
+            f"selects {dict(service.selector) or 'no pods'}"
+        )
     return found
 
 
@@ -143,4 +160,3 @@ def _targets(port: ServicePort, pod: Pod) -> list[int]:
     if isinstance(port.target, int):
         return [port.target]
     return [number for _, number in resolve(NamedPort(port.protocol, port.target), pod)]
-

@@ -12,11 +12,30 @@ from weave.npc.policy.fields import MAX_LABEL_VALUE_CHARACTERS
 from weave.npc.policy.model import Cluster, Key, Labels, Operator, Pod, Requirement, Selector
 from weave.npc.policy.selectors import fulfils, make_selector
 
-PREFERRED = ("app.kubernetes.io/name", "app", "k8s-app", "name", "app.kubernetes.io/instance",
-             "app.kubernetes.io/component", "component", "tier", "role")
-CHANGING = frozenset({
-    "pod-template-hash", "pod-template-generation", "controller-revision-hash", "controller-uid", "job-name",
-    "statefulset.kubernetes.io/pod-name", "apps.kubernetes.io/pod-index", "app.kubernetes.io/version", "helm.sh/chart"})
+PREFERRED = (
+    "app.kubernetes.io/name",
+    "app",
+    "k8s-app",
+    "name",
+    "app.kubernetes.io/instance",
+    "app.kubernetes.io/component",
+    "component",
+    "tier",
+    "role",
+)
+CHANGING = frozenset(
+    {
+        "pod-template-hash",
+        "pod-template-generation",
+        "controller-revision-hash",
+        "controller-uid",
+        "job-name",
+        "statefulset.kubernetes.io/pod-name",
+        "apps.kubernetes.io/pod-index",
+        "app.kubernetes.io/version",
+        "helm.sh/chart",
+    }
+)
 CHANGING_PREFIXES = ("batch.kubernetes.io/", "io.cilium.", "io.kubernetes.", "org.opencontainers.", "weave.local/")
 
 
@@ -36,8 +55,11 @@ class Workload:
 
         `PREFERRED` determines which label is used.
         """
-        named = {requirement.key: requirement for requirement in self.selector.requirements
-                 if requirement.operator is Operator.IN}
+        named = {
+            requirement.key: requirement
+            for requirement in self.selector.requirements
+            if requirement.operator is Operator.IN
+        }
         return min(named[min(named, key=_preference)].values) if named else self.pods[0].name
 
 
@@ -46,8 +68,12 @@ class Workloads:
 
     def __init__(self, cluster: Cluster) -> None:
         pods = {key: pod for key, pod in cluster.pods.items() if not pod.host_network}
-        self._unusable = {key for pod in pods.values() for key, value in pod.labels.items()
-                          if not is_value(value, MAX_LABEL_VALUE_CHARACTERS)}
+        self._unusable = {
+            key
+            for pod in pods.values()
+            for key, value in pod.labels.items()
+            if not is_value(value, MAX_LABEL_VALUE_CHARACTERS)
+        }
         """The label keys that have a value which is valid on a container but too long for a selector."""
         self._alike: dict[str, dict[frozenset[tuple[str, str]], list[Key]]] = {}
         for key, pod in pods.items():
@@ -63,7 +89,8 @@ class Workloads:
             alike = self._alike[pod.namespace]
             others = [dict(one) for one in alike if one != own]
             self._found[pod.namespace, own] = Workload(
-                pod.namespace, _selector(labels, others), tuple(sorted(alike[own], key=str)))
+                pod.namespace, _selector(labels, others), tuple(sorted(alike[own], key=str))
+            )
         return self._found[pod.namespace, own]
 
     def _stable_labels(self, pod: Pod) -> Labels:

@@ -45,13 +45,18 @@ def families_of(cluster: Cluster) -> Sequence[int]:
 
 # The table
 
+
 def table(cluster: Cluster, family: int) -> list[Reachability]:
     """Return the reachability table: the open ports between all endpoint groups, ordered by source group."""
     found = mentions_of([cluster])
     matrix = Matrix(Policies(cluster), group_ends(cluster, found, family), group_ports(cluster, found, family))
-    return [Reachability(source, tuple(matrix.groups[column] for column in members(bits)), ports,
-                         len(ports) == len(matrix.ports))
-            for row, source in enumerate(matrix.groups) for ports, bits in _split(matrix, row)]
+    return [
+        Reachability(
+            source, tuple(matrix.groups[column] for column in members(bits)), ports, len(ports) == len(matrix.ports)
+        )
+        for row, source in enumerate(matrix.groups)
+        for ports, bits in _split(matrix, row)
+    ]
 
 
 def _split(matrix: Matrix, row: int) -> list[tuple[tuple[PortGroup, ...], Bits]]:
@@ -68,9 +73,10 @@ def table_text(reaches: Sequence[Reachability]) -> str:
     lines = []
     for source, own in groupby(reaches, key=lambda reach: reach.source):
         lines.append(f"from {source}")
-        lines += [f"    {format_ports(reach.ports, is_all=reach.is_all):<24} "
-                  f"to {', '.join(map(str, reach.destinations))}"
-                  for reach in own]
+        lines += [
+            f"    {format_ports(reach.ports, is_all=reach.is_all):<24} to {', '.join(map(str, reach.destinations))}"
+            for reach in own
+        ]
     return "\n".join(lines)
 
 
@@ -78,16 +84,18 @@ def grid_text(reaches: Sequence[Reachability], protocol: Protocol | None, port: 
     """Format the reachability on one port as a grid: rows are sources, and columns are destinations."""
     sources = list(dict.fromkeys(reach.source for reach in reaches))
     destinations = list(dict.fromkeys([*sources, *(one for reach in reaches for one in reach.destinations)]))
-    cells = {(reach.source, one): ALLOWED
-             if any(contains_port(ports, protocol, port) for ports in reach.ports) else DENIED
-             for reach in reaches for one in reach.destinations}
+    cells = {
+        (reach.source, one): ALLOWED if any(contains_port(ports, protocol, port) for ports in reach.ports) else DENIED
+        for reach in reaches
+        for one in reach.destinations
+    }
     width = max((len(str(source)) for source in sources), default=0)
     numbers = [str(index + 1) for index in range(len(destinations))]
     lines = [f"{'from / to':<{width + 6}}" + " ".join(f"{number:>2}" for number in numbers)]
     for number, source in enumerate(sources, start=1):
         row = " ".join(f"{cells.get((source, one), ITSELF):>2}" for one in destinations)
         lines.append(f"{number:>3}  {source!s:<{width + 1}}{row}")
-    only_receive = destinations[len(sources):]
+    only_receive = destinations[len(sources) :]
     lines += [f"{number:>3}  {one}" for number, one in enumerate(only_receive, start=len(sources) + 1)]
     return "\n".join(lines)
 
@@ -96,17 +104,28 @@ def contains_port(ports: PortGroup, protocol: Protocol | None, port: int) -> boo
     """Return whether `ports` includes this protocol and port. A `protocol` of None stands for an ICMP echo request."""
     numbers = ECHO_REQUEST.values() if protocol is None else [port]
     return ports.protocol is protocol and (
-        not ports.ranges or any(first <= number <= last for first, last in ports.ranges for number in numbers))
+        not ports.ranges or any(first <= number <= last for first, last in ports.ranges for number in numbers)
+    )
 
 
 def table_json(reaches: Sequence[Reachability], family: int) -> dict[str, object]:
     """Return the reachability table as JSON."""
-    return {"family": family, "ends": _ends(one for reach in reaches for one in (reach.source, *reach.destinations)),
-            "reach": [{"from": str(reach.source), "to": [str(one) for one in reach.destinations],
-                       "ports": ["all"] if reach.is_all else _merged(reach.ports)} for reach in reaches]}
+    return {
+        "family": family,
+        "ends": _ends(one for reach in reaches for one in (reach.source, *reach.destinations)),
+        "reach": [
+            {
+                "from": str(reach.source),
+                "to": [str(one) for one in reach.destinations],
+                "ports": ["all"] if reach.is_all else _merged(reach.ports),
+            }
+            for reach in reaches
+        ],
+    }
 
 
 # The difference
+
 
 def diff(before: Cluster, after: Cluster, family: int) -> list[ReachChange]:
     """Return how replacing the policies of `before` with those of `after` would change pod reachability."""
@@ -122,8 +141,10 @@ def diff(before: Cluster, after: Cluster, family: int) -> list[ReachChange]:
             for column in members((was ^ becomes) & reported[row]):
                 opens, closes = changed.setdefault((row, column), ([], []))
                 (opens if becomes >> column & 1 else closes).append(one)
-    return [ReachChange(ends[row], ends[column], tuple(opens), tuple(closes))
-            for (row, column), (opens, closes) in sorted(changed.items())]
+    return [
+        ReachChange(ends[row], ends[column], tuple(opens), tuple(closes))
+        for (row, column), (opens, closes) in sorted(changed.items())
+    ]
 
 
 def diff_text(changes: Sequence[ReachChange]) -> str:
@@ -142,16 +163,29 @@ def diff_text(changes: Sequence[ReachChange]) -> str:
 
 def diff_json(changes: Sequence[ReachChange], family: int) -> dict[str, object]:
     """Return reachability changes as JSON."""
-    return {"family": family, "ends": _ends(group for one in changes for group in (one.source, one.destination)),
-            "changes": [{"from": str(change.source), "to": str(change.destination), "opens": _merged(change.opens),
-                         "closes": _merged(change.closes)} for change in changes]}
+    return {
+        "family": family,
+        "ends": _ends(group for one in changes for group in (one.source, one.destination)),
+        "changes": [
+            {
+                "from": str(change.source),
+                "to": str(change.destination),
+                "opens": _merged(change.opens),
+                "closes": _merged(change.closes),
+            }
+            for change in changes
+        ],
+    }
 
 
 # Formatting
 
+
 def _ends(groups: Iterator[EndGroup]) -> list[object]:
-    return [{"name": str(group), "kind": group.kind.value, "members": list(group.members)}
-            for group in dict.fromkeys(groups)]
+    return [
+        {"name": str(group), "kind": group.kind.value, "members": list(group.members)}
+        for group in dict.fromkeys(groups)
+    ]
 
 
 def format_ports(ports: Sequence[PortGroup], *, is_all: bool = False) -> str:

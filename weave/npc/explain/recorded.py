@@ -85,8 +85,9 @@ class _Ends:
     def _by_name(self) -> Mapping[str, Pod]:
         """Index the pods by name, by workload, and by the container DNS names found in the recorded flows."""
         named = [(str(key), pod) for key, pod in self._policies.cluster.pods.items() if not pod.host_network]
-        recorded = {(end["Address"], end["ContainerID"]): end
-                    for flow in self._flows for end in (flow["From"], flow["To"])}
+        recorded = {
+            (end["Address"], end["ContainerID"]): end for flow in self._flows for end in (flow["From"], flow["To"])
+        }
         for end in recorded.values():
             present = self._present(end) if end["ContainerID"] else None
             if present is not None and present.pod is not None:

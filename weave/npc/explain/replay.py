@@ -93,16 +93,23 @@ def replay(before: Cluster, after: Cluster, flows: Sequence[FlowReport], owners:
         else:
             cuts.append(denied(one.flow, denial))
     gone = [_replayed(flow) for flow in recorded.unresolved if flow["Verdict"] != DENIED]
-    judged = {(one.flow["From"]["Name"], one.flow["To"]["Name"], one.flow["Protocol"], one.flow["Port"])
-              for one in recorded.connections if one.flow["Verdict"] != DENIED}
+    judged = {
+        (one.flow["From"]["Name"], one.flow["To"]["Name"], one.flow["Protocol"], one.flow["Port"])
+        for one in recorded.connections
+        if one.flow["Verdict"] != DENIED
+    }
     return Replay(_merged(cuts), _merged(opens), _merged(gone), len(judged), _merged(limits))
 
 
 def _changed_pods(old: Policies, new: Policies) -> Set[_Governed]:
     """Return each (pod, direction) whose policies differ between `old` and `new`."""
-    return {(key, direction) for key, pod in new.cluster.pods.items() for direction in Direction
-            if old.governing(pod, direction) != new.governing(pod, direction)
-            or any(old.tier(pod, direction, tier) != new.tier(pod, direction, tier) for tier in Tier)}
+    return {
+        (key, direction)
+        for key, pod in new.cluster.pods.items()
+        for direction in Direction
+        if old.governing(pod, direction) != new.governing(pod, direction)
+        or any(old.tier(pod, direction, tier) != new.tier(pod, direction, tier) for tier in Tier)
+    }
 
 
 def _governed(connection: PodConnection) -> Iterator[_Governed]:
@@ -111,8 +118,9 @@ def _governed(connection: PodConnection) -> Iterator[_Governed]:
             yield Key(pod.namespace, pod.name), direction
 
 
-def refused_by_change(before: Cluster, record: Iterable[FlowReport], denied: Sequence[FlowReport],
-                      owners: Owners) -> list[FlowReport]:
+def refused_by_change(
+    before: Cluster, record: Iterable[FlowReport], denied: Sequence[FlowReport], owners: Owners
+) -> list[FlowReport]:
     """Return the flows in `denied` that the old policies, `before`, allowed.
 
     A flow counts only if the flow history, `record`, also lists it as allowed. A UDP flow only has to be listed,
@@ -140,8 +148,16 @@ def _denial(policies: Policies, connection: PodConnection) -> Decision | None:
 
 
 def _replayed(flow: FlowReport, direction: str = "", policies: tuple[str, ...] = ()) -> ReplayedFlow:
-    return ReplayedFlow(flow["From"]["Name"], flow["To"]["Name"], flow["Protocol"], flow["Port"], flow["Connections"],
-                        flow["SecondsAgo"], direction, policies)
+    return ReplayedFlow(
+        flow["From"]["Name"],
+        flow["To"]["Name"],
+        flow["Protocol"],
+        flow["Port"],
+        flow["Connections"],
+        flow["SecondsAgo"],
+        direction,
+        policies,
+    )
 
 
 def _deciding(before: Cluster, after: Cluster, stage: Stage, policies: tuple[str, ...]) -> tuple[str, ...]:
@@ -162,13 +178,25 @@ def _merged(flows: Iterable[ReplayedFlow]) -> list[ReplayedFlow]:
     for flow in flows:
         key = flow.source, flow.destination, flow.protocol, flow.port, flow.direction, flow.policies
         found.setdefault(key, []).append(flow)
-    merged = [ReplayedFlow(one.source, one.destination, one.protocol, one.port, sum(flow.connections for flow in alike),
-                           min(flow.seconds_ago for flow in alike), one.direction, one.policies)
-              for alike in found.values() for one in alike[:1]]
+    merged = [
+        ReplayedFlow(
+            one.source,
+            one.destination,
+            one.protocol,
+            one.port,
+            sum(flow.connections for flow in alike),
+            min(flow.seconds_ago for flow in alike),
+            one.direction,
+            one.policies,
+        )
+        for alike in found.values()
+        for one in alike[:1]
+    ]
     return sorted(merged, key=lambda one: (one.seconds_ago, one.source, one.destination, one.port))
 
 
 # The change
+
 
 def with_policies(cluster: Cluster, policies: Cluster) -> Cluster:
     """Return a copy of `cluster` with its policies replaced by those of the cluster `policies`."""
@@ -195,24 +223,32 @@ def unresolved(before: Cluster, after: Cluster) -> list[str]:
 # Output
 
 _FOR_SCRIPTS = {
-    "cuts": "would cut", "opens": "would open", "limits": "would pass only some HTTP requests of",
+    "cuts": "would cut",
+    "opens": "would open",
+    "limits": "would pass only some HTTP requests of",
     "gone": "{} recorded flows were not judged, because an end is gone.",
     "harmless": "Nothing would be cut: {} recorded flows were judged.",
-    "empty": "Nothing would be cut, because no connections were recorded."}
+    "empty": "Nothing would be cut, because no connections were recorded.",
+}
 """The wording of released versions, which scripts may match."""
 _FOR_TERMINALS = {
-    "cuts": "allowed flows that the change would deny", "opens": "denied flows that the change would allow",
+    "cuts": "allowed flows that the change would deny",
+    "opens": "denied flows that the change would allow",
     "limits": "flows that HTTP rules would start to filter",
     "gone": "{} recorded flows were skipped, because their client or server no longer exists.",
     "harmless": "The change would deny none of the {} recorded flows.",
-    "empty": "No flows were recorded, so this test cannot show what the change would deny; try `weave policy diff`."}
+    "empty": "No flows were recorded, so this test cannot show what the change would deny; try `weave policy diff`.",
+}
 
 
 def replay_text(found: Replay, *, for_terminal: bool = False) -> str:
     """Format the effect of a policy change on the recorded flows as text."""
     words = _FOR_TERMINALS if for_terminal else _FOR_SCRIPTS
-    parts = [_table(words[kind], flows) for kind, flows in (
-        ("cuts", found.cuts), ("opens", found.opens), ("limits", found.limits)) if flows]
+    parts = [
+        _table(words[kind], flows)
+        for kind, flows in (("cuts", found.cuts), ("opens", found.opens), ("limits", found.limits))
+        if flows
+    ]
     if found.gone:
         parts.append(words["gone"].format(len(found.gone)))
     if not found.cuts:
@@ -223,19 +259,42 @@ def replay_text(found: Replay, *, for_terminal: bool = False) -> str:
 def _table(title: str, flows: Sequence[ReplayedFlow]) -> str:
     has_policies = any(flow.policies for flow in flows)
     rows = [("FROM", "TO", "PORT", "CONNECTIONS", "LAST", "DENIED BY" if has_policies else "")]
-    rows += [(flow.source, flow.destination, port_words(flow.protocol, flow.port), str(flow.connections or "-"),
-              age(flow.seconds_ago), f"{', '.join(flow.policies)} ({flow.direction})" if has_policies else "")
-             for flow in flows]
+    rows += [
+        (
+            flow.source,
+            flow.destination,
+            port_words(flow.protocol, flow.port),
+            str(flow.connections or "-"),
+            age(flow.seconds_ago),
+            f"{', '.join(flow.policies)} ({flow.direction})" if has_policies else "",
+        )
+        for flow in flows
+    ]
     return "\n".join([f"{title}:", *(f"  {line}" for line in aligned(rows, numbers=(3,)))])
 
 
 def replay_json(found: Replay) -> dict[str, object]:
     """Return the effect of a policy change on the recorded flows as JSON."""
-    return {"cuts": _rows(found.cuts), "opens": _rows(found.opens), "limits": _rows(found.limits),
-            "gone": _rows(found.gone), "judged": found.judged}
+    return {
+        "cuts": _rows(found.cuts),
+        "opens": _rows(found.opens),
+        "limits": _rows(found.limits),
+        "gone": _rows(found.gone),
+        "judged": found.judged,
+    }
 
 
 def _rows(flows: Sequence[ReplayedFlow]) -> list[object]:
-    return [{"from": flow.source, "to": flow.destination, "protocol": flow.protocol, "port": flow.port,
-             "connections": flow.connections, "seconds_ago": flow.seconds_ago, "direction": flow.direction,
-             "policies": list(flow.policies)} for flow in flows]
+    return [
+        {
+            "from": flow.source,
+            "to": flow.destination,
+            "protocol": flow.protocol,
+            "port": flow.port,
+            "connections": flow.connections,
+            "seconds_ago": flow.seconds_ago,
+            "direction": flow.direction,
+            "policies": list(flow.policies),
+        }
+        for flow in flows
+    ]

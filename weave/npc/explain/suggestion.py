@@ -93,12 +93,20 @@ def to_allow(flows: Sequence[FlowReport], allow: Collection[str] = (), deny: Col
     These are the allowed flows plus the denied flows of the endpoints in `allow`, minus all flows of the endpoints in
     `deny`.
     """
-    return [flow for flow in flows if (flow["Verdict"] == "allowed" or involves(flow, allow))
-            and not involves(flow, deny)]
+    return [
+        flow for flow in flows if (flow["Verdict"] == "allowed" or involves(flow, allow)) and not involves(flow, deny)
+    ]
 
 
-def suggest(cluster: Cluster, flows: Sequence[FlowReport], owners: Owners, query: str = "",
-            namespace: str = "", *, unwanted: Sequence[FlowReport] = ()) -> Suggestion:
+def suggest(
+    cluster: Cluster,
+    flows: Sequence[FlowReport],
+    owners: Owners,
+    query: str = "",
+    namespace: str = "",
+    *,
+    unwanted: Sequence[FlowReport] = (),
+) -> Suggestion:
     """Return a policy for each workload in these flows, or only for the workloads that `query` selects.
 
     `query` is `NAMESPACE/POD`, a pod in the namespace, labels such as `app=web`, or any filter that `weave flows`
@@ -112,8 +120,11 @@ def suggest(cluster: Cluster, flows: Sequence[FlowReport], owners: Owners, query
         _add(traffic, one, workloads)
     to_deny = locate(policies, unwanted, owners).connections
     subjects = {workload for workload, _ in traffic} | {
-        workloads.of(pod) for one in to_deny for pod in (one.connection.source.pod, one.connection.destination.pod)
-        if pod is not None}
+        workloads.of(pod)
+        for one in to_deny
+        for pod in (one.connection.source.pod, one.connection.destination.pod)
+        if pod is not None
+    }
     if query:
         named = pods_named(cluster, [*recorded.connections, *to_deny], query, namespace)
         subjects &= {workloads.of(pod) for pod in named}
@@ -127,8 +138,11 @@ def suggest(cluster: Cluster, flows: Sequence[FlowReport], owners: Owners, query
         has_dns_rule = access.has_any_dns(workload)
         rules = []
         for direction in (Direction.INGRESS, Direction.EGRESS):
-            own = [(peer, one) for peer, one in traffic.get((workload, direction), ())
-                   if not (has_dns_rule and direction is Direction.EGRESS and one.connection.port == DNS_PORT)]
+            own = [
+                (peer, one)
+                for peer, one in traffic.get((workload, direction), ())
+                if not (has_dns_rule and direction is Direction.EGRESS and one.connection.port == DNS_PORT)
+            ]
             rules.append(tuple(_rules(_by_peer(workload, direction, own, access, restricted), domains)))
         suggested.append(SuggestedPolicy(_name(workload, taken), workload, rules[0], rules[1], has_dns_rule))
     return Suggestion(suggested, recorded.unresolved, restricted)
@@ -138,15 +152,22 @@ def _add(traffic: _Traffic, recorded: RecordedConnection, workloads: Workloads) 
     connection = recorded.connection
     if connection.protocol is None or (connection.source.pod and connection.source.pod == connection.destination.pod):
         return
-    for direction, own, other in ((Direction.EGRESS, connection.source, connection.destination),
-                                  (Direction.INGRESS, connection.destination, connection.source)):
+    for direction, own, other in (
+        (Direction.EGRESS, connection.source, connection.destination),
+        (Direction.INGRESS, connection.destination, connection.source),
+    ):
         peer = other.address if other.pod is None else workloads.of(other.pod)
         if own.pod is not None and peer is not None:
             traffic.setdefault((workloads.of(own.pod), direction), []).append((peer, recorded))
 
 
-def _by_peer(workload: Workload, direction: Direction, connections: Sequence[tuple[_Peer, RecordedConnection]],
-             access: CurrentAccess, restricted: list[FlowReport]) -> Mapping[_Peer, _Seen]:
+def _by_peer(
+    workload: Workload,
+    direction: Direction,
+    connections: Sequence[tuple[_Peer, RecordedConnection]],
+    access: CurrentAccess,
+    restricted: list[FlowReport],
+) -> Mapping[_Peer, _Seen]:
     """Aggregate a workload's recorded connections by peer.
 
     If a rule for a flow would allow more than the current policies do, skip the flow and append it to `restricted`.
@@ -163,13 +184,13 @@ def _by_peer(workload: Workload, direction: Direction, connections: Sequence[tup
     return peers
 
 
-def pods_named(cluster: Cluster, connections: Sequence[RecordedConnection], query: str,
-               namespace: str) -> list[Pod]:
+def pods_named(cluster: Cluster, connections: Sequence[RecordedConnection], query: str, namespace: str) -> list[Pod]:
     """Return the pods that `query` selects: labels (`app=web`), `[NAMESPACE/]POD`, or a filter of `weave flows`."""
     pods = [pod for pod in cluster.pods.values() if not pod.host_network]
     if "=" in query:
-        selector = make_selector([Requirement(key, Operator.IN, frozenset({value}))
-                                  for key, value in parse_labels(query.split(",")).items()])
+        selector = make_selector(
+            [Requirement(key, Operator.IN, frozenset({value})) for key, value in parse_labels(query.split(",")).items()]
+        )
         return [pod for pod in pods if pod.namespace == namespace and selects(selector, pod.labels)]
     place, slash, name = query.rpartition("/")
     key = Key(place if slash else namespace, name)

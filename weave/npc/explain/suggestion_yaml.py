@@ -22,19 +22,28 @@ _NO_TEXTS = ("true", "false", "yes", "no", "on", "off", "null", "y", "n")
 
 # Manifests
 
+
 def suggestion_json(found: Suggestion) -> Manifest:
     """Return the policies as a List for `kubectl apply`."""
     return {"apiVersion": "v1", "kind": "List", "items": [_manifest(policy) for policy in found.policies]}
 
 
 def _manifest(policy: SuggestedPolicy) -> Manifest:
-    return {**_head(policy), "spec": {**_spec(policy), **{
-        direction.value: [manifest for _, manifest in _rules(policy, direction)] for direction in PEERS}}}
+    return {
+        **_head(policy),
+        "spec": {
+            **_spec(policy),
+            **{direction.value: [manifest for _, manifest in _rules(policy, direction)] for direction in PEERS},
+        },
+    }
 
 
 def _head(policy: SuggestedPolicy) -> Manifest:
-    return {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-            "metadata": {"name": policy.name, "namespace": policy.workload.namespace}}
+    return {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {"name": policy.name, "namespace": policy.workload.namespace},
+    }
 
 
 def _spec(policy: SuggestedPolicy) -> Manifest:
@@ -44,8 +53,11 @@ def _spec(policy: SuggestedPolicy) -> Manifest:
 def _rules(policy: SuggestedPolicy, direction: Direction) -> Iterator[tuple[str, Manifest]]:
     """Yield (YAML comment, rule manifest) for each ingress rule or each egress rule of a suggested policy."""
     for rule in policy.ingress if direction is Direction.INGRESS else policy.egress:
-        peers = [{"ipBlock": {"cidr": block}} for block in rule.blocks] if rule.workload is None else [
-            _peer(rule.workload, policy.workload.namespace)]
+        peers = (
+            [{"ipBlock": {"cidr": block}} for block in rule.blocks]
+            if rule.workload is None
+            else [_peer(rule.workload, policy.workload.namespace)]
+        )
         ports = [{"port": port, "protocol": protocol.value} for protocol, port in rule.ports]
         yield _comment(rule, PEERS[direction]), {PEERS[direction]: peers, "ports": ports}
     if direction is Direction.EGRESS and policy.has_dns_rule:
@@ -61,8 +73,11 @@ def _peer(workload: Workload, namespace: str) -> Manifest:
 
 def _selector(selector: Selector) -> Manifest:
     labels = {one.key: min(one.values) for one in selector.requirements if one.operator is Operator.IN}
-    others = [{"key": one.key, "operator": one.operator.value} for one in selector.requirements
-              if one.operator is not Operator.IN]
+    others = [
+        {"key": one.key, "operator": one.operator.value}
+        for one in selector.requirements
+        if one.operator is not Operator.IN
+    ]
     return {**({"matchLabels": labels} if labels else {}), **({"matchExpressions": others} if others else {})}
 
 
@@ -77,6 +92,7 @@ def _some(names: Sequence[str]) -> str:
 
 
 # YAML
+
 
 def suggestion_yaml(found: Suggestion, since: str) -> str:
     """Return the policies as YAML documents for the user to review and apply."""

@@ -58,7 +58,8 @@ def unmatched(cluster: Cluster, namespaces: Collection[str] | None = None) -> It
             yield from _peers(str(key), direction, peers, pods, policy.namespace)
     for name, subject in sorted(cluster.cluster_policies.items()):
         if (subject.namespaces, subject.pods) != (EVERYTHING, EVERYTHING) and not pods.have(
-                subject.pods, subject.namespaces, ""):
+            subject.pods, subject.namespaces, ""
+        ):
             yield Unmatched(name, f"subject {describe_peer(PodPeer(subject.namespaces, subject.pods))}")
         for direction in Direction:
             peers = chain.from_iterable(rule.peers for rule in tier_rules_of(subject, direction))
@@ -69,7 +70,9 @@ def ineffective_peers(cluster: Cluster) -> Iterator[tuple[str, str]]:
     """Yield a policy name and a warning for each node, service, CIDR or cluster peer that cannot match as written."""
     policies = Policies(cluster)
     named: list[tuple[object, NetworkPolicy | ClusterPolicy]] = [
-        *cluster.policies.items(), *cluster.cluster_policies.items()]
+        *cluster.policies.items(),
+        *cluster.cluster_policies.items(),
+    ]
     for name, policy in named:
         rules: Sequence[PolicyRule | TierRule] = (*(policy.ingress or ()), *(policy.egress or ()))
         for peer in dict.fromkeys(peer for rule in rules for peer in rule.peers or ()):
@@ -85,24 +88,34 @@ def _why_ineffective(policies: Policies, peer: Peer, rules: Sequence[PolicyRule 
         case NodePeer(nodes) if nodes.requirements:
             if any(selects(nodes, node.labels) for node in policies.cluster.nodes.values()):
                 return ""
-            return ("no node has the label that the entity kube-apiserver stands for (for an external API server, use "
-                    "toCIDR or toServices)" if peer == CONTROL_PLANE else "no node has these labels")
+            return (
+                "no node has the label that the entity kube-apiserver stands for (for an external API server, use "
+                "toCIDR or toServices)"
+                if peer == CONTROL_PLANE
+                else "no node has these labels"
+            )
         case ServicePeer():
             backends = policies.backends(peer)
             return "" if backends.pods or backends.addresses else "no service with backends is known by that reference"
         case OutsidePeer(BlockPeer(block)) if block.num_addresses == 1 and not peer.matches_mesh_addresses:
             nodes_there = policies.nodes_at(block.network_address)
             is_dns_only = all(
-                rule.ports and all(isinstance(port, PortRange) and port.first == port.last == DNS_PORT
-                                   for port in rule.ports) for rule in rules if peer in (rule.peers or ()))
+                rule.ports
+                and all(isinstance(port, PortRange) and port.first == port.last == DNS_PORT for port in rule.ports)
+                for rule in rules
+                if peer in (rule.peers or ())
+            )
             if nodes_there and not is_dns_only:
-                return (f"{block.network_address} belongs to node {nodes_there[0].name}, and toCIDR does not match "
-                        "nodes (use toEntities with host or remote-node)")
+                return (
+                    f"{block.network_address} belongs to node {nodes_there[0].name}, and toCIDR does not match "
+                    "nodes (use toEntities with host or remote-node)"
+                )
     return ""
 
 
-def _peers(policy: str, direction: Direction, peers: Iterator[Peer], pods: "_Pods",
-           own_namespace: str) -> Iterator[Unmatched]:
+def _peers(
+    policy: str, direction: Direction, peers: Iterator[Peer], pods: "_Pods", own_namespace: str
+) -> Iterator[Unmatched]:
     for peer in dict.fromkeys(peers):
         is_unmatched = False
         if isinstance(peer, PodPeer):
@@ -117,7 +130,8 @@ def _only_excludes(peer: PodPeer) -> bool:
     """Return whether a peer's selector has only negative conditions. Such a selector may legitimately match nothing."""
     return peer.namespaces is not None and all(
         one.operator in (Operator.NOT_IN, Operator.DOES_NOT_EXIST)
-        for one in (*peer.namespaces.requirements, *peer.pods.requirements))
+        for one in (*peer.namespaces.requirements, *peer.pods.requirements)
+    )
 
 
 class _Pods:
@@ -140,7 +154,10 @@ class _Pods:
         """Return whether any pod matches both selectors. If `namespaces` is None, search only `own_namespace`."""
         key = (pods, own_namespace if namespaces is None else namespaces)
         if key not in self._known:
-            places = [own_namespace] if namespaces is None else [
-                name for name, labels in self._namespaces.items() if selects(namespaces, labels)]
+            places = (
+                [own_namespace]
+                if namespaces is None
+                else [name for name, labels in self._namespaces.items() if selects(namespaces, labels)]
+            )
             self._known[key] = any(selects(pods, labels) for name in places for labels in self._labels.get(name, ()))
         return self._known[key]

@@ -202,8 +202,9 @@ backend tls@FAMILY@
     no option abortonclose
     server original @ANY@ source @ANY@ usesrc clientip
 """
-_NORMALISED_PATH = (f'path,regsub({ENCODED_DELIMITER},%{ord(PLACEHOLDER):02x},g),url_dec,regsub("/([.]?/)+",/,g),'
-                    "regsub(/[.]$,/)")
+_NORMALISED_PATH = (
+    f'path,regsub({ENCODED_DELIMITER},%{ord(PLACEHOLDER):02x},g),url_dec,regsub("/([.]?/)+",/,g),regsub(/[.]$,/)'
+)
 """The equivalent of `resolve_path`."""
 
 
@@ -215,25 +216,55 @@ def thread_count(processors: int) -> int:
 def configuration(processors: int, *, has_ipv6: bool) -> str:
     """Return haproxy's configuration."""
     http = _filled(_FIND_SUBJECTS + _PREPARE_HTTP + _EVALUATE + _ANSWER_HTTP, {"RULE": "http-request", "KIND": ""})
-    tls = _filled(_FIND_SUBJECTS + _PREPARE_TLS + _EVALUATE + _ANSWER_TLS,
-                  {"RULE": "tcp-request content", "KIND": "TLS "})
-    frontends = {False: _FRONTEND + http + _CHOOSE_HTTP,
-                 True: _FRONTEND + _DETECT_TLS + http + _CHOOSE_TLS + _CHOOSE_HTTP}
-    per_family = "".join(_filled(frontend, {"MODE": "tcp" if is_tls else "http", "PORT": PORTS[is_tls, False],
-                                            "MASQUERADED_PORT": PORTS[is_tls, True]})
-                         for is_tls, frontend in frontends.items()) + _BACKENDS + tls
-    families = (("4", "127.0.0.1", "0.0.0.0"), ("6", "[::1]", "[::]"))[:2 if has_ipv6 else 1]  # noqa: S104 - wildcard
-    text = _GLOBAL + "".join(_filled(per_family, {"FAMILY": family, "LOOPBACK": loopback, "ANY": wildcard})
-                             for family, loopback, wildcard in families)
-    return _filled(text, {
-        "CHROOT": CHROOT, "CONTROL": CONTROL, "LOG_FD": DENIAL_LOG_FD, "COUNTS": COUNTS, "HOST_IPS": HOST_IPS,
-        "THREADS": thread_count(processors), "MAX_HEADERS": MAX_HEADERS_BYTES,
-        "MAX_CONNECTIONS": MAX_CONNECTIONS, "MAX_PER_CLIENT": MAX_CONNECTIONS_PER_CLIENT,
-        "PLAIN": PLAIN, "AMBIGUOUS": AMBIGUOUS, "NORMALISED_PATH": _NORMALISED_PATH, "FILES": FILES,
-        "INGRESS": f"%[var(txn.server),field(1,|)] %[var(sess.client),map_ip({FILES}/clients.map)]",
-        "EGRESS": f"%[var(txn.sender),field(1,|)] %[dst,map_ip({FILES}/outside.map)]",
-        "INVALID": "network policy does not allow CONNECT, absolute URLs or an invalid Host header",
-        "DENIED": "denied by network policy %[var(txn.server),field(3,|)]"}).lstrip()
+    tls = _filled(
+        _FIND_SUBJECTS + _PREPARE_TLS + _EVALUATE + _ANSWER_TLS, {"RULE": "tcp-request content", "KIND": "TLS "}
+    )
+    frontends = {
+        False: _FRONTEND + http + _CHOOSE_HTTP,
+        True: _FRONTEND + _DETECT_TLS + http + _CHOOSE_TLS + _CHOOSE_HTTP,
+    }
+    per_family = (
+        "".join(
+            _filled(
+                frontend,
+                {
+                    "MODE": "tcp" if is_tls else "http",
+                    "PORT": PORTS[is_tls, False],
+                    "MASQUERADED_PORT": PORTS[is_tls, True],
+                },
+            )
+            for is_tls, frontend in frontends.items()
+        )
+        + _BACKENDS
+        + tls
+    )
+    families = (("4", "127.0.0.1", "0.0.0.0"), ("6", "[::1]", "[::]"))[: 2 if has_ipv6 else 1]  # noqa: S104 - wildcard
+    text = _GLOBAL + "".join(
+        _filled(per_family, {"FAMILY": family, "LOOPBACK": loopback, "ANY": wildcard})
+        for family, loopback, wildcard in families
+    )
+    return _filled(
+        text,
+        {
+            "CHROOT": CHROOT,
+            "CONTROL": CONTROL,
+            "LOG_FD": DENIAL_LOG_FD,
+            "COUNTS": COUNTS,
+            "HOST_IPS": HOST_IPS,
+            "THREADS": thread_count(processors),
+            "MAX_HEADERS": MAX_HEADERS_BYTES,
+            "MAX_CONNECTIONS": MAX_CONNECTIONS,
+            "MAX_PER_CLIENT": MAX_CONNECTIONS_PER_CLIENT,
+            "PLAIN": PLAIN,
+            "AMBIGUOUS": AMBIGUOUS,
+            "NORMALISED_PATH": _NORMALISED_PATH,
+            "FILES": FILES,
+            "INGRESS": f"%[var(txn.server),field(1,|)] %[var(sess.client),map_ip({FILES}/clients.map)]",
+            "EGRESS": f"%[var(txn.sender),field(1,|)] %[dst,map_ip({FILES}/outside.map)]",
+            "INVALID": "network policy does not allow CONNECT, absolute URLs or an invalid Host header",
+            "DENIED": "denied by network policy %[var(txn.server),field(3,|)]",
+        },
+    ).lstrip()
 
 
 def _filled(text: str, values: Mapping[str, object]) -> str:

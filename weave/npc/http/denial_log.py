@@ -30,8 +30,14 @@ def parse_denial(line: bytes) -> DeniedRequest | None:
     """Parse one line of the log; None if it describes no request."""
     try:
         source, source_port, destination, port, direction, *request = line.decode(errors="replace").split(" ", 5)
-        return DeniedRequest(ip_address(source), int(source_port), ip_address(destination), int(port),
-                             direction == "Egress", "".join(filter(str.isprintable, "".join(request))).strip("- "))
+        return DeniedRequest(
+            ip_address(source),
+            int(source_port),
+            ip_address(destination),
+            int(port),
+            direction == "Egress",
+            "".join(filter(str.isprintable, "".join(request))).strip("- "),
+        )
     except ValueError:
         return None
 

@@ -15,8 +15,13 @@ from weave.npc.ruleset.model import Steering
 from weave.npc.ruleset.steering import steering_lines
 from weave.system.commands import first_line, run_program
 
-EXECUTABLES = {"haproxy": "haproxy", "ip": "iproute2", "nsenter": "util-linux", "unshare": "util-linux",
-               "setpriv": "util-linux"}
+EXECUTABLES = {
+    "haproxy": "haproxy",
+    "ip": "iproute2",
+    "nsenter": "util-linux",
+    "unshare": "util-linux",
+    "setpriv": "util-linux",
+}
 MIN_NFT_VERSION = (1, 0, 1)
 """The first nft with the egress hook of the netdev family."""
 CAP_SYS_ADMIN = 1 << 21
@@ -26,8 +31,10 @@ async def require_programs() -> None:
     """Raise `EnvironmentFailure` if a program that the proxy needs is missing or too old."""
     for executable, package in EXECUTABLES.items():
         if shutil.which(executable) is None:
-            raise EnvironmentFailure(f"{executable} is not installed, so ports with HTTP rules stay closed; "
-                                     f"install it (Debian: apt install {package})")
+            raise EnvironmentFailure(
+                f"{executable} is not installed, so ports with HTTP rules stay closed; "
+                f"install it (Debian: apt install {package})"
+            )
     haproxy = await run_program(["haproxy", "-v"], b"", None, "install haproxy")
     require_version("haproxy", haproxy.stdout.decode(errors="replace"), MIN_VERSION)
     require_version("nft", await version(), MIN_NFT_VERSION)
@@ -37,8 +44,10 @@ def require_version(program: str, output: str, minimum: tuple[int, ...]) -> None
     """Raise `EnvironmentFailure` if the version in a program's output is below the minimum."""
     found = re.search(r"[0-9]+(\.[0-9]+)+", output)
     if found is not None and tuple(map(int, found[0].split("."))) < minimum:
-        raise EnvironmentFailure(f"{program} {found[0]} is too old, so ports with HTTP rules stay closed; install "
-                                 f"{program} {'.'.join(map(str, minimum))} or newer")
+        raise EnvironmentFailure(
+            f"{program} {found[0]} is too old, so ports with HTTP rules stay closed; install "
+            f"{program} {'.'.join(map(str, minimum))} or newer"
+        )
 
 
 async def require_steering(bridge: str) -> None:
@@ -46,9 +55,11 @@ async def require_steering(bridge: str) -> None:
     mac = "02:00:00:00:00:00"
     rules = "".join(f"{line}\n" for line in steering_lines(None, Steering(mac, {"lo": 1}, gateway=mac)))
     if not await is_possible(rules.replace(f'"{HTTP_PROXY}"', f'"{bridge}"')):  # the proxy's port does not exist yet
-        raise EnvironmentFailure("this kernel cannot redirect connections to the HTTP proxy; use Linux 5.16 or newer "
-                                 "with the modules nft_fwd_netdev and nft_dup_netdev. In a rootless lab, recent "
-                                 "kernels forbid the redirection; start the lab with sudo")
+        raise EnvironmentFailure(
+            "this kernel cannot redirect connections to the HTTP proxy; use Linux 5.16 or newer "
+            "with the modules nft_fwd_netdev and nft_dup_netdev. In a rootless lab, recent "
+            "kernels forbid the redirection; start the lab with sudo"
+        )
 
 
 def is_privileged(pid: int) -> bool:

@@ -63,19 +63,26 @@ def maps_of(plan: RequestPlan, generation: int, former: Sequence[str] = ()) -> M
     """
     numbers: dict[object, str] = {}
     servers, rules = [], [_escaped(f"^{_ANY_KIND}{_OPEN} ")]
-    for name, server in (*((f"{address}:{port}", found) for (address, port), found in plan.servers.items()),
-                         *((f"{address}>{port}", found) for (address, port), found in plan.senders.items())):
+    for name, server in (
+        *((f"{address}:{port}", found) for (address, port), found in plan.servers.items()),
+        *((f"{address}>{port}", found) for (address, port), found in plan.senders.items()),
+    ):
         identity = (server.policies, tuple(server.opened.items()))
         if identity not in numbers:
             numbers[identity] = f"{len(numbers)}g{generation}"
             rules += _rules(numbers[identity], server, generation)
-        has_headers = any(isinstance(pattern, RequestPattern) and pattern.headers
-                          for opened in server.opened.values() for _, pattern in opened or ())
+        has_headers = any(
+            isinstance(pattern, RequestPattern) and pattern.headers
+            for opened in server.opened.values()
+            for _, pattern in opened or ()
+        )
         servers.append((name, f"{numbers[identity]}|{'headers' if has_headers else ''}|{_printable(server.policies)}"))
     known = {name for name, _ in servers}
     servers += [(name, f"{_OPEN}||") for name in former if name not in known]
-    clients, outside = (tuple((str(network), f",{group}g{generation},") for network, group in peers.items())
-                        for peers in (plan.clients, plan.outside))
+    clients, outside = (
+        tuple((str(network), f",{group}g{generation},") for network, group in peers.items())
+        for peers in (plan.clients, plan.outside)
+    )
     return Maps(tuple(servers), clients, outside, tuple((rule, "allowed") for rule in rules))
 
 
@@ -85,8 +92,10 @@ def _rules(number: str, server: PortRequests, generation: int) -> Iterator[str]:
     for client, opened in server.opened.items():
         for pattern in {None: None} if opened is None else dict.fromkeys(pattern for _, pattern in opened):
             clients.setdefault(pattern, []).append(client)
-    rules = sorted(_rule(f"{number} [^ ]*,(?:{'|'.join(map(str, allowed))})g{generation},[^ ]* ", pattern)
-                   for pattern, allowed in clients.items())
+    rules = sorted(
+        _rule(f"{number} [^ ]*,(?:{'|'.join(map(str, allowed))})g{generation},[^ ]* ", pattern)
+        for pattern, allowed in clients.items()
+    )
     return (_escaped(f"^{_joined(batch)}") for batch in _batches(rules))
 
 
@@ -190,14 +199,25 @@ def read_rows(output: str) -> Rows:
 def read_counts(output: str) -> Mapping[tuple[str, str], int]:
     """Parse the numbers of allowed and denied requests, by policy."""
     found = re.findall(r"key=(.*?) use=.* gpc0=([0-9]+) gpc1=([0-9]+)", output)
-    return {(policies.replace("\\", ""), verdict): count for policies, total, refused in found if policies
-            for verdict, count in (("allowed", int(total) - int(refused)), ("refused", int(refused)))}
+    return {
+        (policies.replace("\\", ""), verdict): count
+        for policies, total, refused in found
+        if policies
+        for verdict, count in (("allowed", int(total) - int(refused)), ("refused", int(refused)))
+    }
 
 
 def latest_generation(maps: Maps) -> int:
     """Return the highest generation number in the server and client ids of haproxy's maps; 0 if there are none."""
-    return max((int(found) for rows in (maps.servers, maps.clients, maps.outside) for _, value in rows
-                for found in re.findall(r"[0-9]g([0-9]+)", value)), default=0)
+    return max(
+        (
+            int(found)
+            for rows in (maps.servers, maps.clients, maps.outside)
+            for _, value in rows
+            for found in re.findall(r"[0-9]g([0-9]+)", value)
+        ),
+        default=0,
+    )
 
 
 def as_mapping(maps: Maps) -> Mapping[str, Rows]:

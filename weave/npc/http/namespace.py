@@ -38,7 +38,9 @@ FILES_DIRECTORY = "haproxy"
 _TPROXY = "\n        ".join(
     f"{f'ether saddr {LISTENER_TAGS[kind]} ' if kind in LISTENER_TAGS else ''}meta l4proto tcp tproxy {to}:{port} "
     "meta mark set 1 accept"
-    for kind, port in sorted(PORTS.items(), reverse=True) for to in ("ip to 127.0.0.1", "ip6 to [::1]"))
+    for kind, port in sorted(PORTS.items(), reverse=True)
+    for to in ("ip to 127.0.0.1", "ip6 to [::1]")
+)
 
 SCRIPT = f"""
 set -e
@@ -107,8 +109,25 @@ async def start_proxy(bridge: str, mac: str, mtu: int, gateway: str, directory: 
     """Start haproxy from a configuration directory, in a new session so that it outlives this process."""
     with (directory / "haproxy.log").open("wb") as output:
         return await trio.lowlevel.open_process(
-            ["unshare", "--net", "sh", "-c", SCRIPT, "weave-http", str(os.getpid()), bridge, mac, str(mtu), gateway,
-             str(directory)], stdin=DEVNULL, stdout=DEVNULL, stderr=output, start_new_session=True)
+            [
+                "unshare",
+                "--net",
+                "sh",
+                "-c",
+                SCRIPT,
+                "weave-http",
+                str(os.getpid()),
+                bridge,
+                mac,
+                str(mtu),
+                gateway,
+                str(directory),
+            ],
+            stdin=DEVNULL,
+            stdout=DEVNULL,
+            stderr=output,
+            start_new_session=True,
+        )
 
 
 async def ended(pid: int) -> None:

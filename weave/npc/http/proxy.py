@@ -57,29 +57,49 @@ def static_routes(endpoints: Sequence[RouterEndpoint], joined: Sequence[JoinedEn
     """
     remote = [(address, one.mac) for one in joined if one.mac for address in one.addresses]
     neighbours = [*((address, one.mac) for one in endpoints for address in one.addresses), *remote]
-    return frozenset([*(f"route {network}" for one in endpoints for network in one.networks),
-                      *(f"route {address}" for address, _ in remote),
-                      *(f"neigh {address} lladdr {mac} nud permanent" for address, mac in neighbours)])
+    return frozenset(
+        [
+            *(f"route {network}" for one in endpoints for network in one.networks),
+            *(f"route {address}" for address, _ in remote),
+            *(f"neigh {address} lladdr {mac} nud permanent" for address, mac in neighbours),
+        ]
+    )
 
 
 def host_ips(endpoints: Sequence[RouterEndpoint]) -> dict[str, str]:
     """Map each local container IP to this host's IP in the same subnet."""
-    subnets = {subnet: str(address) for one in endpoints if one.is_local and one.is_host
-               for subnet in map(ip_network, one.networks) for address in reversed(one.addresses) if address in subnet}
-    return {str(address): host for address in _local_addresses(endpoints)
-            for subnet, host in subnets.items() if address in subnet}
+    subnets = {
+        subnet: str(address)
+        for one in endpoints
+        if one.is_local and one.is_host
+        for subnet in map(ip_network, one.networks)
+        for address in reversed(one.addresses)
+        if address in subnet
+    }
+    return {
+        str(address): host
+        for address in _local_addresses(endpoints)
+        for subnet, host in subnets.items()
+        if address in subnet
+    }
 
 
-def server_ports(plan: RequestPlan, endpoints: Sequence[RouterEndpoint],
-                 links: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+def server_ports(
+    plan: RequestPlan, endpoints: Sequence[RouterEndpoint], links: Sequence[Mapping[str, Any]]
+) -> dict[str, str]:
     """Map each local `IP . TCP port` with ingress HTTP rules to the name of its container's bridge port.
 
     The bridge port is looked up in `links` by its interface alias, which the router sets to `CONTAINER INTERFACE`. An
     IP whose bridge port is not in `links` is omitted.
     """
     by_alias = {link.get("ifalias"): link["ifname"] for link in links}
-    names = {address: name for one in endpoints if one.is_local
-             if (name := by_alias.get(f"{one.container} {one.interface}")) for address in one.addresses}
+    names = {
+        address: name
+        for one in endpoints
+        if one.is_local
+        if (name := by_alias.get(f"{one.container} {one.interface}"))
+        for address in one.addresses
+    }
     return {f"{address} . {port}": names[address] for address, port in plan.servers if address in names}
 
 
@@ -145,16 +165,19 @@ class HttpProxy:
                 await self._run_once()
             except (EnvironmentFailure, OSError) as exc:
                 if self.problem != str(exc):
-                    log.error("the HTTP proxy failed; ports with HTTP rules stay closed until it runs",  # noqa: TRY400
-                              extra=fields(reason=exc))
+                    log.error(  # noqa: TRY400
+                        "the HTTP proxy failed; ports with HTTP rules stay closed until it runs",
+                        extra=fields(reason=exc),
+                    )
                 self.problem = str(exc)
             backoff_s = RETRY_S if self._has_run else min(2 * backoff_s, MAX_RETRY_S)
             self._has_tried.set()
             self.changed()
             await trio.sleep(backoff_s * random.uniform(0.5, 1))  # noqa: S311 - jitter
 
-    async def follow(self, plan: RequestPlan, endpoints: Sequence[RouterEndpoint],
-                     joined: Sequence[JoinedEndpoint] = ()) -> Steering | None:
+    async def follow(
+        self, plan: RequestPlan, endpoints: Sequence[RouterEndpoint], joined: Sequence[JoinedEndpoint] = ()
+    ) -> Steering | None:
         """Load the HTTP rules into haproxy; return the connections to redirect, or None if haproxy is down.
 
         When the first HTTP rule appears, this method waits for haproxy to start. Without that wait, the kernel would
@@ -183,9 +206,18 @@ class HttpProxy:
             return None
         servers = {f"{address} . {port}": found.free for (address, port), found in plan.servers.items()}
         clients = {f"{address} . {port}": found.proxied for (address, port), found in plan.senders.items()}
-        return Steering(self._mac, self._ports, servers, self.bridge, clients, self._gateway,
-                        tuple(sorted(set(map(str, _local_addresses(endpoints))))), sources, plan.tls_ports,
-                        server_ports(plan, endpoints, links))
+        return Steering(
+            self._mac,
+            self._ports,
+            servers,
+            self.bridge,
+            clients,
+            self._gateway,
+            tuple(sorted(set(map(str, _local_addresses(endpoints))))),
+            sources,
+            plan.tls_ports,
+            server_ports(plan, endpoints, links),
+        )
 
     def filtering(self, denied: DeniedRequest) -> tuple[Direction, str]:
         """Return which rules denied an HTTP request: their direction (ingress or egress) and their policies' names."""
@@ -257,8 +289,10 @@ class HttpProxy:
 
     async def _start(self) -> None:
         if self.mode == "off":
-            raise EnvironmentFailure("the HTTP proxy is disabled (--http-proxy=off), so ports with HTTP rules stay "
-                                     "closed; in the Helm chart, set httpRules.enabled=true")
+            raise EnvironmentFailure(
+                "the HTTP proxy is disabled (--http-proxy=off), so ports with HTTP rules stay "
+                "closed; in the Helm chart, set httpRules.enabled=true"
+            )
         await require_programs()
         bridge = (await list_links("dev", self.bridge))[0]
         await require_steering(self.bridge)
@@ -324,8 +358,10 @@ class HttpProxy:
             self._has_tried.set()
             log.info("the HTTP proxy is running")
             if is_privileged(self._pid):
-                log.warning("haproxy runs as root, because its container or service lacks the capabilities SETUID, "
-                            "SETGID and SYS_CHROOT; apply the current manifests, and recreate the http-proxy pods")
+                log.warning(
+                    "haproxy runs as root, because its container or service lacks the capabilities SETUID, "
+                    "SETGID and SYS_CHROOT; apply the current manifests, and recreate the http-proxy pods"
+                )
             self.changed()
             return
         raise EnvironmentFailure(f"the HTTP proxy does not respond: {self._last_log_line()}; restarting it")
@@ -370,12 +406,19 @@ class HttpProxy:
         if desired == self._set:
             return
         removed = {entry.partition(" lladdr ")[0] for entry in self._set - desired} - {
-            entry.partition(" lladdr ")[0] for entry in desired}
-        lines = [*(f"{entry.replace(' ', ' delete ', 1)} dev eth0\n" for entry in sorted(removed)),
-                 *(f"{entry.replace(' ', ' replace ', 1)} dev eth0\n" for entry in sorted(desired - self._set))]
+            entry.partition(" lladdr ")[0] for entry in desired
+        }
+        lines = [
+            *(f"{entry.replace(' ', ' delete ', 1)} dev eth0\n" for entry in sorted(removed)),
+            *(f"{entry.replace(' ', ' replace ', 1)} dev eth0\n" for entry in sorted(desired - self._set)),
+        ]
         watchdog = (self.directory / WATCHDOG_PID).read_text().strip()
-        response = await run_program(["nsenter", f"--net=/proc/{watchdog}/ns/net", "ip", "-batch", "-"],
-                                     "".join(lines).encode(), None, "install util-linux and iproute2")
+        response = await run_program(
+            ["nsenter", f"--net=/proc/{watchdog}/ns/net", "ip", "-batch", "-"],
+            "".join(lines).encode(),
+            None,
+            "install util-linux and iproute2",
+        )
         if response.returncode:
             raise EnvironmentFailure(f"cannot set routes of the HTTP proxy: {first_line(response.stderr)}")
         self._set = desired

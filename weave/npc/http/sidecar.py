@@ -55,8 +55,10 @@ async def request_proxy(bridge: str, mac: str, mtu: int, gateway: str, directory
             if (directory / PID).exists() and (output := (directory / PID).read_text()).endswith("\n"):
                 return int(output)
             await trio.sleep(POLL_INTERVAL_S)
-    raise EnvironmentFailure("the container http-proxy did not start haproxy, so ports with HTTP rules stay closed; "
-                             "check its log: kubectl -n kube-system logs POD -c http-proxy")
+    raise EnvironmentFailure(
+        "the container http-proxy did not start haproxy, so ports with HTTP rules stay closed; "
+        "check its log: kubectl -n kube-system logs POD -c http-proxy"
+    )
 
 
 def _request(pipe: Path, line: str) -> bool:

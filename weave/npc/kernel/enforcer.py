@@ -80,8 +80,13 @@ class Enforcer:
 
     def __post_init__(self) -> None:
         self._ports.append(self.kernel.port)
-        self.restorer = Reconciler("policy-tables", self._restore, impact="cannot restore the policy tables",
-                                   resync_s=POLL_INTERVAL_S, max_backoff_s=POLL_INTERVAL_S)
+        self.restorer = Reconciler(
+            "policy-tables",
+            self._restore,
+            impact="cannot restore the policy tables",
+            resync_s=POLL_INTERVAL_S,
+            max_backoff_s=POLL_INTERVAL_S,
+        )
 
     async def enforce(self, ruleset: PolicyRuleset) -> None:
         """Load a ruleset, and return once it is in force. Raise `EnvironmentFailure` if the kernel rejects it."""
@@ -97,9 +102,11 @@ class Enforcer:
         async with self._lock:
             if self.loaded is None:
                 return
-            elements = tuple(SetElement(POLICY, name, ADDRESS[address.version], text_of(address))
-                             for domain, address in found
-                             for name in self.loaded.domain_sets.get((domain, address.version), ()))
+            elements = tuple(
+                SetElement(POLICY, name, ADDRESS[address.version], text_of(address))
+                for domain, address in found
+                for name in self.loaded.domain_sets.get((domain, address.version), ())
+            )
             if elements:
                 self.kernel.change(RulesetChange({}, {}, (), elements, (), ()))
 
@@ -141,9 +148,16 @@ class Enforcer:
         try:
             is_like = self.loaded is not None and self.loaded.delays_replies == ruleset.delays_replies
             if self.loaded is None or not is_like or not await self._change(self.loaded, ruleset):
-                await self._load(full_text(ruleset, bridge=self.options.bridge, ports=self.options.ports,
-                                           multicast=self.options.multicast, is_learning=self.is_learning)
-                                 + _steering_text(None, ruleset, await outline(STEERING) if ruleset.steering else None))
+                await self._load(
+                    full_text(
+                        ruleset,
+                        bridge=self.options.bridge,
+                        ports=self.options.ports,
+                        multicast=self.options.multicast,
+                        is_learning=self.is_learning,
+                    )
+                    + _steering_text(None, ruleset, await outline(STEERING) if ruleset.steering else None)
+                )
                 if ruleset.steering is None:  # a previous controller process may have left its HTTP tables
                     await remove((STEERING, UNSTEERED, OWN), self._started)
                 self.counts.full_loads += 1
@@ -169,8 +183,9 @@ class Enforcer:
                 self.kernel.change(change)
                 self.counts.element_changes += 1
         except EnvironmentFailure as exc:
-            log.warning("the kernel rejected an incremental update; reloading the policy tables",
-                        extra=fields(reason=exc))
+            log.warning(
+                "the kernel rejected an incremental update; reloading the policy tables", extra=fields(reason=exc)
+            )
             return False
         return True
 
@@ -198,8 +213,10 @@ def prepare_bridge(root: Path = Path("/proc/sys/net/bridge"), probe: Callable[[]
                 (root / name).write_text("1")
                 log.info("enabled netfilter for bridged packets", extra=fields(sysctl=f"net.bridge.{name}"))
         except OSError as exc:
-            raise EnvironmentFailure(f"cannot set net.bridge.{name}: {exc.strerror}; load the module br_netfilter and "
-                                     "run as root; otherwise policies cannot filter traffic within a host") from exc
+            raise EnvironmentFailure(
+                f"cannot set net.bridge.{name}: {exc.strerror}; load the module br_netfilter and "
+                "run as root; otherwise policies cannot filter traffic within a host"
+            ) from exc
 
 
 def _load_module() -> None:
@@ -207,4 +224,3 @@ def _load_module() -> None:
         subprocess.run(["modprobe", "br_netfilter"], check=False, capture_output=True, timeout=10)
     except (OSError, subprocess.TimeoutExpired):
         return  # the following steps report what is missing
-

@@ -64,8 +64,7 @@ class Kernel:
 
     def addresses_in(self, name: str) -> list[IPAddress]:
         """Return the addresses in a set of the policy table; empty if the set does not exist."""
-        request = Message(nftables.NFNL_SUBSYS_NFTABLES << 8 | nftables.NFT_MSG_GETSETELEM, 0,
-                        _set_head(POLICY, name))
+        request = Message(nftables.NFNL_SUBSYS_NFTABLES << 8 | nftables.NFT_MSG_GETSETELEM, 0, _set_head(POLICY, name))
         try:
             bodies = self._netlink.dump(request, f"read the nftables set {name}")
         except NetlinkFailure as exc:
@@ -77,8 +76,11 @@ class Kernel:
     def table(self, table: TableName) -> TableState | None:
         """Return the handle and the object count of an nftables table; None if the table does not exist."""
         try:
-            return nftables.read_table(self._netlink.query(nftables.get_table(FAMILIES[table.family], table.name),
-                                                           f"read the nftables table {table}"))
+            return nftables.read_table(
+                self._netlink.query(
+                    nftables.get_table(FAMILIES[table.family], table.name), f"read the nftables table {table}"
+                )
+            )
         except NetlinkFailure as exc:
             if exc.code == errno.ENOENT:
                 return None
@@ -116,8 +118,9 @@ class NftWatch:
                 received = receive_notifications(self._socket)
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot receive nftables notifications: {exc.strerror}") from exc
-            if received is None or any(item.port not in own_ports and nftables.changed_table(item) == POLICY.name
-                                      for item in received):
+            if received is None or any(
+                item.port not in own_ports and nftables.changed_table(item) == POLICY.name for item in received
+            ):
                 return
 
 
@@ -127,15 +130,24 @@ def packed(change: RulesetChange) -> list[Message]:
 
 
 def _pack(elements: Sequence[SetElement]) -> list[nftables.Element]:
-    return [nftables.Element(FAMILIES[element.table.family], element.table.name, element.name,
-                             key_bytes(element.kind, element.key), element.chain) for element in elements]
+    return [
+        nftables.Element(
+            FAMILIES[element.table.family],
+            element.table.name,
+            element.name,
+            key_bytes(element.kind, element.key),
+            element.chain,
+        )
+        for element in elements
+    ]
 
 
 def key_bytes(kind: SetType, key: str) -> bytes:
     """Return the key of an element in the kernel's format: each part is padded to a multiple of four bytes."""
     try:
-        return b"".join(_part(type_name, text) for type_name, text in
-                        zip(kind.value.split(" . "), key.split(" . "), strict=True))
+        return b"".join(
+            _part(type_name, text) for type_name, text in zip(kind.value.split(" . "), key.split(" . "), strict=True)
+        )
     except (ValueError, OSError, error) as exc:
         raise AssertionError(f"{key!r} is not a valid element for the nftables set type {kind.value}") from exc
 
@@ -147,31 +159,48 @@ def _part(type_name: str, text: str) -> bytes:
 
 
 def _set_head(table: TableName, name: str) -> bytes:
-    return (nftables.GENERIC.pack(FAMILIES[table.family], 0, 0) + text(nftables.NFTA_SET_ELEM_LIST_TABLE, table.name)
-            + text(nftables.NFTA_SET_ELEM_LIST_SET, name))
+    return (
+        nftables.GENERIC.pack(FAMILIES[table.family], 0, 0)
+        + text(nftables.NFTA_SET_ELEM_LIST_TABLE, table.name)
+        + text(nftables.NFTA_SET_ELEM_LIST_SET, name)
+    )
 
 
 def _delaying(protocol: int) -> bytes:
     """Return the set element, with its timeout, that diverts the DNS replies of one protocol."""
-    return nested(nftables.NFTA_LIST_ELEM,
-                  nested(nftables.NFTA_SET_ELEM_KEY, attribute(nftables.NFTA_DATA_VALUE, bytes([protocol]))),
-                  attribute(NFTA_SET_ELEM_TIMEOUT, (1000 * DELAYING_S).to_bytes(8)))
+    return nested(
+        nftables.NFTA_LIST_ELEM,
+        nested(nftables.NFTA_SET_ELEM_KEY, attribute(nftables.NFTA_DATA_VALUE, bytes([protocol]))),
+        attribute(NFTA_SET_ELEM_TIMEOUT, (1000 * DELAYING_S).to_bytes(8)),
+    )
 
 
 def _replace(removed: Sequence[bytes], added: Sequence[bytes]) -> list[Message]:
     """Return the transaction that deletes and adds elements of `delaying`, the set that enables DNS interception."""
     head = _set_head(POLICY, DELAYING)
     first, last = nftables.transaction([], [])
-    middle = [Message(nftables.NFNL_SUBSYS_NFTABLES << 8 | kind, flags,
-                      head + nested(nftables.NFTA_SET_ELEM_LIST_ELEMENTS, *elements))
-              for kind, flags, elements in ((nftables.NFT_MSG_DELSETELEM, 0, removed),
-                                            (nftables.NFT_MSG_NEWSETELEM, NLM_F_CREATE, added)) if elements]
+    middle = [
+        Message(
+            nftables.NFNL_SUBSYS_NFTABLES << 8 | kind,
+            flags,
+            head + nested(nftables.NFTA_SET_ELEM_LIST_ELEMENTS, *elements),
+        )
+        for kind, flags, elements in (
+            (nftables.NFT_MSG_DELSETELEM, 0, removed),
+            (nftables.NFT_MSG_NEWSETELEM, NLM_F_CREATE, added),
+        )
+        if elements
+    ]
     return [first, *middle, last]
 
 
 def _read_addresses(body: bytes) -> list[IPAddress]:
     """Parse the addresses in one message of a set's dump."""
     listed = read_attributes(body, nftables.GENERIC.size).get(nftables.NFTA_SET_ELEM_LIST_ELEMENTS, b"")
-    keys = [read_attributes(read_attributes(element).get(nftables.NFTA_SET_ELEM_KEY, b""))
-            .get(nftables.NFTA_DATA_VALUE, b"") for element in read_list(listed)]
+    keys = [
+        read_attributes(read_attributes(element).get(nftables.NFTA_SET_ELEM_KEY, b"")).get(
+            nftables.NFTA_DATA_VALUE, b""
+        )
+        for element in read_list(listed)
+    ]
     return [ip_address(key) for key in keys if len(key) in (4, 16)]

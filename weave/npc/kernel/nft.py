@@ -10,5 +10,11 @@ DEADLINE_S = 60.0
 
 async def load(text: str, started: Callable[[int], None] = lambda _: None) -> None:
     """Load the script `text` with `nft`, as one transaction. Call `started` with the PID of `nft`."""
-    await runner.load(text, None, "update the policy tables", "does the kernel have nf_tables with the families inet "
-                      "and bridge, and connection tracking?", deadline_s=DEADLINE_S, started=started)
+    await runner.load(
+        text,
+        None,
+        "update the policy tables",
+        "does the kernel have nf_tables with the families inet and bridge, and connection tracking?",
+        deadline_s=DEADLINE_S,
+        started=started,
+    )

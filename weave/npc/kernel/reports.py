@@ -50,8 +50,9 @@ class DeniedPacket:
 
 
 @contextmanager
-def listening(group: int = POLICY_REPORTS, copied_bytes: int = REPORT_BYTES, *,
-              at_once: bool = False) -> Iterator[socket.socket]:
+def listening(
+    group: int = POLICY_REPORTS, copied_bytes: int = REPORT_BYTES, *, at_once: bool = False
+) -> Iterator[socket.socket]:
     """Provide a socket that receives the packets of an NFLOG group; raise `EnvironmentFailure` if this fails.
 
     With `at_once`, the kernel delivers each packet immediately instead of in batches.
@@ -64,9 +65,9 @@ def listening(group: int = POLICY_REPORTS, copied_bytes: int = REPORT_BYTES, *,
     with opened:
         opened.bind((0, 0))
         opened.settimeout(5)
-        for number, part in enumerate((
-                attribute(CFG_CMD, bytes([BIND])), attribute(CFG_MODE, _MODE.pack(copied_bytes, COPY_PACKET)),
-                wait), 1):
+        for number, part in enumerate(
+            (attribute(CFG_CMD, bytes([BIND])), attribute(CFG_MODE, _MODE.pack(copied_bytes, COPY_PACKET)), wait), 1
+        ):
             _configure(opened, group, part, number)
         opened.setblocking(False)
         yield opened
@@ -74,15 +75,17 @@ def listening(group: int = POLICY_REPORTS, copied_bytes: int = REPORT_BYTES, *,
 
 def _configure(opened: socket.socket, group: int, part: bytes, number: int) -> None:
     try:
-        opened.send(frame(Message(ULOG_CONFIG, NLM_F_REQUEST | NLM_F_ACK,
-                                  GENERIC.pack(0, 0, group) + part), number))
-        codes = [read_error(notice)[0] for notice in split_datagram(opened.recv(RECEIVE_BYTES))
-                 if notice.kind == NLMSG_ERROR]
+        opened.send(frame(Message(ULOG_CONFIG, NLM_F_REQUEST | NLM_F_ACK, GENERIC.pack(0, 0, group) + part), number))
+        codes = [
+            read_error(notice)[0] for notice in split_datagram(opened.recv(RECEIVE_BYTES)) if notice.kind == NLMSG_ERROR
+        ]
     except OSError as exc:
         raise EnvironmentFailure(f"cannot subscribe to NFLOG: {exc.strerror or exc}") from exc
     if any(codes):
-        raise EnvironmentFailure(f"cannot subscribe to NFLOG group {group}: {os.strerror(abs(codes[0]))}; check "
-                                 "whether another process, such as ulogd, uses that group")
+        raise EnvironmentFailure(
+            f"cannot subscribe to NFLOG group {group}: {os.strerror(abs(codes[0]))}; check "
+            "whether another process, such as ulogd, uses that group"
+        )
 
 
 async def receive(opened: socket.socket) -> list[DeniedPacket]:
@@ -97,8 +100,10 @@ async def receive(opened: socket.socket) -> list[DeniedPacket]:
 
 def read_reports(data: bytes) -> list[DeniedPacket]:
     """Parse the denied packets in one NFLOG datagram; raise `GarbledNetlink` if it is invalid."""
-    reports = (_read_packet(tag.partition(b"\0")[0].decode(errors="replace").strip(), packet)
-               for tag, packet in logged_packets(data))
+    reports = (
+        _read_packet(tag.partition(b"\0")[0].decode(errors="replace").strip(), packet)
+        for tag, packet in logged_packets(data)
+    )
     return [report for report in reports if report is not None]
 
 
@@ -124,5 +129,6 @@ def _read_packet(tag: str, packet: bytes) -> DeniedPacket | None:
     ports = (0, 0)
     if protocol in WITH_PORTS and len(packet) >= start + _PORTS.size:
         ports = _PORTS.unpack_from(packet, start)
-    return DeniedPacket(tag, ip_address(source), ip_address(destination), TRANSPORTS.get(protocol, str(protocol)),
-                         *ports)
+    return DeniedPacket(
+        tag, ip_address(source), ip_address(destination), TRANSPORTS.get(protocol, str(protocol)), *ports
+    )

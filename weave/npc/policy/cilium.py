@@ -63,10 +63,13 @@ def origin_of(name: str) -> str:
 
 def without_objects(cluster: Cluster, origins: Collection[str]) -> Cluster:
     """Return the cluster without the policies that were translated from the objects named in `origins`."""
-    return replace(cluster, policies={key: policy for key, policy in cluster.policies.items()
-                                      if origin_of(str(key)) not in origins},
-                   cluster_policies={name: policy for name, policy in cluster.cluster_policies.items()
-                                     if origin_of(name) not in origins})
+    return replace(
+        cluster,
+        policies={key: policy for key, policy in cluster.policies.items() if origin_of(str(key)) not in origins},
+        cluster_policies={
+            name: policy for name, policy in cluster.cluster_policies.items() if origin_of(name) not in origins
+        },
+    )
 
 
 @dataclass(slots=True)
@@ -91,15 +94,22 @@ class _Policy:
 
     def in_tier(self, tier: Tier, priority: int, suffix: str, rules: Mapping[str, Sequence[TierRule]]) -> ClusterPolicy:
         """Return a cluster policy in the given tier that selects the same pods as this Cilium policy."""
-        title = f"{CLUSTERWIDE_KIND}/{self.name}" if self.namespace is None else (
-            f"{CILIUM_KIND}/{self.namespace}/{self.name}")
+        title = (
+            f"{CLUSTERWIDE_KIND}/{self.name}"
+            if self.namespace is None
+            else (f"{CILIUM_KIND}/{self.namespace}/{self.name}")
+        )
         ingress, egress = (tuple(self._at_home(rule) for rule in rules.get(direction, ())) for direction in DIRECTIONS)
         return ClusterPolicy(f"{title}{suffix}", tier, priority, self.namespaces, self.pods, ingress, egress)
 
     def _at_home(self, rule: TierRule) -> TierRule:
-        return replace(rule, peers=tuple(
-            PodPeer(self.home, peer.pods) if isinstance(peer, PodPeer) and peer.namespaces is None else peer
-            for peer in map(self._in_clusters, rule.peers)))
+        return replace(
+            rule,
+            peers=tuple(
+                PodPeer(self.home, peer.pods) if isinstance(peer, PodPeer) and peer.namespaces is None else peer
+                for peer in map(self._in_clusters, rule.peers)
+            ),
+        )
 
     def _in_clusters(self, peer: Peer) -> Peer:
         if isinstance(peer, ClusterPeer) and peer.pods.namespaces is None:
@@ -113,14 +123,19 @@ class _Policy:
     def accepting(self, direction: str, rules: Sequence[PolicyRule], reason: str) -> Sequence[TierRule]:
         """Convert Cilium allow rules to Accept rules of a tier. Omit and report rules with HTTP or SNI filters."""
         if any(rule.requests is not None for rule in rules):
-            self.problems.append(f"{self.where}.{direction} has rules.http or serverNames {reason}; these entries open "
-                                 "nothing.")
-        return [TierRule("", Action.ACCEPT, rule.peers or ALL_PEERS, rule.ports, rule.place)
-                for rule in rules if rule.requests is None]
+            self.problems.append(
+                f"{self.where}.{direction} has rules.http or serverNames {reason}; these entries open nothing."
+            )
+        return [
+            TierRule("", Action.ACCEPT, rule.peers or ALL_PEERS, rule.ports, rule.place)
+            for rule in rules
+            if rule.requests is None
+        ]
 
 
-def parse_cilium_policy(namespace: str | None, name: str, spec: object,
-                        where: str = "spec") -> NetworkPolicy | ClusterPolicy | CombinedPolicy:
+def parse_cilium_policy(
+    namespace: str | None, name: str, spec: object, where: str = "spec"
+) -> NetworkPolicy | ClusterPolicy | CombinedPolicy:
     """Parse the spec of a Cilium policy; `namespace` is None for a cluster-wide policy.
 
     This function never raises; errors are listed in the result's `problems`.
@@ -138,8 +153,10 @@ def parse_cilium_policy(namespace: str | None, name: str, spec: object,
     is_clear = True
     try:
         if namespace is None and "nodeSelector" in read and "endpointSelector" not in read:
-            policy.problems.append(f"{where}.nodeSelector selects host traffic, which this version does not "
-                                   "restrict; the policy has no effect.")
+            policy.problems.append(
+                f"{where}.nodeSelector selects host traffic, which this version does not "
+                "restrict; the policy has no effect."
+            )
             return _combined(policy, nothing, {}, dict.fromkeys(DIRECTIONS, False))
         _select(policy, read)
     except CiliumEndpointError as exc:
@@ -152,24 +169,41 @@ def parse_cilium_policy(namespace: str | None, name: str, spec: object,
         scope = f" in namespaces {describe(namespaces)}" if namespace is None and namespaces.requirements else ""
         policy.problems.append(f"{exc}; the policy isolates {which}{scope} and opens nothing.")
         is_clear = False
-    opened = {direction: parse_rules(read, direction, f"{where}.{direction}", policy.problems) or ()
-              for direction in DIRECTIONS}
-    denied = {direction: (*parse_denials(read, direction, f"{where}.{direction}Deny", policy.problems),
-                          *parse_requirements(read, direction, f"{where}.{direction}", policy.home, policy.problems))
-              for direction in DIRECTIONS}
+    opened = {
+        direction: parse_rules(read, direction, f"{where}.{direction}", policy.problems) or ()
+        for direction in DIRECTIONS
+    }
+    denied = {
+        direction: (
+            *parse_denials(read, direction, f"{where}.{direction}Deny", policy.problems),
+            *parse_requirements(read, direction, f"{where}.{direction}", policy.home, policy.problems),
+        )
+        for direction in DIRECTIONS
+    }
     isolated = _isolated(policy, read)
-    unknown = sorted(read.keys() - {"endpointSelector", "enableDefaultDeny", *DIRECTIONS, *_TEXTS,
-                                    *(f"{direction}Deny" for direction in DIRECTIONS)})
+    unknown = sorted(
+        read.keys()
+        - {
+            "endpointSelector",
+            "enableDefaultDeny",
+            *DIRECTIONS,
+            *_TEXTS,
+            *(f"{direction}Deny" for direction in DIRECTIONS),
+        }
+    )
     if unknown:
-        policy.problems.append(f"{where} has the field {quoted(unknown[0])}, which this version does not support; the "
-                               "policy opens nothing and isolates the pods that it selects.")
+        policy.problems.append(
+            f"{where} has the field {quoted(unknown[0])}, which this version does not support; the "
+            "policy opens nothing and isolates the pods that it selects."
+        )
     if unknown or not is_clear:
         return _combined(policy, nothing, denied, both)
     assert isinstance(spec, Mapping)
-    policy.problems += (f"{where}.{direction} is empty and closes nothing; to close, write {direction}: [{{}}]."
-                        for direction in DIRECTIONS
-                        if direction in spec and not isolated[direction] and not spec[direction]
-                        and "enableDefaultDeny" not in read)
+    policy.problems += (
+        f"{where}.{direction} is empty and closes nothing; to close, write {direction}: [{{}}]."
+        for direction in DIRECTIONS
+        if direction in spec and not isolated[direction] and not spec[direction] and "enableDefaultDeny" not in read
+    )
     return _combined(policy, opened, denied, isolated)
 
 
@@ -181,8 +215,9 @@ def _select(policy: _Policy, read: Fields) -> None:
         raise ManifestError(f"{where} is missing")
     pods, namespaces = parse_endpoints(read["endpointSelector"], where, is_subject=True)
     if policy.namespace is not None and not all(
-            one.key == NAMESPACE_NAME and fulfils(one, {NAMESPACE_NAME: policy.namespace})
-            for one in (namespaces or EVERYTHING).requirements):
+        one.key == NAMESPACE_NAME and fulfils(one, {NAMESPACE_NAME: policy.namespace})
+        for one in (namespaces or EVERYTHING).requirements
+    ):
         raise ManifestError(f"{where} can match pods outside the policy's namespace, which is not allowed")
     policy.pods, policy.namespaces = pods, policy.home if policy.namespace is not None else namespaces or EVERYTHING
 
@@ -202,8 +237,12 @@ def _isolated(policy: _Policy, read: Fields) -> Mapping[str, bool]:
     return {**defaults, **{direction: value is True for direction, value in given.items()}}
 
 
-def _combined(policy: _Policy, opened: Mapping[str, Sequence[PolicyRule]], denied: Mapping[str, Sequence[TierRule]],
-              isolated: Mapping[str, bool]) -> NetworkPolicy | ClusterPolicy | CombinedPolicy:
+def _combined(
+    policy: _Policy,
+    opened: Mapping[str, Sequence[PolicyRule]],
+    denied: Mapping[str, Sequence[TierRule]],
+    isolated: Mapping[str, bool],
+) -> NetworkPolicy | ClusterPolicy | CombinedPolicy:
     """Translate a Cilium policy to a NetworkPolicy, cluster policies or both.
 
     All errors of the Cilium policy are listed in the `problems` of the first resulting policy.
@@ -214,14 +253,24 @@ def _combined(policy: _Policy, opened: Mapping[str, Sequence[PolicyRule]], denie
         accepted = {direction: policy.accepting(direction, rules, reason) for direction, rules in opened.items()}
         parts.append(policy.in_tier(Tier.ADMIN, LAST, "", accepted))
         if any(isolated.values()):
-            parts.append(policy.in_tier(Tier.BASELINE, FIRST, _ISOLATES, {
-                direction: _ISOLATING for direction, is_isolated in isolated.items() if is_isolated}))
+            parts.append(
+                policy.in_tier(
+                    Tier.BASELINE,
+                    FIRST,
+                    _ISOLATES,
+                    {direction: _ISOLATING for direction, is_isolated in isolated.items() if is_isolated},
+                )
+            )
     else:
-        ingress, egress = (policy.with_namespaces(opened[direction]) if isolated[direction] else None
-                           for direction in DIRECTIONS)
+        ingress, egress = (
+            policy.with_namespaces(opened[direction]) if isolated[direction] else None for direction in DIRECTIONS
+        )
         parts.append(NetworkPolicy(policy.namespace, f"{_PREFIX}{policy.name}", policy.pods, ingress, egress))
-        accepted = {direction: policy.accepting(direction, rules, "beside enableDefaultDeny: false")
-                    for direction, rules in opened.items() if not isolated[direction]}
+        accepted = {
+            direction: policy.accepting(direction, rules, "beside enableDefaultDeny: false")
+            for direction, rules in opened.items()
+            if not isolated[direction]
+        }
         if any(accepted.values()):
             parts.append(policy.in_tier(Tier.ADMIN, LAST, "", accepted))
     if any(denied.values()):

@@ -8,15 +8,43 @@ from weave.npc.policy.fields import ManifestError, fields, items, number, quoted
 from weave.npc.policy.model import IcmpType
 
 _NAMES = {
-    "IPv4": {"EchoReply": 0, "DestinationUnreachable": 3, "Redirect": 5, "Echo": 8, "EchoRequest": 8,
-             "RouterAdvertisement": 9, "RouterSelection": 10, "TimeExceeded": 11, "ParameterProblem": 12,
-             "Timestamp": 13, "TimestampReply": 14, "Photuris": 40, "ExtendedEchoRequest": 42, "ExtendedEchoReply": 43},
-    "IPv6": {"DestinationUnreachable": 1, "PacketTooBig": 2, "TimeExceeded": 3, "ParameterProblem": 4,
-             "EchoRequest": 128, "EchoReply": 129, "MulticastListenerQuery": 130, "MulticastListenerReport": 131,
-             "MulticastListenerDone": 132, "RouterSolicitation": 133, "RouterAdvertisement": 134,
-             "NeighborSolicitation": 135, "NeighborAdvertisement": 136, "RedirectMessage": 137,
-             "ICMPNodeInformationQuery": 139, "ICMPNodeInformationResponse": 140, "ExtendedEchoRequest": 160,
-             "ExtendedEchoReply": 161}}
+    "IPv4": {
+        "EchoReply": 0,
+        "DestinationUnreachable": 3,
+        "Redirect": 5,
+        "Echo": 8,
+        "EchoRequest": 8,
+        "RouterAdvertisement": 9,
+        "RouterSelection": 10,
+        "TimeExceeded": 11,
+        "ParameterProblem": 12,
+        "Timestamp": 13,
+        "TimestampReply": 14,
+        "Photuris": 40,
+        "ExtendedEchoRequest": 42,
+        "ExtendedEchoReply": 43,
+    },
+    "IPv6": {
+        "DestinationUnreachable": 1,
+        "PacketTooBig": 2,
+        "TimeExceeded": 3,
+        "ParameterProblem": 4,
+        "EchoRequest": 128,
+        "EchoReply": 129,
+        "MulticastListenerQuery": 130,
+        "MulticastListenerReport": 131,
+        "MulticastListenerDone": 132,
+        "RouterSolicitation": 133,
+        "RouterAdvertisement": 134,
+        "NeighborSolicitation": 135,
+        "NeighborAdvertisement": 136,
+        "RedirectMessage": 137,
+        "ICMPNodeInformationQuery": 139,
+        "ICMPNodeInformationResponse": 140,
+        "ExtendedEchoRequest": 160,
+        "ExtendedEchoReply": 161,
+    },
+}
 _REQUESTS = {"IPv4": (8, 13, 15, 17), "IPv6": (128, 139)}
 """The ICMP types for which conntrack creates an entry."""
 MAX_TYPE = 255
@@ -28,8 +56,10 @@ def parse_icmps(value: object, where: str) -> tuple[list[IcmpType], list[int]]:
     if not listed:
         raise ManifestError(f"{where}.fields should have at least one entry")
     types = [_type(entry, f"{where}.fields[{index}]") for index, entry in enumerate(listed)]
-    return ([IcmpType(kind) for family, kind in types if kind in _REQUESTS[family]],
-            [kind for family, kind in types if kind not in _REQUESTS[family]])
+    return (
+        [IcmpType(kind) for family, kind in types if kind in _REQUESTS[family]],
+        [kind for family, kind in types if kind not in _REQUESTS[family]],
+    )
 
 
 def _type(value: object, where: str) -> tuple[str, int]:

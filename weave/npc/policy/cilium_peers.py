@@ -37,8 +37,10 @@ _NAMESPACE_LABEL = "io.cilium.k8s.namespace.labels."
 _SOURCES = ("k8s:", "any:")
 _RESERVED = "reserved:"
 _KINDS = ("Endpoints", "Entities", "CIDR", "CIDRSet", "Nodes")
-PEER_FIELDS = {"ingress": tuple(f"from{kind}" for kind in _KINDS),
-               "egress": tuple(f"to{kind}" for kind in (*_KINDS, "Services", "FQDNs"))}
+PEER_FIELDS = {
+    "ingress": tuple(f"from{kind}" for kind in _KINDS),
+    "egress": tuple(f"to{kind}" for kind in (*_KINDS, "Services", "FQDNs")),
+}
 _ALWAYS = [{"key": f"{source}{CLUSTER_LABEL}", "operator": "Exists"} for source in ("", *_SOURCES)]
 """The selector expressions that match every pod, because they only test that Cilium's cluster label exists."""
 _ALL_ADDRESSES = (BlockPeer(ip_network("0.0.0.0/0")), BlockPeer(ip_network("::/0")))
@@ -48,9 +50,15 @@ ALL_PEERS: tuple[Peer, ...] = (_ALL_PODS, *_ALL_ADDRESSES)
 ALL_EXTERNAL = tuple(map(OutsidePeer, _ALL_ADDRESSES))
 CONTROL_PLANE = NodePeer(make_selector([Requirement("node-role.kubernetes.io/control-plane", Operator.EXISTS)]))
 _ENTITIES: Mapping[str, tuple[Peer, ...]] = {
-    "cluster": (_ALL_PODS, _ALL_NODES), "host": (HostPeer(is_local=True),), "remote-node": (HostPeer(is_local=False),),
-    "kube-apiserver": (CONTROL_PLANE,), "world": ALL_EXTERNAL, "world-ipv4": ALL_EXTERNAL[:1],
-    "world-ipv6": ALL_EXTERNAL[1:], "none": ()}
+    "cluster": (_ALL_PODS, _ALL_NODES),
+    "host": (HostPeer(is_local=True),),
+    "remote-node": (HostPeer(is_local=False),),
+    "kube-apiserver": (CONTROL_PLANE,),
+    "world": ALL_EXTERNAL,
+    "world-ipv4": ALL_EXTERNAL[:1],
+    "world-ipv6": ALL_EXTERNAL[1:],
+    "none": (),
+}
 _CILIUM_ONLY = ("health", "ingress", "init", "unmanaged")
 """The entities that exist only in Cilium. In weave they match no endpoint."""
 
@@ -78,13 +86,19 @@ def parse_peers(read: Fields, where: str, direction: str, problems: list[str]) -
     peers: list[Peer] = []
     for index, entry in enumerate(listed):
         if kind == "Entities" and entry in _CILIUM_ONLY:
-            problems.append(f"{where} has {quoted(entry)}, an entity that exists only in Cilium; this entry matches "
-                            "nothing.")
+            problems.append(
+                f"{where} has {quoted(entry)}, an entity that exists only in Cilium; this entry matches nothing."
+            )
             continue
         try:
             place = f"{where}[{index}]"
-            peers += (_entity(entry, where) if kind == "Entities" else _endpoints(entry, place) if kind == "Endpoints"
-                      else [_READERS[kind](entry, place)])
+            peers += (
+                _entity(entry, where)
+                if kind == "Entities"
+                else _endpoints(entry, place)
+                if kind == "Endpoints"
+                else [_READERS[kind](entry, place)]
+            )
         except ManifestError as exc:
             peers.append(Invalid(str(exc)))
     merged = _with_one_domain_peer(list(dict.fromkeys(peers)))
@@ -97,9 +111,15 @@ def _as_sources(peers: Sequence[Peer]) -> tuple[Peer, ...]:
     Hosts SNAT external clients to a host address, so CIDR peers and the entity `world` also match host addresses. The
     entity `host` is omitted, because a node always reaches its own pods.
     """
-    return tuple(replace(peer, matches_mesh_addresses=True) if isinstance(peer, OutsidePeer)
-                 else _ALL_NODES if isinstance(peer, HostPeer) else peer
-                 for peer in peers if peer != HostPeer(is_local=True))
+    return tuple(
+        replace(peer, matches_mesh_addresses=True)
+        if isinstance(peer, OutsidePeer)
+        else _ALL_NODES
+        if isinstance(peer, HostPeer)
+        else peer
+        for peer in peers
+        if peer != HostPeer(is_local=True)
+    )
 
 
 def _with_one_domain_peer(peers: Sequence[Peer]) -> tuple[Peer, ...]:
@@ -112,8 +132,9 @@ def _with_one_domain_peer(peers: Sequence[Peer]) -> tuple[Peer, ...]:
 def _entity(value: object, where: str) -> tuple[Peer, ...]:
     name = text(value, where)
     if name not in _ENTITIES:
-        raise ManifestError(f"{where} has the unsupported entity {quoted(name)}; use one of: all, "
-                            f"{', '.join(_ENTITIES)}")
+        raise ManifestError(
+            f"{where} has the unsupported entity {quoted(name)}; use one of: all, {', '.join(_ENTITIES)}"
+        )
     return _ENTITIES[name]
 
 
@@ -155,8 +176,9 @@ def _endpoints(value: object, where: str) -> tuple[Peer, ...]:
     return (ClusterPeer(make_selector(clusters), local),)
 
 
-def parse_endpoints(value: object, where: str, *, is_subject: bool = False,
-                    allows_clusters: bool = False) -> tuple[Selector, Selector | None]:
+def parse_endpoints(
+    value: object, where: str, *, is_subject: bool = False, allows_clusters: bool = False
+) -> tuple[Selector, Selector | None]:
     """Parse a Cilium endpoint selector into a pod selector and a namespace selector.
 
     The namespace selector is None if there is no condition on the namespace.
@@ -194,7 +216,8 @@ def widest_subject(value: object) -> tuple[Selector, Selector]:
     labels, expressions = read.get("matchLabels"), read.get("matchExpressions")
     conditions: list[object] = [
         *({"matchLabels": {key: label}} for key, label in (labels.items() if isinstance(labels, Mapping) else ())),
-        *({"matchExpressions": [entry]} for entry in (expressions if isinstance(expressions, list) else ()))]
+        *({"matchExpressions": [entry]} for entry in (expressions if isinstance(expressions, list) else ())),
+    ]
     pods: list[Requirement] = []
     namespaces: list[Requirement] = []
     for condition in conditions:
@@ -208,12 +231,16 @@ def widest_subject(value: object) -> tuple[Selector, Selector]:
 def _excludes_others(expression: Fields) -> bool:
     """Return whether a selector expression is a negative match on one of Cilium's reserved labels."""
     key = expression.get("key")
-    return (isinstance(key, str) and key.startswith(_RESERVED)
-            and expression.get("operator") in (Operator.NOT_IN.value, Operator.DOES_NOT_EXIST.value))
+    return (
+        isinstance(key, str)
+        and key.startswith(_RESERVED)
+        and expression.get("operator") in (Operator.NOT_IN.value, Operator.DOES_NOT_EXIST.value)
+    )
 
 
-def _placed(key: object, where: str, pods: dict[str, object], namespaces: dict[str, object], *,
-            allows_clusters: bool) -> tuple[dict[str, object], str]:
+def _placed(
+    key: object, where: str, pods: dict[str, object], namespaces: dict[str, object], *, allows_clusters: bool
+) -> tuple[dict[str, object], str]:
     """Return the selector (`pods` or `namespaces`) that a label key belongs in, and the key without prefixes."""
     name = text(key, f"a key of {where}")
     if name.startswith(_RESERVED):
@@ -231,6 +258,9 @@ def _placed(key: object, where: str, pods: dict[str, object], namespaces: dict[s
 
 
 _READERS: Mapping[str, Callable[[object, str], Peer]] = {
-    "Nodes": _nodes, "Services": _service, "FQDNs": _domain,
+    "Nodes": _nodes,
+    "Services": _service,
+    "FQDNs": _domain,
     "CIDR": lambda value, where: OutsidePeer(BlockPeer(parse_block(value, where))),
-    "CIDRSet": lambda value, where: OutsidePeer(parse_block_peer(value, where))}
+    "CIDRSet": lambda value, where: OutsidePeer(parse_block_peer(value, where)),
+}

@@ -23,26 +23,30 @@ MAX_HEADERS_CHARACTERS = 2000
 """The limit on all headers of one rule together, because the proxy limits the length of a map line."""
 
 
-def parse_ports(value: object, where: str, *,
-                is_egress: bool) -> tuple[tuple[Port, ...], tuple[ContentPattern, ...] | None]:
+def parse_ports(
+    value: object, where: str, *, is_egress: bool
+) -> tuple[tuple[Port, ...], tuple[ContentPattern, ...] | None]:
     """Parse one entry of `toPorts` into its ports and its L7 rules."""
     read = fields(value, where, ("ports", "rules", "serverNames"))
     ports = parse_plain_ports(read, where)
     rules = fields(read.get("rules"), f"{where}.rules", ("http", "dns"))
     if any(entry != {"matchPattern": "*"} for entry in items(rules.get("dns"), f"{where}.rules.dns")):
-        raise ManifestError(f"{where}.rules.dns should be matchPattern \"*\", because weave does not filter DNS "
-                            "queries")
+        raise ManifestError(f'{where}.rules.dns should be matchPattern "*", because weave does not filter DNS queries')
     patterns = items(rules.get("http"), f"{where}.rules.http")
     names = items(read.get("serverNames"), f"{where}.serverNames")
     if not patterns and not names:
         return ports, None
     l7_field = f"{where}.{'rules.http' if patterns else 'serverNames'}"
     if patterns and names:
-        raise ManifestError(f"{where} has rules.http and serverNames; the proxy cannot inspect HTTP inside TLS, so use "
-                            "a separate toPorts entry for each")
+        raise ManifestError(
+            f"{where} has rules.http and serverNames; the proxy cannot inspect HTTP inside TLS, so use "
+            "a separate toPorts entry for each"
+        )
     ports = tuple(port for port in ports if port.protocol is Protocol.TCP)
-    if not ports or not all((isinstance(port, PortRange) and port.first == port.last)
-                            or (isinstance(port, NamedPort) and not is_egress) for port in ports):
+    if not ports or not all(
+        (isinstance(port, PortRange) and port.first == port.last) or (isinstance(port, NamedPort) and not is_egress)
+        for port in ports
+    ):
         raise ManifestError(f"{l7_field} requires individual TCP ports, not port ranges or other protocols")
     if names:
         return ports, tuple(ServerNamePattern(parse_cilium_domain(entry, l7_field)) for entry in names)
@@ -85,15 +89,23 @@ def _request(value: object, where: str) -> RequestPattern:
     read = fields(value, where, ("method", "path", "host", "headers", "headerMatches"))
     patterns = {name: parse_pattern(read.get(name, ""), f"{where}.{name}") for name in ("method", "path", "host")}
     matches = f"{where}.headerMatches"
-    headers = {*(_header(entry, f"{where}.headers") for entry in items(read.get("headers"), f"{where}.headers")),
-               *(_header_match(entry, f"{matches}[{index}]")
-                 for index, entry in enumerate(items(read.get("headerMatches"), matches)))}
+    headers = {
+        *(_header(entry, f"{where}.headers") for entry in items(read.get("headers"), f"{where}.headers")),
+        *(
+            _header_match(entry, f"{matches}[{index}]")
+            for index, entry in enumerate(items(read.get("headerMatches"), matches))
+        ),
+    }
     if len(dict(headers)) < len(headers):
         raise ManifestError(f"{where} has conflicting values for the same header")
     if sum(len(name) + len(content or "") for name, content in headers) > MAX_HEADERS_CHARACTERS:
         raise ManifestError(f"the header names and values in {where} exceed {MAX_HEADERS_CHARACTERS} characters in all")
-    return RequestPattern(patterns["method"], patterns["path"], patterns["host"].lower(),
-                          tuple(sorted(headers, key=lambda header: header[0])))
+    return RequestPattern(
+        patterns["method"],
+        patterns["path"],
+        patterns["host"].lower(),
+        tuple(sorted(headers, key=lambda header: header[0])),
+    )
 
 
 def _header(value: object, where: str) -> tuple[str, str | None]:
@@ -115,17 +127,24 @@ def likely_mistakes(requests: Sequence[ContentPattern]) -> Iterator[str]:
     for pattern in requests:
         if isinstance(pattern, RequestPattern):
             if pattern.path.endswith("/*"):
-                yield (f"the path {quoted(pattern.path)} is a regular expression and matches no subpaths; for "
-                       f"that, write {quoted(f'{pattern.path[:-1]}.*')}")
+                yield (
+                    f"the path {quoted(pattern.path)} is a regular expression and matches no subpaths; for "
+                    f"that, write {quoted(f'{pattern.path[:-1]}.*')}"
+                )
             if pattern.path and not pattern.path.startswith(("/", "(", "[", ".", "\\")):
-                yield (f"no request matches the path {quoted(pattern.path)}, because the pattern must match the whole "
-                       "path and query, starting with a slash")
+                yield (
+                    f"no request matches the path {quoted(pattern.path)}, because the pattern must match the whole "
+                    "path and query, starting with a slash"
+                )
             if pattern.method.isalpha() and pattern.method.islower():
-                yield (f"the method {quoted(pattern.method)} is not {quoted(pattern.method.upper())}; write it in "
-                       "capitals")
+                yield (
+                    f"the method {quoted(pattern.method)} is not {quoted(pattern.method.upper())}; write it in capitals"
+                )
             if encoded := re.search("%[0-9A-Fa-f]{2}", pattern.path.partition(r"\?")[0]):
-                yield (f"{quoted(encoded[0])} in the path {quoted(pattern.path)} never matches, because paths are "
-                       "percent-decoded first; write a dot in its place")
+                yield (
+                    f"{quoted(encoded[0])} in the path {quoted(pattern.path)} never matches, because paths are "
+                    "percent-decoded first; write a dot in its place"
+                )
             if _demands(pattern.host, ":") and "[" not in pattern.host:
                 yield f"no host matches {quoted(pattern.host)}, because the port is not compared; leave it out"
 

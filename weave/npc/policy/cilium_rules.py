@@ -32,8 +32,12 @@ from weave.npc.policy.model import (
 )
 from weave.npc.policy.selectors import EVERYTHING
 
-_OPPOSITES = {Operator.IN: Operator.NOT_IN, Operator.NOT_IN: Operator.IN, Operator.EXISTS: Operator.DOES_NOT_EXIST,
-              Operator.DOES_NOT_EXIST: Operator.EXISTS}
+_OPPOSITES = {
+    Operator.IN: Operator.NOT_IN,
+    Operator.NOT_IN: Operator.IN,
+    Operator.EXISTS: Operator.DOES_NOT_EXIST,
+    Operator.DOES_NOT_EXIST: Operator.EXISTS,
+}
 DIRECTIONS = {"ingress": "from", "egress": "to"}
 _PORT_FIELDS = ("toPorts", "icmps")
 
@@ -47,8 +51,11 @@ def parse_rules(read: Fields, field: str, where: str, problems: list[str]) -> tu
         return ()
     if not listed:
         return None
-    return tuple(replace(rule, place=place) for place, entry in _places(listed, where)
-                 for rule in _rule(entry, place, field, problems))
+    return tuple(
+        replace(rule, place=place)
+        for place, entry in _places(listed, where)
+        for rule in _rule(entry, place, field, problems)
+    )
 
 
 def parse_denials(read: Fields, direction: str, where: str, problems: list[str]) -> tuple[TierRule, ...]:
@@ -80,8 +87,10 @@ def _denial(value: object, where: str, direction: str, problems: list[str]) -> l
     unknown = sorted(read.keys() - {*PEER_FIELDS[direction], *_PORT_FIELDS} | read.keys() & {"toFQDNs"})
     is_peer_unknown = any(key.startswith(DIRECTIONS[direction]) for key in unknown)
     if unknown:
-        problems.append(f"{where} has the field {quoted(unknown[0])}, which this version does not support; this rule "
-                        f"denies {'its ports for all peers' if is_peer_unknown else 'what its other fields match'}.")
+        problems.append(
+            f"{where} has the field {quoted(unknown[0])}, which this version does not support; this rule "
+            f"denies {'its ports for all peers' if is_peer_unknown else 'what its other fields match'}."
+        )
     try:
         peers = ALL_PEERS if is_peer_unknown else _denied_peers(read, where, direction, problems)
     except ManifestError as exc:
@@ -103,8 +112,9 @@ def _denied_peers(read: Fields, where: str, direction: str, problems: list[str])
         if isinstance(peer, Invalid):
             raise ManifestError(peer.reason)
     if "host" in items(read.get("fromEntities"), where):
-        problems.append(f"{where}.fromEntities has 'host', but a node always reaches its own pods; this entry matches "
-                        "nothing.")
+        problems.append(
+            f"{where}.fromEntities has 'host', but a node always reaches its own pods; this entry matches nothing."
+        )
     return tuple(map(_as_denied, peers))
 
 
@@ -124,13 +134,19 @@ def _as_denied(peer: Peer) -> Peer:
 def _denied_ports(read: Fields, where: str, problems: list[str]) -> tuple[Port, ...] | None:
     """Return the ports and ICMP types of a deny rule; None means all traffic."""
     listed, icmps = (items(read.get(name), f"{where}.{name}") for name in _PORT_FIELDS)
-    ports: list[Port] = [port for place, entry in _places(listed, f"{where}.toPorts")
-                         for port in parse_plain_ports(fields(entry, place, ("ports",)), place)]
+    ports: list[Port] = [
+        port
+        for place, entry in _places(listed, f"{where}.toPorts")
+        for port in parse_plain_ports(fields(entry, place, ("ports",)), place)
+    ]
     for place, entry in _places(icmps, f"{where}.icmps"):
         types, always_allowed = parse_icmps(entry, place)
         ports += types
-        problems += (f"{place} has ICMP type {number}, which is allowed or denied with the connection that it belongs "
-                     "to; this entry matches nothing." for number in always_allowed)
+        problems += (
+            f"{place} has ICMP type {number}, which is allowed or denied with the connection that it belongs "
+            "to; this entry matches nothing."
+            for number in always_allowed
+        )
     return tuple(ports) if listed or icmps else None
 
 
@@ -141,8 +157,9 @@ def _with_hosts(peer: Peer) -> OutsidePeer | None:
     return None
 
 
-def parse_requirements(read: Fields, direction: str, where: str, home: Selector,
-                       problems: list[str]) -> tuple[TierRule, ...]:
+def parse_requirements(
+    read: Fields, direction: str, where: str, home: Selector, problems: list[str]
+) -> tuple[TierRule, ...]:
     """Return rules that deny all pods without the labels that `fromRequires` or `toRequires` demand.
 
     In Cilium, these two fields never allow traffic. They only restrict what other rules allow for the same pods.
@@ -155,8 +172,10 @@ def parse_requirements(read: Fields, direction: str, where: str, home: Selector,
         try:
             for count, value in enumerate(items(entry.get(field) if isinstance(entry, Mapping) else None, place)):
                 pods, namespaces = parse_endpoints(value, f"{place}[{count}]")
-                lacking = (*(PodPeer(EVERYTHING, one) for one in _opposites(pods)),
-                           *(PodPeer(one, EVERYTHING) for one in _opposites(namespaces or home)))
+                lacking = (
+                    *(PodPeer(EVERYTHING, one) for one in _opposites(pods)),
+                    *(PodPeer(one, EVERYTHING) for one in _opposites(namespaces or home)),
+                )
                 joined = tuple(ClusterPeer(EVERYTHING, peer, is_denied=True) for peer in lacking)
                 found += [replace(_deny(peers, None), place=place) for peers in (lacking, joined) if peers]
         except ManifestError as exc:
@@ -226,8 +245,14 @@ def _dns_at_hosts(peers: Sequence[Peer] | None, ports: Sequence[Port]) -> list[P
     Return no rule unless `ports` includes port 53 and `peers` has a CIDR other than /0.
     """
     blocks = tuple(filter(None, map(_with_hosts, peers or ())))
-    dns = tuple(PortRange(protocol, DNS_PORT, DNS_PORT) for protocol in (Protocol.TCP, Protocol.UDP)
-                if not ports or AnyPort(protocol) in ports or any(
-                    isinstance(port, PortRange) and port.protocol is protocol and port.first <= DNS_PORT <= port.last
-                    for port in ports))
+    dns = tuple(
+        PortRange(protocol, DNS_PORT, DNS_PORT)
+        for protocol in (Protocol.TCP, Protocol.UDP)
+        if not ports
+        or AnyPort(protocol) in ports
+        or any(
+            isinstance(port, PortRange) and port.protocol is protocol and port.first <= DNS_PORT <= port.last
+            for port in ports
+        )
+    )
     return [PolicyRule(blocks, dns)] if blocks and dns else []

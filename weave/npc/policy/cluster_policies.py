@@ -55,8 +55,13 @@ class Dialect:
     @property
     def known(self) -> Sequence[str]:
         """Return the field names that are valid in the `spec` of this kind of cluster policy."""
-        return ("subject", "ingress", "egress", *(() if self.tier else ("tier",)),
-                *(("priority",) if self.has_priority else ()))
+        return (
+            "subject",
+            "ingress",
+            "egress",
+            *(() if self.tier else ("tier",)),
+            *(("priority",) if self.has_priority else ()),
+        )
 
 
 def parse_cluster_policy(name: str, spec: object, dialect: Dialect | None = None) -> ClusterPolicy:
@@ -68,19 +73,38 @@ def parse_cluster_policy(name: str, spec: object, dialect: Dialect | None = None
         read = fields(spec, "spec")
     except ManifestError as exc:
         everything = (_deny_all(str(exc)),)
-        return ClusterPolicy(name, Tier.ADMIN, 0, EVERYTHING, EVERYTHING, everything, everything,
-                             (f"{exc}; the policy denies everything.",))
+        return ClusterPolicy(
+            name,
+            Tier.ADMIN,
+            0,
+            EVERYTHING,
+            EVERYTHING,
+            everything,
+            everything,
+            (f"{exc}; the policy denies everything.",),
+        )
     ingress, egress = (_rules(read, field, dialect, problems) for field in _PEER_FIELDS)
     try:
         fields(read, "spec", dialect.known)
         tier = dialect.tier or _tier(read.get("tier"))
-        priority = number(read.get("priority"), "spec.priority", 0, LOWEST_PRIORITY) if dialect.has_priority \
+        priority = (
+            number(read.get("priority"), "spec.priority", 0, LOWEST_PRIORITY)
+            if dialect.has_priority
             else LOWEST_PRIORITY
+        )
         subject = _namespaced(read.get("subject"), "spec.subject")
     except ManifestError as exc:
         problems.append(f"{exc}; the policy governs every pod; its accept rules are ignored and its pass rules deny.")
-        return ClusterPolicy(name, Tier.ADMIN, 0, EVERYTHING, EVERYTHING, _denying(ingress, str(exc)),
-                             _denying(egress, str(exc)), tuple(problems))
+        return ClusterPolicy(
+            name,
+            Tier.ADMIN,
+            0,
+            EVERYTHING,
+            EVERYTHING,
+            _denying(ingress, str(exc)),
+            _denying(egress, str(exc)),
+            tuple(problems),
+        )
     assert subject.namespaces is not None
     return ClusterPolicy(name, tier, priority, subject.namespaces, subject.pods, ingress, egress, tuple(problems))
 
@@ -91,8 +115,12 @@ def _deny_all(reason: str, name: str = "") -> TierRule:
 
 def _denying(rules: Sequence[TierRule], reason: str) -> tuple[TierRule, ...]:
     """Return the fail-closed rules for a policy whose subject, tier or priority is invalid."""
-    return tuple(replace(rule, peers=(Invalid(reason),), ports=None) if rule.action is Action.ACCEPT
-                 else replace(rule, action=Action.DENY) for rule in rules)
+    return tuple(
+        replace(rule, peers=(Invalid(reason),), ports=None)
+        if rule.action is Action.ACCEPT
+        else replace(rule, action=Action.DENY)
+        for rule in rules
+    )
 
 
 def _tier(value: object) -> Tier:
@@ -103,6 +131,7 @@ def _tier(value: object) -> Tier:
 
 
 # Rules
+
 
 def _rules(read: Fields, field: str, dialect: Dialect, problems: list[str]) -> tuple[TierRule, ...]:
     where = f"spec.{field}"
@@ -124,8 +153,10 @@ def _rule(value: object, where: str, direction: str, dialect: Dialect, problems:
         fields(value, where, ("name", "action", peers, dialect.ports))
         found = _peers(read.get(peers), f"{where}.{peers}", kinds)
         if action is not Action.ACCEPT and any(isinstance(peer, DomainPeer) for peer in found):
-            raise ManifestError(f"{where} has domainNames, which are allowed only in Accept "  # noqa: TRY301 - see below
-                                "rules: blocking a domain by its resolved IPs is unreliable")
+            raise ManifestError(  # noqa: TRY301 - see below
+                f"{where} has domainNames, which are allowed only in Accept "
+                "rules: blocking a domain by its resolved IPs is unreliable"
+            )
         return TierRule(name, action, found, _ports(read, peers, where, dialect))
     except ManifestError as exc:
         if action is Action.ACCEPT:
@@ -150,6 +181,7 @@ def _action(value: object, where: str, dialect: Dialect) -> Action:
 
 
 # Peers
+
 
 def _peers(value: object, where: str, kinds: Sequence[str]) -> tuple[Peer, ...]:
     """Parse the peers of a rule. All domain names form one peer, so that the kernel needs only one lookup."""
@@ -191,11 +223,14 @@ def _namespaced(value: object, where: str) -> PodPeer:
     pods = fields(inner, f"{where}.pods", ("namespaceSelector", "podSelector"))
     if "podSelector" not in pods:
         raise ManifestError(f"{where}.pods has no podSelector")
-    return PodPeer(parse_selector(pods.get("namespaceSelector"), f"{where}.pods.namespaceSelector"),
-                   parse_selector(pods["podSelector"], f"{where}.pods.podSelector"))
+    return PodPeer(
+        parse_selector(pods.get("namespaceSelector"), f"{where}.pods.namespaceSelector"),
+        parse_selector(pods["podSelector"], f"{where}.pods.podSelector"),
+    )
 
 
 # Ports
+
 
 def _ports(read: Fields, peers: str, where: str, dialect: Dialect) -> tuple[Port, ...] | None:
     if dialect.ports not in read:

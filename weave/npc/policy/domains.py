@@ -28,8 +28,9 @@ def parse_domain(value: object, where: str) -> str:
     name = written.lower().removesuffix(".")
     if not is_domain(name.removeprefix(WILDCARD)) or name.replace(".", "").isdecimal():
         hint = "; write international names as xn--..." if not written.isascii() else ""
-        raise ManifestError(f"{where} should have names like api.example.org or *.example.org, "
-                            f"not {quoted(written)}{hint}")
+        raise ManifestError(
+            f"{where} should have names like api.example.org or *.example.org, not {quoted(written)}{hint}"
+        )
     return name
 
 
@@ -40,8 +41,10 @@ def parse_cilium_domain(value: object, where: str) -> str:
         if written.startswith(cilium_prefix):
             name = written.removeprefix(cilium_prefix)
             if "*" in name:
-                raise ManifestError(f"{where} should have names like api.example.org, *.example.org or "
-                                    f"**.example.org, not {quoted(written)}")
+                raise ManifestError(
+                    f"{where} should have names like api.example.org, *.example.org or "
+                    f"**.example.org, not {quoted(written)}"
+                )
             return internal_prefix + parse_domain(name, where)
     raise AssertionError(written)
 
@@ -56,8 +59,9 @@ def parse_name_pattern(value: object, where: str) -> str:
     if "*" not in rest:
         return parse_cilium_domain(written, where)
     if not is_domain(rest.replace("*", "a")):
-        raise ManifestError(f"{where} should be a pattern like *.example.org or api-*.example.org, "
-                            f"not {quoted(written)}")
+        raise ManifestError(
+            f"{where} should be a pattern like *.example.org or api-*.example.org, not {quoted(written)}"
+        )
     return prefix + re.sub(r"\*+", "?", rest)
 
 
@@ -72,7 +76,7 @@ def matches_domain(pattern: str, name: str) -> bool:
         return True
     globs, labels = pattern.replace("?", "*").split("."), name.split(".")
     if pattern.startswith(WILDCARD):
-        labels = labels[-len(globs):]
+        labels = labels[-len(globs) :]
     return len(globs) == len(labels) and all(map(fnmatchcase, labels, globs))
 
 

@@ -92,10 +92,12 @@ _UNDECIDED = {stage: PolicyFinding(stage, StageVerdict.NEXT) for stage in Stage}
 
 # The verdict
 
+
 def evaluate(policies: Policies, connection: PodConnection) -> PolicyVerdict:
     """Evaluate a connection in both directions."""
-    return PolicyVerdict(decide(policies, connection, Direction.EGRESS),
-                         decide(policies, connection, Direction.INGRESS))
+    return PolicyVerdict(
+        decide(policies, connection, Direction.EGRESS), decide(policies, connection, Direction.INGRESS)
+    )
 
 
 def decide(policies: Policies, connection: PodConnection, direction: Direction) -> Decision:
@@ -131,8 +133,9 @@ def _baseline(policies: Policies, connection: PodConnection, direction: Directio
     return _tier(policies, connection, direction, Tier.BASELINE, Stage.BASELINE)
 
 
-def _tier(policies: Policies, connection: PodConnection, direction: Direction, tier: Tier,
-          stage: Stage) -> PolicyFinding:
+def _tier(
+    policies: Policies, connection: PodConnection, direction: Direction, tier: Tier, stage: Stage
+) -> PolicyFinding:
     """Apply the first matching rule of a policy tier. A Pass rule skips the rest of the tier."""
     subject, peer = _sides(connection, direction)
     assert subject.pod is not None
@@ -147,8 +150,9 @@ def _tier(policies: Policies, connection: PodConnection, direction: Direction, t
 _VERDICTS = {Action.ACCEPT: StageVerdict.ACCEPT, Action.DENY: StageVerdict.DENY, Action.PASS: StageVerdict.NEXT}
 
 
-def _action(policies: Policies, rule: TierRule, subject: Pod, peer: ConnectionEnd,
-            connection: PodConnection) -> Action | None:
+def _action(
+    policies: Policies, rule: TierRule, subject: Pod, peer: ConnectionEnd, connection: PodConnection
+) -> Action | None:
     """Return a rule's action for a connection; None if the rule does not match."""
     if any(isinstance(part, Invalid) for part in (*rule.peers, *(rule.ports or ()))):
         return None if rule.action is Action.ACCEPT else Action.DENY
@@ -172,10 +176,17 @@ def _network_policies(policies: Policies, connection: PodConnection, direction: 
 
 def _opens(policies: Policies, subject: Pod, rule: PolicyRule, peer: ConnectionEnd, connection: PodConnection) -> bool:
     is_peer = rule.peers is None or any(
-        matches_peer(policies, one, peer, own_namespace=subject.namespace, own_node=subject.node) for one in rule.peers)
-    return is_peer and matches_ports(rule.ports, connection) and (
-        rule.requests is None or connection.request is None
-        or any(matches_content(pattern, connection.request) for pattern in rule.requests))
+        matches_peer(policies, one, peer, own_namespace=subject.namespace, own_node=subject.node) for one in rule.peers
+    )
+    return (
+        is_peer
+        and matches_ports(rule.ports, connection)
+        and (
+            rule.requests is None
+            or connection.request is None
+            or any(matches_content(pattern, connection.request) for pattern in rule.requests)
+        )
+    )
 
 
 def _default(policies: Policies, connection: PodConnection, direction: Direction) -> PolicyFinding:  # noqa: ARG001
@@ -187,6 +198,7 @@ EVALUATORS: Sequence[Evaluator] = (_exempt, _admin, _network_policies, _baseline
 
 
 # Subject and peer
+
 
 def _sides(connection: PodConnection, direction: Direction) -> tuple[ConnectionEnd, ConnectionEnd]:
     """Return the endpoint whose policies are evaluated in this direction, and the other endpoint."""
@@ -203,5 +215,3 @@ def _is_node_of(policies: Policies, end: ConnectionEnd, pod: Pod) -> bool:
     """Return whether an endpoint is the node of a pod."""
     node = policies.cluster.nodes.get(pod.node or "")
     return node is not None and end.address in node.all_addresses and (end.pod is None or end.pod.host_network)
-
-

@@ -66,13 +66,18 @@ class FailClosed:
 
 
 def _rewritten(cluster: Cluster, substitute: Substitute) -> Cluster:
-    return Cluster(policies={key: _policy(one, substitute) for key, one in cluster.policies.items()},
-                   cluster_policies={name: _policy(one, substitute) for name, one in cluster.cluster_policies.items()})
+    return Cluster(
+        policies={key: _policy(one, substitute) for key, one in cluster.policies.items()},
+        cluster_policies={name: _policy(one, substitute) for name, one in cluster.cluster_policies.items()},
+    )
 
 
 def _policy(policy: Policy, substitute: Substitute) -> Policy:
-    changed = replace(policy, ingress=policy.ingress and tuple(_rule(rule, substitute) for rule in policy.ingress),
-                      egress=policy.egress and tuple(_rule(rule, substitute) for rule in policy.egress))
+    changed = replace(
+        policy,
+        ingress=policy.ingress and tuple(_rule(rule, substitute) for rule in policy.ingress),
+        egress=policy.egress and tuple(_rule(rule, substitute) for rule in policy.egress),
+    )
     return policy if changed == policy else changed
 
 

@@ -165,15 +165,19 @@ def _keys(selector: Selector) -> set[str]:
 
 # Endpoints
 
+
 def group_ends(cluster: Cluster, found: Mentions, family: int) -> list[EndGroup]:
     """Return the groups of pods, nodes (if policies mention any) and CIDR blocks that all policies treat alike.
 
     Each domain name in a policy forms a separate group, which can only be a destination.
     """
     blocks = _Blocks(found.blocks, family)
-    return [*_group_pods(cluster, found, family, blocks), *_group_nodes(cluster, found, family, blocks),
-            *blocks.pieces(), *(EndGroup(GroupKind.DOMAINS, (name,), ConnectionEnd(None, domain=name))
-                                for name in sorted(found.domains))]
+    return [
+        *_group_pods(cluster, found, family, blocks),
+        *_group_nodes(cluster, found, family, blocks),
+        *blocks.pieces(),
+        *(EndGroup(GroupKind.DOMAINS, (name,), ConnectionEnd(None, domain=name)) for name in sorted(found.domains)),
+    ]
 
 
 def group_resolved(cluster: Cluster, found: Mentions, family: int) -> list[EndGroup]:
@@ -187,8 +191,12 @@ def group_resolved(cluster: Cluster, found: Mentions, family: int) -> list[EndGr
     groups: dict[object, list[IPAddress]] = {}
     for address in sorted(names, key=int):
         groups.setdefault((tuple(names[address]), blocks.containing(address)), []).append(address)
-    return [EndGroup(GroupKind.ADDRESSES, tuple(str(ip_network(address)) for address in addresses),
-                     ConnectionEnd(addresses[0])) for addresses in groups.values()]
+    return [
+        EndGroup(
+            GroupKind.ADDRESSES, tuple(str(ip_network(address)) for address in addresses), ConnectionEnd(addresses[0])
+        )
+        for addresses in groups.values()
+    ]
 
 
 def _group_pods(cluster: Cluster, found: Mentions, family: int, blocks: "_Blocks") -> Iterator[EndGroup]:
@@ -198,15 +206,19 @@ def _group_pods(cluster: Cluster, found: Mentions, family: int, blocks: "_Blocks
     groups: dict[object, list[Pod]] = {}
     for pod in cluster.pods.values():
         end = end_of(pod, family)
-        key = (pod.host_network, pod.node if found.has_own_node else None,
-               pod.namespace if pod.namespace in found.namespaces else None,
-               namespaces.get(pod.namespace, _project(nothing, namespace_keys)),
-               _project(pod.labels, pod_keys),
-               frozenset((name, *one) for name in found.names for one in resolve(name, pod)) if pod.ports else None,
-               None if end.address is None else blocks.containing(end.address))
+        key = (
+            pod.host_network,
+            pod.node if found.has_own_node else None,
+            pod.namespace if pod.namespace in found.namespaces else None,
+            namespaces.get(pod.namespace, _project(nothing, namespace_keys)),
+            _project(pod.labels, pod_keys),
+            frozenset((name, *one) for name in found.names for one in resolve(name, pod)) if pod.ports else None,
+            None if end.address is None else blocks.containing(end.address),
+        )
         groups.setdefault(key, []).append(pod)
-    made = [(sorted(str(Key(pod.namespace, pod.name)) for pod in pods), end_of(pods[0], family))
-            for pods in groups.values()]
+    made = [
+        (sorted(str(Key(pod.namespace, pod.name)) for pod in pods), end_of(pods[0], family)) for pods in groups.values()
+    ]
     for members, end in sorted(made, key=lambda one: one[0]):
         yield EndGroup(GroupKind.PODS, tuple(members), end)
 
@@ -217,28 +229,40 @@ def _project(labels: Labels, keys: Sequence[str]) -> tuple[str | None, ...]:
 
 def group_node_addresses(cluster: Cluster, found: Mentions, family: int) -> list[EndGroup]:
     """Return the nodes' IP addresses in groups that all policies treat alike."""
-    return [EndGroup(GroupKind.ADDRESSES, tuple(str(ip_network(address)) for _, address in members),
-                     ConnectionEnd(members[0][1]))
-            for members in _nodes_alike(cluster, found, family, _Blocks(found.blocks, family))]
+    return [
+        EndGroup(
+            GroupKind.ADDRESSES, tuple(str(ip_network(address)) for _, address in members), ConnectionEnd(members[0][1])
+        )
+        for members in _nodes_alike(cluster, found, family, _Blocks(found.blocks, family))
+    ]
 
 
 def _group_nodes(cluster: Cluster, found: Mentions, family: int, blocks: "_Blocks") -> Iterator[EndGroup]:
     for members in _nodes_alike(cluster, found, family, blocks) if found.has_nodes else ():
-        names = tuple(dict.fromkeys(f"node {node.name}" + ("" if address in node.addresses else f" ({address})")
-                                    for node, address in members))
+        names = tuple(
+            dict.fromkeys(
+                f"node {node.name}" + ("" if address in node.addresses else f" ({address})")
+                for node, address in members
+            )
+        )
         yield EndGroup(GroupKind.NODES, names, ConnectionEnd(members[0][1]))
 
 
-def _nodes_alike(cluster: Cluster, found: Mentions, family: int,
-                 blocks: "_Blocks") -> Iterable[Sequence[tuple[Node, IPAddress]]]:
+def _nodes_alike(
+    cluster: Cluster, found: Mentions, family: int, blocks: "_Blocks"
+) -> Iterable[Sequence[tuple[Node, IPAddress]]]:
     """Return the nodes with their addresses, in groups that all policies treat alike."""
     keys = sorted(found.node_keys)
     groups: dict[object, list[tuple[Node, IPAddress]]] = {}
     for node in sorted(cluster.nodes.values(), key=lambda one: one.name):
         for address in node.all_addresses:
             if address.version == family:
-                key = (_project(node.labels, keys), blocks.containing(address), address in node.addresses,
-                       node.name if found.has_own_node else None)
+                key = (
+                    _project(node.labels, keys),
+                    blocks.containing(address),
+                    address in node.addresses,
+                    node.name if found.has_own_node else None,
+                )
                 groups.setdefault(key, []).append((node, address))
     return groups.values()
 
@@ -261,7 +285,7 @@ class _Blocks:
         """Yield an endpoint group for each CIDR block in `blocks`, unless more specific blocks cover it completely."""
         for index, block in enumerate(self.blocks):
             free = int(block.network_address)
-            for inner in self.blocks[index + 1:]:
+            for inner in self.blocks[index + 1 :]:
                 if int(inner.network_address) > free:
                     break
                 free = max(free, int(inner.broadcast_address) + 1)
@@ -272,6 +296,7 @@ class _Blocks:
 
 # Ports
 
+
 def group_ports(cluster: Cluster, found: Mentions, family: int = 4) -> list[PortGroup]:
     """Return the port groups of all protocols, and the groups of the ICMP types of an IP family."""
     named = {one for name in found.names for pod in cluster.pods.values() for one in resolve(name, pod)}
@@ -279,8 +304,11 @@ def group_ports(cluster: Cluster, found: Mentions, family: int = 4) -> list[Port
     first, last = ICMP_TYPES[family]
     types = sorted(number for number in found.icmp_types if first <= number <= last)
     gaps = ((low + 1, high - 1) for low, high in pairwise([first - 1, *types, last + 1]) if high - low > 1)
-    return [*groups, *(PortGroup(None, ((number, number),)) for number in types),
-            PortGroup(None, tuple(gaps) if types else ())]
+    return [
+        *groups,
+        *(PortGroup(None, ((number, number),)) for number in types),
+        PortGroup(None, tuple(gaps) if types else ()),
+    ]
 
 
 def _of_protocol(protocol: Protocol, found: Mentions, named: set[tuple[Protocol, int]]) -> Iterator[PortGroup]:
@@ -291,8 +319,16 @@ def _of_protocol(protocol: Protocol, found: Mentions, named: set[tuple[Protocol,
     """
     ranges = sorted({(one.first, one.last) for one in found.ranges if one.protocol is protocol})
     single = {number for transport, number in named if transport is protocol}
-    cuts = sorted({1, *(first for first, _ in ranges), *(last + 1 for _, last in ranges),
-                   *single, *(number + 1 for number in single)} - {MAX_PORT + 1})
+    cuts = sorted(
+        {
+            1,
+            *(first for first, _ in ranges),
+            *(last + 1 for _, last in ranges),
+            *single,
+            *(number + 1 for number in single),
+        }
+        - {MAX_PORT + 1}
+    )
     alike: dict[object, list[tuple[int, int]]] = {}
     for first, following in zip(cuts, [*cuts[1:], MAX_PORT + 1], strict=True):
         key = (frozenset(one for one in ranges if one[0] <= first <= one[1]), first if first in single else None)

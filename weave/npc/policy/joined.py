@@ -41,7 +41,8 @@ def may_select_others(peer: ClusterPeer, identity: ClusterIdentity) -> bool:
     """Return whether a rule's multi-cluster selector can match an IP address of another cluster."""
     return bool(identity.name) and not any(
         one.operator is Operator.DOES_NOT_EXIST or (one.operator is Operator.IN and one.values == {identity.name})
-        for one in peer.clusters.requirements)
+        for one in peer.clusters.requirements
+    )
 
 
 def listed_addresses(peer: ClusterPeer, cluster: Cluster) -> frozenset[IPAddress]:
@@ -74,11 +75,15 @@ def why_unresolved(peer: ClusterPeer, cluster: Cluster) -> str:
 def _why_unknown(endpoint: JoinedEndpoint) -> str:
     pod = pod_of(endpoint.labels)
     if pod is None:
-        return (f"containers outside Kubernetes in the cluster {endpoint.cluster} have no namespace labels (select "
-                "the namespace by name)")
+        return (
+            f"containers outside Kubernetes in the cluster {endpoint.cluster} have no namespace labels (select "
+            "the namespace by name)"
+        )
     kind, name = ("pod", "/".join(pod)) if endpoint.kubernetes_labels.pod is None else ("namespace", pod[0])
-    return (f"the cluster {endpoint.cluster} has not shared the labels of the {kind} {name} (check that its weave-net "
-            f"pods are up to date and ready, and that the {kind} has at most {MAX_LABELS} labels)")
+    return (
+        f"the cluster {endpoint.cluster} has not shared the labels of the {kind} {name} (check that its weave-net "
+        f"pods are up to date and ready, and that the {kind} has at most {MAX_LABELS} labels)"
+    )
 
 
 def _selects_cluster(peer: ClusterPeer, name: str) -> bool:

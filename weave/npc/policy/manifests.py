@@ -47,12 +47,14 @@ def parse(manifest: object) -> Manifest:
     read = fields(manifest, "the manifest")
     reader = reader_of(read)
     if reader is None:
-        raise ManifestError(f"unsupported object kind {quoted(read.get('kind'))}, "
-                            f"apiVersion {quoted(read.get('apiVersion'))}")
+        raise ManifestError(
+            f"unsupported object kind {quoted(read.get('kind'))}, apiVersion {quoted(read.get('apiVersion'))}"
+        )
     return reader(read)
 
 
 # Policies
+
 
 def _network_policy(manifest: object) -> NetworkPolicy:
     metadata, name, no_name = _policy_fields(manifest)
@@ -111,10 +113,12 @@ POLICIES: Mapping[tuple[str, str], Reader] = {
     ("networking.k8s.io/v1", "NetworkPolicy"): _network_policy,
     ("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy"): _cluster_policy(CLUSTER_NETWORK_POLICY),
     ("policy.networking.k8s.io/v1beta1", "ClusterNetworkPolicy"): _cluster_policy(CLUSTER_NETWORK_POLICY),
-    ("policy.networking.k8s.io/v1alpha1", "AdminNetworkPolicy"):
-        _cluster_policy(ADMIN_NETWORK_POLICY, "AdminNetworkPolicy/"),
-    ("policy.networking.k8s.io/v1alpha1", "BaselineAdminNetworkPolicy"):
-        _cluster_policy(BASELINE_ADMIN_NETWORK_POLICY, "BaselineAdminNetworkPolicy/"),
+    ("policy.networking.k8s.io/v1alpha1", "AdminNetworkPolicy"): _cluster_policy(
+        ADMIN_NETWORK_POLICY, "AdminNetworkPolicy/"
+    ),
+    ("policy.networking.k8s.io/v1alpha1", "BaselineAdminNetworkPolicy"): _cluster_policy(
+        BASELINE_ADMIN_NETWORK_POLICY, "BaselineAdminNetworkPolicy/"
+    ),
     ("cilium.io/v2", CILIUM_KIND): _cilium_policy,
     ("cilium.io/v2", CLUSTERWIDE_KIND): _cilium_policy,
 }
@@ -129,9 +133,16 @@ READERS: Mapping[tuple[str, str], Reader] = {
 
 # Kinds
 
-_PRODUCTS = {"cilium.io": "Cilium", "crd.projectcalico.org": "Calico", "projectcalico.org": "Calico",
-             "crd.antrea.io": "Antrea", "k8s.ovn.org": "OVN-Kubernetes", "network.openshift.io": "OpenShift",
-             "k8s.cni.cncf.io": "Multus", "networking.k8s.aws": "AWS"}
+_PRODUCTS = {
+    "cilium.io": "Cilium",
+    "crd.projectcalico.org": "Calico",
+    "projectcalico.org": "Calico",
+    "crd.antrea.io": "Antrea",
+    "k8s.ovn.org": "OVN-Kubernetes",
+    "network.openshift.io": "OpenShift",
+    "k8s.cni.cncf.io": "Multus",
+    "networking.k8s.aws": "AWS",
+}
 _POLICY_GROUPS = ("networking.k8s.io", "policy.networking.k8s.io")
 _BESIDE_POLICIES = ("Ingress", "IngressClass", "IPAddress", "ServiceCIDR", "ClusterCIDR")
 """The kinds in `_POLICY_GROUPS` that are not network policies."""
@@ -178,16 +189,20 @@ def _unsupported_message(version: object, kind: object) -> str:
     """Return the error message for an unsupported kind, with the fix."""
     product = _PRODUCTS.get(str(version).partition("/")[0])
     if product and kind:
-        return (f"weave-npc does not enforce {kind} of {product}; write it as NetworkPolicy or "
-                "ClusterNetworkPolicy, or move its file elsewhere")
+        return (
+            f"weave-npc does not enforce {kind} of {product}; write it as NetworkPolicy or "
+            "ClusterNetworkPolicy, or move its file elsewhere"
+        )
     alike = [known for known in READERS if kind and _plain(known[1]) == _plain(kind)]
     if not kind:
         return "kind is missing; for a policy write kind: NetworkPolicy and apiVersion: networking.k8s.io/v1"
     own, known = next(iter(alike), ("networking.k8s.io/v1", "NetworkPolicy"))
     if not version:
         return f"apiVersion is missing; for kind: {known} write apiVersion: {own}"
-    return f"kind {quoted(kind)} of apiVersion {quoted(version)} is not supported; write kind: {known} and " \
-           f"apiVersion: {own}"
+    return (
+        f"kind {quoted(kind)} of apiVersion {quoted(version)} is not supported; write kind: {known} and "
+        f"apiVersion: {own}"
+    )
 
 
 def _plain(kind: object) -> str:
@@ -198,6 +213,7 @@ def _plain(kind: object) -> str:
 
 
 # Building a cluster
+
 
 def gather(manifests: Sequence[Manifest]) -> Cluster:
     """Build a `Cluster` from these objects. If two objects have the same name, the later object wins."""
@@ -217,5 +233,6 @@ def with_implied_namespaces(cluster: Cluster) -> Cluster:
     """Return the cluster with a Namespace added for each undeclared namespace of a pod, service or policy."""
     implied = {key.namespace for part in (cluster.pods, cluster.policies, cluster.services) for key in part}
     missing = sorted(implied - cluster.namespaces.keys())
-    return replace(cluster, namespaces={
-        **cluster.namespaces, **{name: Namespace(name, {NAME_LABEL: name}) for name in missing}})
+    return replace(
+        cluster, namespaces={**cluster.namespaces, **{name: Namespace(name, {NAME_LABEL: name}) for name in missing}}
+    )

@@ -98,8 +98,12 @@ class Policies:
 
     @cached_property
     def _by_address(self) -> Mapping[IPAddress, Pod]:
-        return {address: pod for _, pod in sorted(self.cluster.pods.items(), key=lambda one: str(one[0]))
-                for address in pod.addresses if not pod.host_network}
+        return {
+            address: pod
+            for _, pod in sorted(self.cluster.pods.items(), key=lambda one: str(one[0]))
+            for address in pod.addresses
+            if not pod.host_network
+        }
 
     @cached_property
     def _nodes_by_address(self) -> Mapping[IPAddress | None, Sequence[Node]]:
@@ -141,8 +145,11 @@ class Policies:
         """Return the NetworkPolicies that select a pod and apply to this direction, sorted by name."""
         key = pod.namespace, pod.name, direction is Direction.INGRESS
         if key not in self._governing:
-            self._governing[key] = [policy for policy in self._by_namespace.get(pod.namespace, ())
-                                    if rules_of(policy, direction) is not None and selects(policy.pods, pod.labels)]
+            self._governing[key] = [
+                policy
+                for policy in self._by_namespace.get(pod.namespace, ())
+                if rules_of(policy, direction) is not None and selects(policy.pods, pod.labels)
+            ]
         return self._governing[key]
 
     def tier(self, pod: Pod, direction: Direction, tier: Tier) -> Sequence[ClusterPolicy]:
@@ -155,9 +162,13 @@ class Policies:
             if place not in self._tiers_by_namespace:
                 labels = self.namespace_labels(pod)
                 self._tiers_by_namespace[place] = [
-                    policy for policy in self._in_order[tier] if selects(policy.namespaces, labels)]
-            self._tiers[key] = [policy for policy in self._tiers_by_namespace[place]
-                                if tier_rules_of(policy, direction) and selects(policy.pods, pod.labels)]
+                    policy for policy in self._in_order[tier] if selects(policy.namespaces, labels)
+                ]
+            self._tiers[key] = [
+                policy
+                for policy in self._tiers_by_namespace[place]
+                if tier_rules_of(policy, direction) and selects(policy.pods, pod.labels)
+            ]
         return self._tiers[key]
 
 
@@ -173,8 +184,10 @@ def tier_rules_of(policy: ClusterPolicy, direction: Direction) -> Sequence[TierR
 
 # Matching
 
-def matches_peer(policies: Policies, peer: Peer, end: ConnectionEnd, *, own_namespace: str | None,
-                 own_node: str | None = None) -> bool:
+
+def matches_peer(
+    policies: Policies, peer: Peer, end: ConnectionEnd, *, own_namespace: str | None, own_node: str | None = None
+) -> bool:
     """Return whether a rule's peer matches an endpoint. `own_node` is the node of the policy's subject pod."""
     match peer:
         case PodPeer():
@@ -197,8 +210,10 @@ def matches_peer(policies: Policies, peer: Peer, end: ConnectionEnd, *, own_name
                 return any(matches_domain(name, end.domain) for name in names)
             return any(end.address in policies.cluster.domains.get(name, ()) for name in names)
         case OutsidePeer(addresses):
-            is_node = any(not peer.matches_mesh_addresses or end.address in node.addresses
-                          for node in policies.nodes_at(end.address))
+            is_node = any(
+                not peer.matches_mesh_addresses or end.address in node.addresses
+                for node in policies.nodes_at(end.address)
+            )
             is_excluded = is_node or (not peer.matches_other_clusters and is_in_other_cluster(policies, end))
             return end.pod is None and not is_excluded and matches_peer(policies, addresses, end, own_namespace=None)
         case Invalid():
@@ -209,19 +224,25 @@ def _is_in_clusters(policies: Policies, peer: ClusterPeer, end: ConnectionEnd) -
     identity = policies.cluster.identity
     if any(matches_peer(policies, one, end, own_namespace=None) for one in local_peers(peer, identity)):
         return True
-    return (may_select_others(peer, identity) and is_in_other_cluster(policies, end)
-            and (end.address in policies.listed(peer)) != peer.is_denied)
+    return (
+        may_select_others(peer, identity)
+        and is_in_other_cluster(policies, end)
+        and (end.address in policies.listed(peer)) != peer.is_denied
+    )
 
 
 def is_in_other_cluster(policies: Policies, end: ConnectionEnd) -> bool:
     """Return whether an endpoint's address is in the part of `--network-range` that is reserved for other clusters."""
     return end.address is not None and any(
-        in_block(block, end.address) for block in policies.cluster.identity.other_ranges)
+        in_block(block, end.address) for block in policies.cluster.identity.other_ranges
+    )
 
 
 def _is_backend(policies: Policies, backends: ServiceBackends, end: ConnectionEnd) -> bool:
-    return end.address in backends.addresses or (end.pod is not None and any(
-        _is_among(policies, PodPeer(None, pods), end.pod, namespace) for namespace, pods in backends.pods))
+    return end.address in backends.addresses or (
+        end.pod is not None
+        and any(_is_among(policies, PodPeer(None, pods), end.pod, namespace) for namespace, pods in backends.pods)
+    )
 
 
 def _is_among(policies: Policies, peer: PodPeer, pod: Pod, own_namespace: str | None) -> bool:
@@ -251,7 +272,8 @@ def _matches_port(port: Port | Invalid, connection: PodConnection) -> bool:
         case IcmpType(number):
             address = connection.destination.address or connection.source.address
             return connection.protocol is None and number == (
-                connection.port or ECHO_REQUEST[4 if address is None else address.version])
+                connection.port or ECHO_REQUEST[4 if address is None else address.version]
+            )
         case NamedPort():
             pod = connection.destination.pod
             selected = (connection.protocol, connection.port)
@@ -269,19 +291,30 @@ def resolve(port: NamedPort, pod: Pod) -> Iterator[tuple[Protocol, int]]:
 
 # HTTP rules
 
+
 def has_requests(policy: NetworkPolicy, *directions: Direction) -> bool:
     """Return whether a policy has an HTTP rule in any of `directions` (default: ingress and egress)."""
-    return any(rule.requests is not None for direction in directions or Direction
-               for rule in rules_of(policy, direction) or ())
+    return any(
+        rule.requests is not None for direction in directions or Direction for rule in rules_of(policy, direction) or ()
+    )
 
 
 def ports_with_requests(policies: Iterable[NetworkPolicy], pod: Pod, direction: Direction) -> set[int]:
     """Return the TCP ports that have HTTP rules: the pod's own ports for ingress, or server ports for egress."""
-    selected = [port for policy in policies for rule in rules_of(policy, direction) or () if rule.requests is not None
-              for port in rule.ports or ()]
+    selected = [
+        port
+        for policy in policies
+        for rule in rules_of(policy, direction) or ()
+        if rule.requests is not None
+        for port in rule.ports or ()
+    ]
     return {port.first for port in selected if isinstance(port, PortRange)} | {
-        number for port in selected if isinstance(port, NamedPort) for protocol, number in resolve(port, pod)
-        if protocol is Protocol.TCP}
+        number
+        for port in selected
+        if isinstance(port, NamedPort)
+        for protocol, number in resolve(port, pod)
+        if protocol is Protocol.TCP
+    }
 
 
 # Pods as connection endpoints

@@ -60,8 +60,9 @@ class Matrix:
         """Return a table in which `[port group][source group]` is the bit set of the reachable destination groups."""
         return [self._reachable(ports) for ports in self.ports]
 
-    def requests_over(self, index: int, port: int,
-                      direction: Direction) -> tuple[Bits, Sequence[tuple[str, ContentPattern, Bits]]]:
+    def requests_over(
+        self, index: int, port: int, direction: Direction
+    ) -> tuple[Bits, Sequence[tuple[str, ContentPattern, Bits]]]:
         """Return (filtered peer groups, HTTP rules that filter them) for one TCP port of the pod group `index`.
 
         The groups are a bit set. Each rule is (policy name, request pattern, peer groups to which the pattern applies).
@@ -69,8 +70,11 @@ class Matrix:
         """
         pod, ports = self.groups[index].end.pod, PortGroup(Protocol.TCP, ((port, port),))
         assert pod is not None
-        admin = [rule for policy in self.policies.tier(pod, direction, Tier.ADMIN)
-                 for rule in tier_rules_of(policy, direction)]
+        admin = [
+            rule
+            for policy in self.policies.tier(pod, direction, Tier.ADMIN)
+            for rule in tier_rules_of(policy, direction)
+        ]
         _, candidates = self._tier(index, ports, direction, admin, self._all)
         found = []
         for policy in self.policies.governing(pod, direction):
@@ -114,21 +118,30 @@ class Matrix:
         node = pod.node if self._has_own_node else None
         key = (ports, direction, names, node, *(id(one) for one in (*admin, *own, *base)))
         if key not in self._opened:
-            admin_rules, base_rules = ([rule for one in tier for rule in tier_rules_of(one, direction)]
-                                       for tier in (admin, base))
+            admin_rules, base_rules = (
+                [rule for one in tier for rule in tier_rules_of(one, direction)] for tier in (admin, base)
+            )
             self._opened[key] = self._evaluate(index, ports, direction, admin_rules, own, base_rules)
         return self._opened[key]
 
-    def _evaluate(self, index: int, ports: PortGroup, direction: Direction, admin: Iterable[TierRule],
-               own: Sequence[NetworkPolicy], base: Iterable[TierRule]) -> Bits:
+    def _evaluate(
+        self,
+        index: int,
+        ports: PortGroup,
+        direction: Direction,
+        admin: Iterable[TierRule],
+        own: Sequence[NetworkPolicy],
+        base: Iterable[TierRule],
+    ) -> Bits:
         accepted, remaining = self._tier(index, ports, direction, admin, self._all)
         if own:
             return accepted | remaining & self._opens(index, ports, direction, own)
         also, left = self._tier(index, ports, direction, base, remaining)
         return accepted | also | left
 
-    def _tier(self, index: int, ports: PortGroup, direction: Direction, rules: Iterable[TierRule], candidates: Bits,
-              ) -> tuple[Bits, Bits]:
+    def _tier(
+        self, index: int, ports: PortGroup, direction: Direction, rules: Iterable[TierRule], candidates: Bits
+    ) -> tuple[Bits, Bits]:
         """Return the peer groups that a policy tier accepts, and the groups that it passes to the next stage."""
         accepted, passed, undecided = 0, 0, candidates
         for rule in rules:
@@ -165,13 +178,17 @@ class Matrix:
 
     def _matching(self, peer: Peer, subject: Pod) -> Bits:
         if isinstance(peer, PodPeer):
-            spaces = (self._in_namespace(subject.namespace) if peer.namespaces is None
-                      else self._selected(peer.namespaces, of_namespaces=True))
+            spaces = (
+                self._in_namespace(subject.namespace)
+                if peer.namespaces is None
+                else self._selected(peer.namespaces, of_namespaces=True)
+            )
             return spaces & self._selected(peer.pods, of_namespaces=False)
         node = subject.node if isinstance(peer, HostPeer) else None
         if (peer, node) not in self._peers:
             self._peers[peer, node] = self._where(
-                lambda end: matches_peer(self.policies, peer, end, own_namespace=None, own_node=node))
+                lambda end: matches_peer(self.policies, peer, end, own_namespace=None, own_node=node)
+            )
         return self._peers[peer, node]
 
     def _selected(self, selector: Selector, *, of_namespaces: bool) -> Bits:
@@ -184,8 +201,14 @@ class Matrix:
     def _fulfilling(self, requirement: Requirement, *, of_namespaces: bool) -> Bits:
         key = (requirement, of_namespaces)
         if key not in self._peers:
-            self._peers[key] = self._where(lambda end: end.pod is not None and fulfils(
-                requirement, self.policies.namespace_labels(end.pod) if of_namespaces else end.pod.labels))
+            self._peers[key] = self._where(
+                lambda end: (
+                    end.pod is not None
+                    and fulfils(
+                        requirement, self.policies.namespace_labels(end.pod) if of_namespaces else end.pod.labels
+                    )
+                )
+            )
         return self._peers[key]
 
     def _in_namespace(self, name: str | None) -> Bits:
@@ -202,8 +225,9 @@ class Matrix:
     def _where(self, is_meant: Callable[[ConnectionEnd], bool]) -> Bits:
         return sum(1 << index for index, group in enumerate(self.groups) if is_meant(group.end))
 
-    def _over(self, selected: Sequence[Port | Invalid] | None, index: int, ports: PortGroup,
-              direction: Direction) -> Bits:
+    def _over(
+        self, selected: Sequence[Port | Invalid] | None, index: int, ports: PortGroup, direction: Direction
+    ) -> Bits:
         """Return the bit set of the peer groups for which a rule's ports, `selected`, match the port group `ports`.
 
         The result is normally all peer groups or none. A named port in an egress rule is the exception, because the

@@ -70,6 +70,7 @@ class Selector:
 
 # The cluster
 
+
 @dataclass(frozen=True, slots=True)
 class ContainerPort:
     """A named port of a pod."""
@@ -154,6 +155,7 @@ class EndpointSlice:
 
 
 # Rules
+
 
 @dataclass(frozen=True, slots=True)
 class PortRange:

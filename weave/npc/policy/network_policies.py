@@ -36,16 +36,19 @@ def parse_network_policy(namespace: str, name: str, spec: object) -> NetworkPoli
         require_bounded(spec, "spec")
         read = fields(spec, "spec")
     except ManifestError as exc:
-        return NetworkPolicy(namespace, name, EVERYTHING, (), (),
-                             (f"{exc}; the policy isolates all pods in its namespace.",))
+        return NetworkPolicy(
+            namespace, name, EVERYTHING, (), (), (f"{exc}; the policy isolates all pods in its namespace.",)
+        )
     pods = _selected(read, problems)
     governed = _governed(read, problems)
-    rules = {kind: _rules(read, field, peers, problems) for kind, (field, peers) in _DIRECTIONS.items()
-             if kind in governed}
+    rules = {
+        kind: _rules(read, field, peers, problems) for kind, (field, peers) in _DIRECTIONS.items() if kind in governed
+    }
     if pods is None or _has_unknown_field(read, problems):
         rules = dict.fromkeys(rules, ())
-    return NetworkPolicy(namespace, name, pods or EVERYTHING, rules.get("Ingress"), rules.get("Egress"),
-                         tuple(problems))
+    return NetworkPolicy(
+        namespace, name, pods or EVERYTHING, rules.get("Ingress"), rules.get("Egress"), tuple(problems)
+    )
 
 
 def _selected(read: Fields, problems: list[str]) -> Selector | None:
@@ -60,8 +63,9 @@ def _selected(read: Fields, problems: list[str]) -> Selector | None:
 def _has_unknown_field(read: Fields, problems: list[str]) -> bool:
     unknown = sorted(set(read) - {"podSelector", "policyTypes", "ingress", "egress"})
     if unknown:
-        problems.append(f"spec has the field {quoted(unknown[0])}, which this version does not support; the policy "
-                        "opens nothing.")
+        problems.append(
+            f"spec has the field {quoted(unknown[0])}, which this version does not support; the policy opens nothing."
+        )
     return bool(unknown)
 
 
@@ -71,8 +75,9 @@ def _governed(read: Fields, problems: list[str]) -> Sequence[str]:
         types = [text(entry, "spec.policyTypes") for entry in items(read.get("policyTypes"), "spec.policyTypes")]
         for kind in types:
             if kind not in _DIRECTIONS:
-                raise ManifestError(f"spec.policyTypes should have Ingress or Egress, "  # noqa: TRY301 - handled below
-                                    f"not {quoted(kind)}")
+                raise ManifestError(  # noqa: TRY301 - handled below
+                    f"spec.policyTypes should have Ingress or Egress, not {quoted(kind)}"
+                )
     except ManifestError as exc:
         problems.append(f"{exc}; the policy governs both directions.")
         return tuple(_DIRECTIONS)
@@ -106,7 +111,7 @@ def _rule(value: object, where: str, peers: str, problems: list[str]) -> PolicyR
 
 
 def _each(
-    listed: Sequence[object], where: str, parse: Callable[[object, str], T], effect: str, problems: list[str],
+    listed: Sequence[object], where: str, parse: Callable[[object, str], T], effect: str, problems: list[str]
 ) -> tuple[T | Invalid, ...] | None:
     """Parse a list, tolerating invalid items. An empty list matches everything and is returned as None."""
     found: list[T | Invalid] = []

@@ -69,18 +69,24 @@ def parse_node(manifest: object) -> Node:
     read = fields(manifest, "the node")
     metadata, status = fields(read.get("metadata"), "metadata"), fields(read.get("status"), "status")
     listed = [fields(entry, "status.addresses") for entry in items(status.get("addresses"), "status.addresses")]
-    own, mesh = (parse_addresses([one.get("address") for one in listed if one.get("type") in kinds], "status.addresses")
-                 for kinds in (_NODE_ADDRESSES, (MESH_ADDRESS,)))
-    return Node(plain_name(metadata.get("name"), "metadata.name"), labels(metadata.get("labels"), "metadata.labels"),
-                own, mesh)
+    own, mesh = (
+        parse_addresses([one.get("address") for one in listed if one.get("type") in kinds], "status.addresses")
+        for kinds in (_NODE_ADDRESSES, (MESH_ADDRESS,))
+    )
+    return Node(
+        plain_name(metadata.get("name"), "metadata.name"), labels(metadata.get("labels"), "metadata.labels"), own, mesh
+    )
 
 
 def identity_fields(read: Fields) -> tuple[str, str, Mapping[str, str]]:
     """Return the namespace, name and labels; `generateName` is used if there is no name."""
     metadata = fields(read.get("metadata"), "metadata")
     name = metadata.get("name") or str(metadata.get("generateName", "")).rstrip("-") or None
-    return (namespace_of(metadata), plain_name(name, "metadata.name"),
-            labels(metadata.get("labels"), "metadata.labels"))
+    return (
+        namespace_of(metadata),
+        plain_name(name, "metadata.name"),
+        labels(metadata.get("labels"), "metadata.labels"),
+    )
 
 
 def namespace_of(metadata: Fields) -> str:
@@ -94,15 +100,17 @@ def namespace_of(metadata: Fields) -> str:
         return DEFAULT_NAMESPACE
     name = plain_name(declared, "metadata.namespace")
     if not is_value(name):
-        raise ManifestError(f"metadata.namespace should be the name of a namespace, not {quoted(name)}; "
-                            f"{hint(name) or f'use {SYNTAX}'}")
+        raise ManifestError(
+            f"metadata.namespace should be the name of a namespace, not {quoted(name)}; {hint(name) or f'use {SYNTAX}'}"
+        )
     return name
 
 
 def parse_addresses(values: Iterable[object], where: str) -> tuple[IPAddress, ...]:
     """Parse addresses, and return them sorted and unique."""
-    return tuple(sorted({_address(value, where) for value in values},
-                        key=lambda address: (address.version, int(address))))
+    return tuple(
+        sorted({_address(value, where) for value in values}, key=lambda address: (address.version, int(address)))
+    )
 
 
 def _address(value: object, where: str) -> IPAddress:
@@ -119,8 +127,11 @@ def _pod_addresses(status: Fields) -> tuple[IPAddress, ...]:
 
 def _ports(spec: Fields) -> tuple[ContainerPort, ...]:
     """Return the named ports of all containers, including sidecar init containers."""
-    sidecars = [entry for entry in items(spec.get("initContainers"), "spec.initContainers")
-                if fields(entry, "spec.initContainers").get("restartPolicy") == "Always"]
+    sidecars = [
+        entry
+        for entry in items(spec.get("initContainers"), "spec.initContainers")
+        if fields(entry, "spec.initContainers").get("restartPolicy") == "Always"
+    ]
     containers: Sequence[object] = [*items(spec.get("containers"), "spec.containers"), *sidecars]
     found = {port for container in containers for port in _container_ports(container)}
     return tuple(sorted(found, key=lambda port: (port.name, port.protocol.value, port.port)))
@@ -130,6 +141,8 @@ def _container_ports(container: object) -> Iterable[ContainerPort]:
     for entry in items(fields(container, "a container").get("ports"), "ports of a container"):
         read = fields(entry, "a container's port")
         if read.get("name"):
-            yield ContainerPort(text(read["name"], "the name of a container's port"),
-                                number(read.get("containerPort"), "containerPort", 1, 65535),
-                                parse_protocol(read.get("protocol", "TCP"), "the protocol of a container's port"))
+            yield ContainerPort(
+                text(read["name"], "the name of a container's port"),
+                number(read.get("containerPort"), "containerPort", 1, 65535),
+                parse_protocol(read.get("protocol", "TCP"), "the protocol of a container's port"),
+            )

@@ -28,8 +28,10 @@ def parse_block_peer(value: object, where: str) -> BlockPeer:
     """Parse an `ipBlock`: a `cidr`, and the subnets in its `except` list."""
     read = fields(value, where, ("cidr", "except"))
     block = parse_block(read.get("cidr"), f"{where}.cidr")
-    excepts = [parse_block(entry, f"{where}.except[{index}]")
-               for index, entry in enumerate(items(read.get("except"), f"{where}.except"))]
+    excepts = [
+        parse_block(entry, f"{where}.except[{index}]")
+        for index, entry in enumerate(items(read.get("except"), f"{where}.except"))
+    ]
     for inner in excepts:
         if inner.version != block.version or not inner.subnet_of(block):  # type: ignore[arg-type]
             raise ManifestError(f"{where}.except has {inner}, which is not within {block}")

@@ -23,8 +23,10 @@ from weave.npc.policy.model import ContentPattern, RequestPattern, ServerNamePat
 MAX_PATTERN_CHARACTERS = 1000
 MAX_GROUPS = 100
 """The proxy cannot compile groups that are nested much deeper."""
-AMBIGUOUS = (r"^//|[^!-~]|[#\\]|%(5[cC]|7[fF]|[01])|%(?![0-9a-fA-F]{2})"
-             r"|(/|%2[fF])(\.|%2[eE])((\.|%2[eE])?(;|%3[bB])|(\.|%2[eE])(/|%2[fF]|$))")
+AMBIGUOUS = (
+    r"^//|[^!-~]|[#\\]|%(5[cC]|7[fF]|[01])|%(?![0-9a-fA-F]{2})"
+    r"|(/|%2[fF])(\.|%2[eE])((\.|%2[eE])?(;|%3[bB])|(\.|%2[eE])(/|%2[fF]|$))"
+)
 """Path elements that servers interpret differently. Some servers resolve `..` and some route by the unresolved path;
 some strip what follows a semicolon first; some read a leading `//` as a host name. The proxy uses the same pattern."""
 ENCODED_DELIMITER = "%[23][fF]"
@@ -34,7 +36,8 @@ ANY_PATH = ("", ".*", "/.*")
 ONLY_EMPTY = "^$"
 """The pattern that matches only an empty field. An empty pattern matches every field."""
 _AMBIGUOUS = re.compile(AMBIGUOUS)
-_TOKEN = re.compile(r"""
+_TOKEN = re.compile(
+    r"""
       \\[][.\-/+*?(){}^$|]                                  # a character that would have a meaning
     | \\[dw]
     | (?P<negated>\[\^) (?: [!-Z_-~] | \\[][.\-/+*?(){}^$|dw] )+ \]
@@ -42,7 +45,9 @@ _TOKEN = re.compile(r"""
     | (?P<any>\.)
     | \{[0-9]{1,3}(?:,[0-9]{0,3})?\}
     | [A-Za-z0-9_~!@#%&=:;,/+*?()|-]
-""", re.VERBOSE)
+""",
+    re.VERBOSE,
+)
 _PIECE = re.compile(r"\\.|\[(?:\\.|[^]])+]|\)\{([0-9]+),?([0-9]*)}|.", re.DOTALL)
 """One regex token: an escape, a character class, a closing parenthesis with a repeat count, or a single character."""
 _REPEATED_TWICE = re.compile(r"(?<!\\)[*+?}][*+?{]")
@@ -92,8 +97,10 @@ def parse_pattern(value: object, where: str) -> str:
     while position < len(pattern):
         token = _TOKEN.match(pattern, position)
         if token is None or (token[0][0] == "[" and _RESERVED.search(token[0])):
-            raise ManifestError(f"{where} has {quoted(pattern[position:position + 10])}, which this version does not "
-                                "support in a regular expression")
+            raise ManifestError(
+                f"{where} has {quoted(pattern[position : position + 10])}, which this version does not "
+                "support in a regular expression"
+            )
         position = token.end()
     if "(?" in pattern or _REPEATED_TWICE.search(pattern):
         raise ManifestError(f"{where} has unsupported regular expression syntax: {quoted(written)}")
@@ -104,8 +111,10 @@ def parse_pattern(value: object, where: str) -> str:
     except (re.error, OverflowError) as exc:
         raise ManifestError(f"{where} is not a valid regular expression: {exc}") from exc
     if unrolled_length(pattern) > MAX_PATTERN_CHARACTERS:
-        raise ManifestError(f"{where} has more than {MAX_PATTERN_CHARACTERS} characters when its counted repetitions "
-                            "are expanded; use + or * instead")
+        raise ManifestError(
+            f"{where} has more than {MAX_PATTERN_CHARACTERS} characters when its counted repetitions "
+            "are expanded; use + or * instead"
+        )
     return pattern
 
 
@@ -131,6 +140,7 @@ def confined(pattern: str, excluded: str) -> str:
     The HTTP proxy joins a request's fields into one string, and a match must not extend into the next field. A negated
     character class also excludes `PLACEHOLDER`, which stands for an encoded `/` or `?` in a path.
     """
+
     def confine(token: re.Match[str]) -> str:
         if token["any"]:
             return f"[^{excluded}]"
@@ -166,10 +176,13 @@ def matches_request(pattern: RequestPattern, request: HttpRequest) -> bool:
     path = resolve_path(request.path)
     has_path = pattern.path in ANY_PATH or (path is not None and _is_full_match(pattern.path, path))
     host = re.sub(r":\d+\Z", "", request.host).lower()
-    return (bool(request.method) and _is_full_match(pattern.method, request.method) and has_path
-            and _is_full_match(pattern.host, host)
-            and all(name in request.headers and value in (None, request.headers[name])
-                    for name, value in pattern.headers))
+    return (
+        bool(request.method)
+        and _is_full_match(pattern.method, request.method)
+        and has_path
+        and _is_full_match(pattern.host, host)
+        and all(name in request.headers and value in (None, request.headers[name]) for name, value in pattern.headers)
+    )
 
 
 def _is_full_match(pattern: str, value: str) -> bool:

@@ -54,9 +54,14 @@ def parse_selector(value: object, where: str) -> Selector:
     selected = labels(read.get("matchLabels"), f"{where}.matchLabels", MAX_LABEL_VALUE_CHARACTERS)
     for key in nulls(read.get("matchLabels")):
         raise ManifestError(f'{where}.matchLabels[{quoted(key)}] is null; for an empty value write ""')
-    requirements = [Requirement(_possible_key(key, f"{where}.matchLabels"), Operator.IN,
-                                frozenset([_possible_value(label, f"{where}.matchLabels[{quoted(key)}]")]))
-                    for key, label in selected.items()]
+    requirements = [
+        Requirement(
+            _possible_key(key, f"{where}.matchLabels"),
+            Operator.IN,
+            frozenset([_possible_value(label, f"{where}.matchLabels[{quoted(key)}]")]),
+        )
+        for key, label in selected.items()
+    ]
     for index, expression in enumerate(items(read.get("matchExpressions"), f"{where}.matchExpressions")):
         requirements.append(_parse_requirement(expression, f"{where}.matchExpressions[{index}]"))
     return make_selector(requirements)
@@ -68,27 +73,35 @@ def _parse_requirement(value: object, where: str) -> Requirement:
     try:
         operator = Operator(text(read.get("operator"), f"{where}.operator"))
     except ValueError as exc:
-        raise ManifestError(f"{where}.operator should be In, NotIn, Exists or DoesNotExist, "
-                            f"not {quoted(read.get('operator'))}") from exc
-    values = frozenset(_possible_value(text(inner, f"{where}.values", MAX_LABEL_VALUE_CHARACTERS), f"{where}.values")
-                       for inner in items(read.get("values"), f"{where}.values"))
+        raise ManifestError(
+            f"{where}.operator should be In, NotIn, Exists or DoesNotExist, not {quoted(read.get('operator'))}"
+        ) from exc
+    values = frozenset(
+        _possible_value(text(inner, f"{where}.values", MAX_LABEL_VALUE_CHARACTERS), f"{where}.values")
+        for inner in items(read.get("values"), f"{where}.values")
+    )
     if bool(values) != (operator in _WITH_VALUES):
-        raise ManifestError(f"{where}.values should be {'empty' if values else 'non-empty'} "
-                            f"when the operator is {operator.value}")
+        raise ManifestError(
+            f"{where}.values should be {'empty' if values else 'non-empty'} when the operator is {operator.value}"
+        )
     return Requirement(key, operator, values)
 
 
 def _possible_key(key: str, where: str) -> str:
     if not is_key(key):
-        raise ManifestError(f"{where} has the key {quoted(key)}, which is not a valid label key; "
-                            f"{hint(key) or 'write it like app or example.com/app'}")
+        raise ManifestError(
+            f"{where} has the key {quoted(key)}, which is not a valid label key; "
+            f"{hint(key) or 'write it like app or example.com/app'}"
+        )
     return key
 
 
 def _possible_value(value: str, where: str) -> str:
     if not is_value(value, MAX_LABEL_VALUE_CHARACTERS):
-        raise ManifestError(f"{where} has the value {quoted(value)}, which is not a valid label value; "
-                            f"{hint(value) or f'a value has {SYNTAX}'}")
+        raise ManifestError(
+            f"{where} has the value {quoted(value)}, which is not a valid label value; "
+            f"{hint(value) or f'a value has {SYNTAX}'}"
+        )
     return value
 
 

@@ -22,13 +22,30 @@ class ServiceBackends:
 
 def backends_of(peer: ServicePeer, cluster: Cluster) -> ServiceBackends:
     """Return the backends of the services that a `toServices` entry selects."""
-    matched = {key: service for key, service in cluster.services.items()
-               if peer.name in (None, key.name) and peer.namespace in (None, key.namespace)
-               and selects(peer.services, service.labels)}
-    pods = tuple((key.namespace, make_selector([Requirement(label, Operator.IN, frozenset([value]))
-                                                for label, value in service.selector.items()]))
-                 for key, service in matched.items() if service.selector)
+    matched = {
+        key: service
+        for key, service in cluster.services.items()
+        if peer.name in (None, key.name)
+        and peer.namespace in (None, key.namespace)
+        and selects(peer.services, service.labels)
+    }
+    pods = tuple(
+        (
+            key.namespace,
+            make_selector(
+                [Requirement(label, Operator.IN, frozenset([value])) for label, value in service.selector.items()]
+            ),
+        )
+        for key, service in matched.items()
+        if service.selector
+    )
     without_selector = {key for key, service in matched.items() if not service.selector}
-    return ServiceBackends(pods, frozenset(
-        address for one in cluster.endpoint_slices.values() if Key(one.namespace, one.service) in without_selector
-        for address in one.addresses))
+    return ServiceBackends(
+        pods,
+        frozenset(
+            address
+            for one in cluster.endpoint_slices.values()
+            if Key(one.namespace, one.service) in without_selector
+            for address in one.addresses
+        ),
+    )

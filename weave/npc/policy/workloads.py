@@ -27,16 +27,18 @@ def parse_job(manifest: object) -> Pod:
     """Parse a Job."""
     read = fields(manifest, "the job")
     _, name, _ = identity_fields(read)
-    return _from_template(read, fields(read.get("spec"), "spec").get("template"), "spec.template",
-                          dict.fromkeys(_JOB_LABELS, name))
+    return _from_template(
+        read, fields(read.get("spec"), "spec").get("template"), "spec.template", dict.fromkeys(_JOB_LABELS, name)
+    )
 
 
 def parse_cron_job(manifest: object) -> Pod:
     """Parse a CronJob."""
     read = fields(manifest, "the job")
     job = fields(fields(read.get("spec"), "spec").get("jobTemplate"), "spec.jobTemplate")
-    return _from_template(read, fields(job.get("spec"), "spec.jobTemplate.spec").get("template"),
-                          "spec.jobTemplate.spec.template", {})
+    return _from_template(
+        read, fields(job.get("spec"), "spec.jobTemplate.spec").get("template"), "spec.jobTemplate.spec.template", {}
+    )
 
 
 def _from_template(read: Fields, template: object, where: str, more: Mapping[str, str]) -> Pod:
@@ -45,8 +47,9 @@ def _from_template(read: Fields, template: object, where: str, more: Mapping[str
         raise ManifestError(f"{where} is missing; it should contain the labels and containers of the pods")
     parts = fields(template, where)
     own = labels(fields(parts.get("metadata"), f"{where}.metadata").get("labels"), f"{where}.metadata.labels")
-    return parse_pod({"metadata": {"namespace": namespace, "name": name, "labels": {**own, **more}},
-                      "spec": parts.get("spec")})
+    return parse_pod(
+        {"metadata": {"namespace": namespace, "name": name, "labels": {**own, **more}}, "spec": parts.get("spec")}
+    )
 
 
 def parse_service(manifest: object) -> PolicyService:
@@ -55,14 +58,25 @@ def parse_service(manifest: object) -> PolicyService:
     namespace, name, own_labels = identity_fields(read)
     spec = fields(read.get("spec"), "spec")
     balancer = fields(fields(read.get("status"), "status").get("loadBalancer"), "status.loadBalancer")
-    outside = [fields(entry, "status.loadBalancer.ingress").get("ip")
-               for entry in items(balancer.get("ingress"), "status.loadBalancer.ingress")]
-    listed = [spec.get("clusterIP"), *items(spec.get("clusterIPs"), "spec.clusterIPs"), spec.get("loadBalancerIP"),
-              *items(spec.get("externalIPs"), "spec.externalIPs"), *outside]
+    outside = [
+        fields(entry, "status.loadBalancer.ingress").get("ip")
+        for entry in items(balancer.get("ingress"), "status.loadBalancer.ingress")
+    ]
+    listed = [
+        spec.get("clusterIP"),
+        *items(spec.get("clusterIPs"), "spec.clusterIPs"),
+        spec.get("loadBalancerIP"),
+        *items(spec.get("externalIPs"), "spec.externalIPs"),
+        *outside,
+    ]
     return PolicyService(
-        namespace, name, labels(spec.get("selector"), "spec.selector"),
+        namespace,
+        name,
+        labels(spec.get("selector"), "spec.selector"),
         parse_addresses([entry for entry in listed if entry and entry != _NO_ADDRESS], "the addresses of the service"),
-        tuple(_service_port(entry) for entry in items(spec.get("ports"), "spec.ports")), own_labels)
+        tuple(_service_port(entry) for entry in items(spec.get("ports"), "spec.ports")),
+        own_labels,
+    )
 
 
 def parse_endpoint_slice(manifest: object) -> EndpointSlice:
@@ -70,10 +84,14 @@ def parse_endpoint_slice(manifest: object) -> EndpointSlice:
     read = fields(manifest, "the endpoint slice")
     namespace, name, own_labels = identity_fields(read)
     endpoints = () if read.get("addressType") == "FQDN" else items(read.get("endpoints"), "endpoints")
-    listed = [address for entry in endpoints
-              for address in items(fields(entry, "endpoints").get("addresses"), "endpoints.addresses")]
-    return EndpointSlice(namespace, name, own_labels.get(SERVICE_NAME_LABEL, ""),
-                         parse_addresses(listed, "endpoints.addresses"))
+    listed = [
+        address
+        for entry in endpoints
+        for address in items(fields(entry, "endpoints").get("addresses"), "endpoints.addresses")
+    ]
+    return EndpointSlice(
+        namespace, name, own_labels.get(SERVICE_NAME_LABEL, ""), parse_addresses(listed, "endpoints.addresses")
+    )
 
 
 def _service_port(value: object) -> ServicePort:
@@ -82,21 +100,25 @@ def _service_port(value: object) -> ServicePort:
     port = number(read.get("port"), f"{where}.port", 1, 65535)
     target = read.get("targetPort") or port
     return ServicePort(
-        parse_protocol(read.get("protocol", "TCP"), f"{where}.protocol"), port,
-        parse_port_name(target, f"{where}.targetPort") if isinstance(target, str)
-        else number(target, f"{where}.targetPort", 1, 65535))
+        parse_protocol(read.get("protocol", "TCP"), f"{where}.protocol"),
+        port,
+        parse_port_name(target, f"{where}.targetPort")
+        if isinstance(target, str)
+        else number(target, f"{where}.targetPort", 1, 65535),
+    )
 
 
 _APPS = ("apps/v1", "apps/v1beta2", "apps/v1beta1", "extensions/v1beta1")
 _BATCH = ("batch/v1", "batch/v1beta1")
 READERS: Mapping[tuple[str, str], Callable[[object], Pod | PolicyService | EndpointSlice]] = {
-    **{(version, kind): parse_workload for version in _APPS
-       for kind in ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet")},
+    **{
+        (version, kind): parse_workload
+        for version in _APPS
+        for kind in ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet")
+    },
     ("v1", "ReplicationController"): parse_workload,
     **{(version, "Job"): parse_job for version in _BATCH},
     **{(version, "CronJob"): parse_cron_job for version in _BATCH},
     ("v1", "Service"): parse_service,
     ("discovery.k8s.io/v1", "EndpointSlice"): parse_endpoint_slice,
 }
-
-

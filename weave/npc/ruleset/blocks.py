@@ -18,8 +18,11 @@ def ranges_of(peer: BlockPeer) -> tuple[str, ...]:
     at = int(peer.block.network_address)
     end = int(peer.block.broadcast_address)
     found: list[tuple[int, int]] = []
-    for hole in sorted((int(net.network_address), int(net.broadcast_address))
-                       for net in peer.excepts if net.version == peer.block.version):
+    for hole in sorted(
+        (int(net.network_address), int(net.broadcast_address))
+        for net in peer.excepts
+        if net.version == peer.block.version
+    ):
         if hole[0] > at:
             found.append((at, min(hole[0] - 1, end)))
         at = max(at, hole[1] + 1)
@@ -28,8 +31,11 @@ def ranges_of(peer: BlockPeer) -> tuple[str, ...]:
     if at <= end:
         found.append((at, end))
     version = peer.block.version
-    return tuple(range_text(text_of(address_at(version, first)), text_of(address_at(version, last)))
-                 for first, last in found if first <= last)
+    return tuple(
+        range_text(text_of(address_at(version, first)), text_of(address_at(version, last)))
+        for first, last in found
+        if first <= last
+    )
 
 
 def range_text(first: str, last: str) -> str:

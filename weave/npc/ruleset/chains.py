@@ -99,8 +99,9 @@ def compile_policy(policy: NetworkPolicy, direction: Direction, family: int, ide
     return writer.compiled("np")
 
 
-def compile_tier(policies: Sequence[ClusterPolicy], direction: Direction, family: int,
-                 identity: ClusterIdentity) -> Compiled:
+def compile_tier(
+    policies: Sequence[ClusterPolicy], direction: Direction, family: int, identity: ClusterIdentity
+) -> Compiled:
     """Compile the cluster policies of one tier to a chain. `policies` must be in evaluation order."""
     writer = _Writer(direction, family, identity)
     for policy in policies:
@@ -166,11 +167,21 @@ class _Writer:
             pods = self._require_set("pods", ADDRESS[self._family], ALL_PODS)
             yield InSet(Side.DESTINATION, pods), Steerable(pods)
 
-    def write(self, peers: Sequence[Peer] | None, ports: Sequence[Port | Invalid] | None, namespace: str | None,
-              verdict: RuleAction, comment: str, more: tuple[Match, ...] = ()) -> None:
+    def write(
+        self,
+        peers: Sequence[Peer] | None,
+        ports: Sequence[Port | Invalid] | None,
+        namespace: str | None,
+        verdict: RuleAction,
+        comment: str,
+        more: tuple[Match, ...] = (),
+    ) -> None:
         everywhere = BlockPeer(EVERYWHERE[self._family])
-        ends = [MATCH_ALL] if peers is None or everywhere in peers else [
-            match for peer in peers for match in self._peer(peer, namespace)]
+        ends = (
+            [MATCH_ALL]
+            if peers is None or everywhere in peers
+            else [match for peer in peers for match in self._peer(peer, namespace)]
+        )
         targets = [MATCH_ALL] if ports is None else list(self._ports(ports))
         self._rules += [NftRule(end + target + more, verdict, comment) for end in ends for target in targets]
 
@@ -178,8 +189,10 @@ class _Writer:
         """Yield the nftables matches for a rule's peer; nothing if no address of the chain's IP family can match."""
         if isinstance(peer, OutsidePeer):
             nodes = NODE_OBJECTS if peer.matches_mesh_addresses else ALL_NODES
-            inside = [NotInSet(peer_of(self._direction), self._require_set(prefix, ADDRESS[self._family], contents))
-                      for prefix, contents in (("pods", ALL_PODS), ("nodes", nodes))]
+            inside = [
+                NotInSet(peer_of(self._direction), self._require_set(prefix, ADDRESS[self._family], contents))
+                for prefix, contents in (("pods", ALL_PODS), ("nodes", nodes))
+            ]
             if not peer.matches_other_clusters:
                 inside += [NotInSet(peer_of(self._direction), name) for name in self._other_ranges()]
             yield from ((*matches, *inside) for matches in self._peer(peer.addresses, None))
@@ -190,8 +203,11 @@ class _Writer:
         if isinstance(peer, HostPeer):
             side = peer_of(self._direction)
             local = self._require_set("nodes", ADDRESS[self._family], LOCAL_NODE)
-            yield (InSet(side, local),) if peer.is_local else (
-                InSet(side, self._require_set("nodes", ADDRESS[self._family], ALL_NODES)), NotInSet(side, local))
+            yield (
+                (InSet(side, local),)
+                if peer.is_local
+                else (InSet(side, self._require_set("nodes", ADDRESS[self._family], ALL_NODES)), NotInSet(side, local))
+            )
             return
         if isinstance(peer, BlockPeer):
             yield from ((InSet(peer_of(self._direction), name),) for name in self._block_set(peer))
@@ -231,15 +247,19 @@ class _Writer:
 
     def _ports(self, ports: Sequence[Port | Invalid]) -> Iterator[tuple[Match, ...]]:
         for protocol in Protocol:
-            ranges = [(0, MAX_PORT) if isinstance(port, AnyPort) else (port.first, port.last)
-                      for port in ports if isinstance(port, AnyPort | PortRange) and port.protocol is protocol]
+            ranges = [
+                (0, MAX_PORT) if isinstance(port, AnyPort) else (port.first, port.last)
+                for port in ports
+                if isinstance(port, AnyPort | PortRange) and port.protocol is protocol
+            ]
             if any(isinstance(port, AnyPort) and port.protocol is protocol for port in ports):
                 yield (ToPorts(protocol, None),)
             elif ranges:
                 yield (self._port_ranges(protocol, _merged(ranges)),)
         first, last = ICMP_TYPES[self._family]
-        yield from ((IcmpRequest(port.number),) for port in ports
-                    if isinstance(port, IcmpType) and first <= port.number <= last)
+        yield from (
+            (IcmpRequest(port.number),) for port in ports if isinstance(port, IcmpType) and first <= port.number <= last
+        )
         for port in ports:
             if not isinstance(port, NamedPort):
                 continue

@@ -76,18 +76,33 @@ def difference(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
     for family in FAMILIES:
         before, after = _set_difference(old.policed.get(family, frozenset()), new.policed.get(family, frozenset()))
         _compare(POLICY, itself_name(family), PAIR[family], pairs(before), pairs(after), removed, added)
-        _compare(ADMISSION, admitted_name(family), ADDRESS[family],
-                 old.admitted.get(family, frozenset()), new.admitted.get(family, frozenset()), removed, added)
+        _compare(
+            ADMISSION,
+            admitted_name(family),
+            ADDRESS[family],
+            old.admitted.get(family, frozenset()),
+            new.admitted.get(family, frozenset()),
+            removed,
+            added,
+        )
         if new.delays_replies:
-            _compare(POLICY, resolving_name(family), ADDRESS[family], old.resolving.get(family, frozenset()),
-                     new.resolving.get(family, frozenset()), removed, added)
+            _compare(
+                POLICY,
+                resolving_name(family),
+                ADDRESS[family],
+                old.resolving.get(family, frozenset()),
+                new.resolving.get(family, frozenset()),
+                removed,
+                added,
+            )
         for direction in Direction:
             name = map_name(direction, family)
             _compare_map(name, ADDRESS[family], old.dispatch.get(name, {}), new.dispatch.get(name, {}), removed, added)
     return RulesetChange(
         _missing(new.sets, old.sets),
         _missing(new.chains, old.chains),
-        tuple(removed), tuple(added),
+        tuple(removed),
+        tuple(added),
         tuple(reversed(_missing(old.chains, new.chains))),
         tuple(_missing(old.sets, new.sets)),
     )
@@ -114,8 +129,15 @@ def _set_difference(old: frozenset[str], new: frozenset[str]) -> tuple[frozenset
     return frozenset() if len(old) + len(added) == len(new) else old - new, added
 
 
-def _compare(table: TableName, name: str, kind: SetType, old: frozenset[str], new: frozenset[str],
-             removed: list[SetElement], added: list[SetElement]) -> None:
+def _compare(
+    table: TableName,
+    name: str,
+    kind: SetType,
+    old: frozenset[str],
+    new: frozenset[str],
+    removed: list[SetElement],
+    added: list[SetElement],
+) -> None:
     if old is new:
         return
     only_old, only_new = _set_difference(old, new)
@@ -123,8 +145,14 @@ def _compare(table: TableName, name: str, kind: SetType, old: frozenset[str], ne
     added += [SetElement(table, name, kind, key) for key in sorted(only_new)]
 
 
-def _compare_map(name: str, kind: SetType, old: Mapping[str, str], new: Mapping[str, str],
-                 removed: list[SetElement], added: list[SetElement]) -> None:
+def _compare_map(
+    name: str,
+    kind: SetType,
+    old: Mapping[str, str],
+    new: Mapping[str, str],
+    removed: list[SetElement],
+    added: list[SetElement],
+) -> None:
     if old is new:
         return
     for key, chain in sorted(old.items() ^ new.items()):  # unlike `-`, `^` does not build a tuple for each item

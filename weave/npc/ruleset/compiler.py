@@ -47,8 +47,11 @@ from weave.npc.ruleset.model import (
     name_servers_name,
 )
 
-CLUSTER_NAME_SERVERS = PodAddresses("kube-system", None, Selector((
-    Requirement("k8s-app", Operator.IN, frozenset({"kube-dns", "coredns", "node-local-dns"})),)))
+CLUSTER_NAME_SERVERS = PodAddresses(
+    "kube-system",
+    None,
+    Selector((Requirement("k8s-app", Operator.IN, frozenset({"kube-dns", "coredns", "node-local-dns"})),)),
+)
 """Selects the pods of the cluster's DNS service by their well-known labels."""
 
 
@@ -75,8 +78,10 @@ class _Profile:
     @property
     def has_domains(self) -> bool:
         """Return whether any of these policies has an egress rule with domain names."""
-        peers = (*(peer for tiered in (*self.admin, *self.baseline) for rule in tiered.egress for peer in rule.peers),
-                 *(peer for policy in self.policies for rule in policy.egress or () for peer in rule.peers or ()))
+        peers = (
+            *(peer for tiered in (*self.admin, *self.baseline) for rule in tiered.egress for peer in rule.peers),
+            *(peer for policy in self.policies for rule in policy.egress or () for peer in rule.peers or ()),
+        )
         return any(isinstance(peer.addresses if isinstance(peer, OutsidePeer) else peer, DomainPeer) for peer in peers)
 
     @property
@@ -149,8 +154,9 @@ class Compiler:
         if profiles.keys() != self._structure.profiles.keys():
             self._structure = self._build(profiles)
             self._membership.forget(spec for _, _, spec in self._structure.dynamic.values())
-        dispatch: dict[str, dict[str, str]] = {map_name(direction, family): {} for direction in Direction
-                                               for family in FAMILIES}
+        dispatch: dict[str, dict[str, str]] = {
+            map_name(direction, family): {} for direction in Direction for family in FAMILIES
+        }
         policed: dict[int, set[str]] = {family: set() for family in FAMILIES}
         resolving: dict[int, set[str]] = {family: set() for _, family, _ in self._structure.resolving}
         for address, name, identity, _ in governed:
@@ -161,10 +167,14 @@ class Compiler:
             policed[family].add(address)
         self._sets = self._fill()
         return PolicyRuleset(
-            self._sets, self._structure.chains, dispatch,
+            self._sets,
+            self._structure.chains,
+            dispatch,
             {family: frozenset(found) for family, found in policed.items()},
-            _admitted(self._local.values(), local.other_addresses), self._structure.denial_reasons,
-            {family: frozenset(found) for family, found in resolving.items()}, self._structure.domain_sets,
+            _admitted(self._local.values(), local.other_addresses),
+            self._structure.denial_reasons,
+            {family: frozenset(found) for family, found in resolving.items()},
+            self._structure.domain_sets,
         )
 
     def _local_pods(self, cluster: Cluster, local: LocalPods) -> Iterator[tuple[Key, _LocalPod]]:
@@ -209,25 +219,33 @@ class Compiler:
         home = cluster.namespaces.get(pod.namespace)
         labels = NO_LABELS if home is None else home.labels
         policies = [policy for policy in self._by_namespace.get(pod.namespace, ()) if selects(policy.pods, pod.labels)]
-        tiers = {tier: [policy for policy in found
-                        if selects(policy.namespaces, labels) and selects(policy.pods, pod.labels)]
-                 for tier, found in self._tiers.items()}
+        tiers = {
+            tier: [
+                policy for policy in found if selects(policy.namespaces, labels) and selects(policy.pods, pod.labels)
+            ]
+            for tier, found in self._tiers.items()
+        }
         profiles = {
             Direction.EGRESS: _Profile(
                 tuple(policy for policy in tiers[Tier.ADMIN] if policy.egress),
                 tuple(policy for policy in policies if policy.egress is not None),
-                tuple(policy for policy in tiers[Tier.BASELINE] if policy.egress)),
+                tuple(policy for policy in tiers[Tier.BASELINE] if policy.egress),
+            ),
             Direction.INGRESS: _Profile(
                 tuple(policy for policy in tiers[Tier.ADMIN] if policy.ingress),
                 tuple(policy for policy in policies if policy.ingress is not None),
-                tuple(policy for policy in tiers[Tier.BASELINE] if policy.ingress)),
+                tuple(policy for policy in tiers[Tier.BASELINE] if policy.ingress),
+            ),
         }
         return {direction: profile for direction, profile in profiles.items() if profile != _Profile()}
 
     def _build(self, profiles: Mapping[_Identity, _Profile]) -> _Structure:
         made = _Structure(profiles)
-        users = Counter((direction, family, id(policy)) for (direction, family, _), profile in profiles.items()
-                        for policy in profile.policies)
+        users = Counter(
+            (direction, family, id(policy))
+            for (direction, family, _), profile in profiles.items()
+            for policy in profile.policies
+        )
         for identity, profile in profiles.items():
             direction, family, _ = identity
             shared = {policy for policy in map(id, profile.policies) if users[direction, family, policy] > 1}
@@ -235,8 +253,9 @@ class Compiler:
         _add_domains(made)
         return made
 
-    def _profile(self, made: _Structure, profile: _Profile, direction: Direction, family: int,
-                 shared: Container[int]) -> str:
+    def _profile(
+        self, made: _Structure, profile: _Profile, direction: Direction, family: int, shared: Container[int]
+    ) -> str:
         """Create the nftables chain for the policies that select a pod, and return the chain's name.
 
         A policy's rules are inlined in the chain. A policy in `shared`, which the chains of several profiles use, gets
@@ -292,8 +311,11 @@ def _add_domains(made: _Structure) -> None:
 
     Add the nftables sets of the cluster's DNS servers, and record which sets receive the IPs of each domain name.
     """
-    made.resolving = frozenset(identity for identity, profile in made.profiles.items()
-                               if identity[0] is Direction.EGRESS and profile.has_domains)
+    made.resolving = frozenset(
+        identity
+        for identity, profile in made.profiles.items()
+        if identity[0] is Direction.EGRESS and profile.has_domains
+    )
     if not made.resolving:
         return
     for family in FAMILIES:
@@ -305,8 +327,9 @@ def _add_domains(made: _Structure) -> None:
     made.domain_sets = {key: tuple(names) for key, names in found.items()}
 
 
-def _deny(made: _Structure, policies: Iterable[NetworkPolicy], direction: Direction,
-            family: int) -> tuple[NftRule, ...]:
+def _deny(
+    made: _Structure, policies: Iterable[NetworkPolicy], direction: Direction, family: int
+) -> tuple[NftRule, ...]:
     """Return the default-deny rules at the end of a pod's policy chain.
 
     These rules are inlined in that chain, because each additional chain makes nftables updates slower (see `_profile`).
@@ -319,9 +342,16 @@ def _deny(made: _Structure, policies: Iterable[NetworkPolicy], direction: Direct
 
 def _local_pod(pod: Pod | None, addresses: tuple[IPAddress, ...], profiles: Mapping[Direction, _Profile]) -> _LocalPod:
     texts = tuple((address.version, text_of(address)) for address in addresses)
-    return _LocalPod(pod, addresses, texts, tuple(
-        (text, map_name(direction, family), (direction, family, profile.identity), profile)
-        for direction, profile in profiles.items() for family, text in texts))
+    return _LocalPod(
+        pod,
+        addresses,
+        texts,
+        tuple(
+            (text, map_name(direction, family), (direction, family, profile.identity), profile)
+            for direction, profile in profiles.items()
+            for family, text in texts
+        ),
+    )
 
 
 def _admitted(pods: Iterable[_LocalPod], others: Iterable[IPAddress]) -> dict[int, frozenset[str]]:

@@ -111,15 +111,14 @@ def _matches(rules: PolicyRuleset, match: Match, packet: FirstPacket) -> bool:
         case ToPortSet(protocol, name):
             return packet.protocol is protocol and any(
                 int(first) <= packet.port <= int(last or first)
-                for first, _, last in (element.partition("-") for element in rules.sets[name].elements))
+                for first, _, last in (element.partition("-") for element in rules.sets[name].elements)
+            )
         case ToNamed(protocol, name):
-            return packet.protocol is protocol \
-                and f"{packet.destination} . {packet.port}" in rules.sets[name].elements
+            return packet.protocol is protocol and f"{packet.destination} . {packet.port}" in rules.sets[name].elements
         case IcmpRequest(number):
             return packet.protocol is None and number == (packet.port or ECHO_REQUEST[packet.source.version])
         case ToItself():
-            return packet.source == packet.destination \
-                and str(packet.source) in rules.policed[packet.source.version]
+            return packet.source == packet.destination and str(packet.source) in rules.policed[packet.source.version]
 
 
 def _contains(found: NftSet, address: IPAddress) -> bool:

@@ -115,8 +115,11 @@ class SetMembership:
     def update(self, cluster: Cluster, node: str) -> None:
         """Update the set elements for the objects that changed since the last call. `node` is the local node's name."""
         old, self._cluster = self._cluster, cluster
-        moved = {name for name in _changed(old.namespaces, cluster.namespaces)
-                 if _labels(old, name) != _labels(cluster, name)}
+        moved = {
+            name
+            for name in _changed(old.namespaces, cluster.namespaces)
+            if _labels(old, name) != _labels(cluster, name)
+        }
         touched = dict.fromkeys(_changed(old.pods, cluster.pods))
         touched.update((key, None) for name in sorted(moved) for key in self._pods.get(name, {}).get(None, ()))
         for key in touched:
@@ -175,8 +178,11 @@ class SetMembership:
         """Remove all sets that are no longer in use."""
         kept = set(used)
         self._backends = {spec: found for spec, found in self._backends.items() if spec in kept}
-        kept.update(PodAddresses(namespace, None, selector)
-                    for backends in self._backends.values() for namespace, selector in backends.pods)
+        kept.update(
+            PodAddresses(namespace, None, selector)
+            for backends in self._backends.values()
+            for namespace, selector in backends.pods
+        )
         self._resolved = {key: found for key, found in self._resolved.items() if key[0] in kept}
         for spec in [spec for spec in self._groups if spec not in kept]:
             group = self._groups.pop(spec)

@@ -53,6 +53,7 @@ class NftSet:
 
 # Conditions of a rule
 
+
 @dataclass(frozen=True, slots=True)
 class InSet:
     """Matches if the connection's source or destination address is in a set."""
@@ -125,6 +126,7 @@ Match = Proxied | Steerable | InSet | NotInSet | ToPorts | ToPortSet | ToNamed |
 
 
 # Verdicts of a rule
+
 
 @dataclass(frozen=True, slots=True)
 class Accept:

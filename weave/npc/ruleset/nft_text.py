@@ -96,8 +96,9 @@ def full_text(ruleset: PolicyRuleset, *, bridge: str, ports: str, multicast: boo
     for direction in Direction:
         for family in FAMILIES:
             name = map_name(direction, family)
-            lines += _elements("add", POLICY, name,
-                               (f"{key} : goto {chain}" for key, chain in ruleset.dispatch.get(name, {}).items()))
+            lines += _elements(
+                "add", POLICY, name, (f"{key} : goto {chain}" for key, chain in ruleset.dispatch.get(name, {}).items())
+            )
     if ruleset.delays_replies:
         lines += _name_replies(ruleset, is_learning=is_learning)
     lines += _admission(ruleset, ports, multicast=multicast)
@@ -106,28 +107,34 @@ def full_text(ruleset: PolicyRuleset, *, bridge: str, ports: str, multicast: boo
 
 def report_text() -> str:
     """Return a transaction that tests whether the kernel supports packet logging."""
-    return f"add table inet weave-npc-try\nadd chain inet weave-npc-try probe\n" \
-           f"add rule inet weave-npc-try probe {_verdict(Log('try'))}\n"
+    return (
+        f"add table inet weave-npc-try\nadd chain inet weave-npc-try probe\n"
+        f"add rule inet weave-npc-try probe {_verdict(Log('try'))}\n"
+    )
 
 
 def without_reports(ruleset: PolicyRuleset) -> PolicyRuleset:
     """Return the ruleset without its log rules, for kernels that do not support NFLOG."""
-    chains = {name: replace(chain, rules=tuple(rule for rule in chain.rules if not isinstance(rule.verdict, Log)))
-              for name, chain in ruleset.chains.items()}
+    chains = {
+        name: replace(chain, rules=tuple(rule for rule in chain.rules if not isinstance(rule.verdict, Log)))
+        for name, chain in ruleset.chains.items()
+    }
     return replace(ruleset, chains=chains)
 
 
 def empty_text() -> str:
     """Return the nft transaction that deletes the tables `inet weave-npc` and `bridge weave-npc`."""
-    return "\n".join(f"{verb} table {table}" for table in (POLICY, ADMISSION)
-                     for verb in ("add", "delete")) + "\n"
+    return "\n".join(f"{verb} table {table}" for table in (POLICY, ADMISSION) for verb in ("add", "delete")) + "\n"
 
 
 def change_text(change: RulesetChange) -> str:
     """Format a ruleset change as one nft transaction."""
     lines = [*_sets(change.sets), *_chains(change.chains)]
-    lines += [line for verb, elements in (("delete", change.removed), ("add", change.added))
-              for line in _grouped(verb, elements)]
+    lines += [
+        line
+        for verb, elements in (("delete", change.removed), ("add", change.added))
+        for line in _grouped(verb, elements)
+    ]
     lines += [f"delete chain {POLICY} {name}" for name in change.dead_chains]
     lines += [f"delete set {POLICY} {name}" for name in change.dead_sets]
     return "\n".join(lines) + "\n"
@@ -143,8 +150,7 @@ def _policy_base(ruleset: PolicyRuleset, bridge: str, *, multicast: bool) -> Ite
         yield f"add counter {at} {name}"
     for family in FAMILIES:
         yield f"add set {at} {itself_name(family)} {{ type {PAIR[family].value}; }}"
-        yield from _elements("add", POLICY, itself_name(family),
-                             pairs(ruleset.policed.get(family, frozenset())))
+        yield from _elements("add", POLICY, itself_name(family), pairs(ruleset.policed.get(family, frozenset())))
         for direction in Direction:
             yield f"add map {at} {map_name(direction, family)} {{ type {ADDRESS[family].value} : verdict; }}"
     yield f"add chain {at} strays"
@@ -152,8 +158,10 @@ def _policy_base(ruleset: PolicyRuleset, bridge: str, *, multicast: bool) -> Ite
     for protocol in ("ip", "ip6"):
         family = 4 if protocol == "ip" else 6
         for end in ("saddr", "daddr"):
-            yield f"add rule {at} strays {protocol} {end} . {protocol} {end} @{itself_name(family)} " \
-                  "counter name strays drop"
+            yield (
+                f"add rule {at} strays {protocol} {end} . {protocol} {end} @{itself_name(family)} "
+                "counter name strays drop"
+            )
     for name, direction in (("egress", Direction.EGRESS), ("ingress", Direction.INGRESS), ("host", Direction.EGRESS)):
         yield _base_chain(POLICY, f"stage-{name}")
         yield f"add rule {at} stage-{name} icmpv6 type {_NEIGHBOURS} accept"
@@ -199,8 +207,10 @@ def _name_replies(ruleset: PolicyRuleset, *, is_learning: bool) -> Iterator[str]
         yield f"{rule} ct reply {protocol} saddr @{name_servers_name(family)} goto delay"
     yield _base_chain(POLICY, "sending")
     for transport in ("udp", "tcp"):
-        yield f"add rule {at} sending meta l4proto {transport} ct direction reply ct original proto-dst 53 " \
-              f"meta l4proto @{DELAYING} goto replies"
+        yield (
+            f"add rule {at} sending meta l4proto {transport} ct direction reply ct original proto-dst 53 "
+            f"meta l4proto @{DELAYING} goto replies"
+        )
 
 
 def _multicast(chain: str, bridge: str, *, multicast: bool) -> Iterator[str]:
@@ -210,7 +220,8 @@ def _multicast(chain: str, bridge: str, *, multicast: bool) -> Iterator[str]:
     """
     for family in FAMILIES:
         yield f"add rule {chain} {_PROTOCOL[family]} daddr {_MULTICAST[family]} iifname {_quoted(bridge)} " + (
-            "accept" if multicast else "counter name strays drop")
+            "accept" if multicast else "counter name strays drop"
+        )
 
 
 def _admission(ruleset: PolicyRuleset, ports: str, *, multicast: bool) -> Iterator[str]:
@@ -219,12 +230,11 @@ def _admission(ruleset: PolicyRuleset, ports: str, *, multicast: bool) -> Iterat
     All other protocols are dropped, because policies cannot filter them.
     """
     at = ADMISSION
-    port = f"{_quoted(ports)[:-1]}*\""
+    port = f'{_quoted(ports)[:-1]}*"'
     yield f"add counter {at} strays"
     for family in FAMILIES:
         yield f"add set {at} {admitted_name(family)} {{ type {ADDRESS[family].value}; }}"
-        yield from _elements("add", ADMISSION, admitted_name(family),
-                             ruleset.admitted.get(family, frozenset()))
+        yield from _elements("add", ADMISSION, admitted_name(family), ruleset.admitted.get(family, frozenset()))
     for name, device, end in (("sending", "iifname", "saddr"), ("receiving", "oifname", "daddr")):
         yield f"add chain {at} {name}-port"
         rule = f"add rule {at} {name}-port"
@@ -304,8 +314,10 @@ def _verdict(verdict: RuleAction) -> str:
         case Goto(chain):
             return f"goto {chain}"
         case Log(tag):
-            return f"limit rate {REPORTS_PER_S}/second burst {REPORTS_PER_S} packets " \
-                   f"log prefix {_quoted(tag)} group {POLICY_REPORTS} snaplen {REPORT_BYTES}"
+            return (
+                f"limit rate {REPORTS_PER_S}/second burst {REPORTS_PER_S} packets "
+                f"log prefix {_quoted(tag)} group {POLICY_REPORTS} snaplen {REPORT_BYTES}"
+            )
         case DropAll(direction):
             return f"counter name refused-{direction.value} drop"
         case never:

@@ -70,14 +70,25 @@ class RequestPlan:
     @property
     def tls_ports(self) -> tuple[int, ...]:
         """Return the server ports on which a rule allows TLS by server name."""
-        return tuple(sorted({port for ports in (self.servers, self.senders) for (_, port), found in ports.items()
-                             if found.allows_tls}))
+        return tuple(
+            sorted(
+                {
+                    port
+                    for ports in (self.servers, self.senders)
+                    for (_, port), found in ports.items()
+                    if found.allows_tls
+                }
+            )
+        )
 
 
 def without_requests(cluster: Cluster) -> Cluster:
     """Return the cluster without the policy rules that filter HTTP, so a host without the proxy denies that traffic."""
-    changed = {key: replace(policy, ingress=_without_requests(policy.ingress), egress=_without_requests(policy.egress))
-               for key, policy in cluster.policies.items() if has_requests(policy)}
+    changed = {
+        key: replace(policy, ingress=_without_requests(policy.ingress), egress=_without_requests(policy.egress))
+        for key, policy in cluster.policies.items()
+        if has_requests(policy)
+    }
     return replace(cluster, policies={**cluster.policies, **changed}) if changed else cluster
 
 
@@ -113,11 +124,17 @@ def _plan(everything: Policies, local: LocalPods, direction: Direction) -> tuple
         if pod is None or not any(has_requests(policy, direction) for policy in governing):
             continue
         relevant |= {Key(policy.namespace, policy.name): policy for policy in governing}
-        found += [(address, port, pod) for address in local.pods[key]
-                  for port in sorted(ports_with_requests(governing, pod, direction))]
+        found += [
+            (address, port, pod)
+            for address in local.pods[key]
+            for port in sorted(ports_with_requests(governing, pod, direction))
+        ]
     has_nodes = direction is Direction.EGRESS or any(
-        isinstance(peer, NodePeer) for policy in relevant.values() for rule in policy.ingress or ()
-        for peer in rule.peers or ())
+        isinstance(peer, NodePeer)
+        for policy in relevant.values()
+        for rule in policy.ingress or ()
+        for peer in rule.peers or ()
+    )
     filtering = Policies(replace(cluster, nodes=cluster.nodes if has_nodes else {}, policies=relevant))
     ports: dict[tuple[IPAddress, int], PortRequests] = {}
     peers: dict[IPNetwork, int] = {}
@@ -128,9 +145,15 @@ def _plan(everything: Policies, local: LocalPods, direction: Direction) -> tuple
             planned = _Family(filtering, family, direction, hosts).plan(own)
             ports |= planned[0]
             peers |= planned[1]
-    domains = {name for policy in relevant.values() for rule in rules_of(policy, direction) or () if rule.requests
-               for peer in rule.peers or () if isinstance(peer, OutsidePeer) and isinstance(peer.addresses, DomainPeer)
-               for name in peer.addresses.names}
+    domains = {
+        name
+        for policy in relevant.values()
+        for rule in rules_of(policy, direction) or ()
+        if rule.requests
+        for peer in rule.peers or ()
+        if isinstance(peer, OutsidePeer) and isinstance(peer.addresses, DomainPeer)
+        for name in peer.addresses.names
+    }
     return ports, peers, frozenset(domains)
 
 
@@ -139,16 +162,25 @@ class _Family:
 
     def __init__(self, filtering: Policies, family: int, direction: Direction, hosts: Sequence[IPAddress]) -> None:
         mentions = mentions_of([filtering.cluster])
-        self._groups = [group for group in group_ends(filtering.cluster, mentions, family)
-                        if group.kind in (GroupKind.PODS, GroupKind.ADDRESSES)
-                        and not (group.end.pod and group.end.pod.host_network)]
+        self._groups = [
+            group
+            for group in group_ends(filtering.cluster, mentions, family)
+            if group.kind in (GroupKind.PODS, GroupKind.ADDRESSES)
+            and not (group.end.pod and group.end.pod.host_network)
+        ]
         self._family, self._direction = family, direction
         if direction is Direction.EGRESS:
             self._groups += group_resolved(filtering.cluster, mentions, family)
         self._groups += group_node_addresses(filtering.cluster, mentions, family)
-        self._external, pods = ({network: index for index, group in enumerate(self._groups) if group.kind is kind
-                                 for network in _networks(group, filtering.cluster, family)}
-                                for kind in (GroupKind.ADDRESSES, GroupKind.PODS))
+        self._external, pods = (
+            {
+                network: index
+                for index, group in enumerate(self._groups)
+                if group.kind is kind
+                for network in _networks(group, filtering.cluster, family)
+            }
+            for kind in (GroupKind.ADDRESSES, GroupKind.PODS)
+        )
         self._peers = self._external | pods
         if direction is Direction.INGRESS:
             # The steering rules restore the address of a masqueraded client, unless SNAT chose an unexpected host
@@ -186,8 +218,11 @@ class _Family:
         free = {group for group in range(len(self._groups)) if not candidates >> group & 1}
         pod = self._groups[index].end.pod
         assert pod is not None
-        governing = (policy for policy in self._matrix.policies.governing(pod, self._direction)
-                     if has_requests(policy, self._direction))
+        governing = (
+            policy
+            for policy in self._matrix.policies.governing(pod, self._direction)
+            if has_requests(policy, self._direction)
+        )
         names = ", ".join(f"{policy.namespace}/{policy.name}" for policy in governing)
         allowed = {**dict.fromkeys(free), **{group: tuple(found) for group, found in opened.items()}}
         allows_tls = any(isinstance(pattern, ServerNamePattern) for _, pattern, _ in requests)
@@ -195,8 +230,11 @@ class _Family:
             return PortRequests(names, allowed, free=_ranges(self._peers, free), allows_tls=allows_tls)
         # Without pods, the ranges do not change whenever a pod starts.
         pods = {group for group in members(candidates) if self._groups[group].kind is GroupKind.PODS}
-        proxied = (_ranges(self._external, set(opened)) if pods.isdisjoint(opened)
-                   else _ranges(self._peers, pods | set(opened)))
+        proxied = (
+            _ranges(self._external, set(opened))
+            if pods.isdisjoint(opened)
+            else _ranges(self._peers, pods | set(opened))
+        )
         return PortRequests(names, allowed, proxied=proxied, allows_tls=allows_tls) if proxied else None
 
 
@@ -204,12 +242,18 @@ def _merged(ports: _Ports, peers: _Peers, family: int) -> tuple[_Ports, _Peers]:
     """Merge the groups of peer addresses that may send the same requests on every port."""
     distinct = list({id(requests): requests for requests in ports.values()}.values())
     numbers: dict[object, int] = {}
-    merged = {group: numbers.setdefault(tuple(requests.opened.get(group, ()) for requests in distinct),
-                                        len(numbers) * max(FAMILIES) + family)
-              for group in dict.fromkeys(peers.values())}
-    changed = {id(requests): replace(requests, opened={merged[group]: opened for group, opened in
-                                                       requests.opened.items() if group in merged})
-               for requests in distinct}
+    merged = {
+        group: numbers.setdefault(
+            tuple(requests.opened.get(group, ()) for requests in distinct), len(numbers) * max(FAMILIES) + family
+        )
+        for group in dict.fromkeys(peers.values())
+    }
+    changed = {
+        id(requests): replace(
+            requests, opened={merged[group]: opened for group, opened in requests.opened.items() if group in merged}
+        )
+        for requests in distinct
+    }
     fewer = {network: merged[group] for network, group in peers.items()}
     rest = EVERYWHERE[family]
     if all(network == rest or network.prefixlen == network.max_prefixlen for network in fewer):
@@ -231,10 +275,22 @@ def _ranges(clients: Mapping[IPNetwork, int], groups: set[int]) -> tuple[str, ..
         return ()
     family, bits = next(((network.version, network.max_prefixlen) for network in clients), (4, 32))
     single = {int(network.network_address): group for network, group in clients.items() if network.prefixlen == bits}
-    blocks = sorted(((network.prefixlen, int(network.network_address), int(network.broadcast_address), group)
-                     for network, group in clients.items() if network.prefixlen < bits), reverse=True)
-    cuts = {0, 1 << bits, *single, *(address + 1 for address in single), *(first for _, first, _, _ in blocks),
-            *(last + 1 for _, _, last, _ in blocks)}
+    blocks = sorted(
+        (
+            (network.prefixlen, int(network.network_address), int(network.broadcast_address), group)
+            for network, group in clients.items()
+            if network.prefixlen < bits
+        ),
+        reverse=True,
+    )
+    cuts = {
+        0,
+        1 << bits,
+        *single,
+        *(address + 1 for address in single),
+        *(first for _, first, _, _ in blocks),
+        *(last + 1 for _, _, last, _ in blocks),
+    }
     found: list[tuple[int, int]] = []
     for first, end in pairwise(sorted(cuts)):
         group = single.get(first)
@@ -246,5 +302,6 @@ def _ranges(clients: Mapping[IPNetwork, int], groups: set[int]) -> tuple[str, ..
             found[-1] = (found[-1][0], end)
         else:
             found.append((first, end))
-    return tuple(range_text(*(text_of(address_at(family, number)) for number in (first, end - 1)))
-                 for first, end in found)
+    return tuple(
+        range_text(*(text_of(address_at(family, number)) for number in (first, end - 1))) for first, end in found
+    )

@@ -54,12 +54,21 @@ from weave.npc.ruleset.steering_support import (
 
 MAX_PORTS_PER_CHAIN = 255
 """The kernel attaches a chain to at most this many devices."""
-LISTENER_TAGS = {(True, True): "02:00:00:00:00:03", (True, False): "02:00:00:00:00:02",
-                 (False, True): "02:00:00:00:00:01"}
+LISTENER_TAGS = {
+    (True, True): "02:00:00:00:00:03",
+    (True, False): "02:00:00:00:00:02",
+    (False, True): "02:00:00:00:00:01",
+}
 """The source MAC that selects a listener of the proxy, by (the port allows TLS, the client was masqueraded). A packet
 mark would be cleared when the frame enters the proxy's network namespace."""
-_CONNECTIONS = {"towards": SHORT_TIMEOUT, "outward": SHORT_TIMEOUT, "masqueraded": SHORT_TIMEOUT,
-                "back": SHORT_TIMEOUT, "probed": "3s", "finished": "2s"}
+_CONNECTIONS = {
+    "towards": SHORT_TIMEOUT,
+    "outward": SHORT_TIMEOUT,
+    "masqueraded": SHORT_TIMEOUT,
+    "back": SHORT_TIMEOUT,
+    "probed": "3s",
+    "finished": "2s",
+}
 """The sets that track connections, with their timeouts. The proxy's TCP keepalives refresh idle connections.
 
 `towards` has the client connections that `entering` redirects, and `outward` those that `leaving` redirects.
@@ -72,8 +81,9 @@ _TCP_HEADER_WORDS = (10, 8, 11, 5, 6, 7, 9, 12, 13, 14, 15)
 """The possible lengths of a TCP header, the most common in a SYN first."""
 
 
-def steering_lines(old: Steering | None, new: Steering | None,
-                   outline: Mapping[str, object] | None = None) -> Iterator[str]:
+def steering_lines(
+    old: Steering | None, new: Steering | None, outline: Mapping[str, object] | None = None
+) -> Iterator[str]:
     """Yield the nft commands that update the HTTP proxy's redirect rules, to be run as one transaction.
 
     `old` is None if the loaded rules are unknown. In that case `outline` is nft's listing of the table, or None if
@@ -92,8 +102,11 @@ def steering_lines(old: Steering | None, new: Steering | None,
         yield from (f"add table {STEERING}", f"delete table {STEERING}", f"add table {STEERING}")
     for family in FAMILIES:  # adding an existing set keeps its elements
         port = ADDRESS_PORT[family].value
-        yield from (f"add set {STEERING} {name}{family} {{ type {port} . {port}; size {MAX_CONNECTIONS}; "
-                    f"flags dynamic,timeout; timeout {timeout}; }}" for name, timeout in _CONNECTIONS.items())
+        yield from (
+            f"add set {STEERING} {name}{family} {{ type {port} . {port}; size {MAX_CONNECTIONS}; "
+            f"flags dynamic,timeout; timeout {timeout}; }}"
+            for name, timeout in _CONNECTIONS.items()
+        )
     chains, hooks = _chains(new), _hooks(new)
     yield from (f"add chain {STEERING} {name} {{ {hooks.get(name, '')} }}" for name in chains)
     for name, (kind, elements) in _collections(new).items():
@@ -115,8 +128,10 @@ def _all_but_connections(outline: Mapping[str, object]) -> Iterator[str]:
     listed = outline.get("nftables")
     assert isinstance(listed, list)
     kept = {f"{name}{family}" for name in _CONNECTIONS for family in FAMILIES}
-    found = {kind: {item[kind]["name"]: item for item in listed if kind in item and item[kind]["name"] not in kept}
-             for kind in ("chain", "map", "set")}
+    found = {
+        kind: {item[kind]["name"]: item for item in listed if kind in item and item[kind]["name"] not in kept}
+        for kind in ("chain", "map", "set")
+    }
     return _deleted(found["chain"], found["map"] | found["set"])
 
 
@@ -128,13 +143,15 @@ def _port_chains(new: Steering) -> Iterator[tuple[str, str, list[str]]]:
     """Yield (kind, name, devices) for each base chain that is attached to container ports or tunnel ports."""
     for kind, ports in (("entering", sorted(new.ports)), ("leaving", new.container_ports)):
         for number, start in enumerate(range(0, len(ports), MAX_PORTS_PER_CHAIN)):
-            yield kind, f"{kind}{number}", ports[start:start + MAX_PORTS_PER_CHAIN]
+            yield kind, f"{kind}{number}", ports[start : start + MAX_PORTS_PER_CHAIN]
 
 
 def _hooks(new: Steering) -> dict[str, str]:
     """Return the hook declaration of each base chain."""
-    return {**{name: hook_text(STEERING, name, (HTTP_PROXY,)) for name in ("calling", "proxy_input")},
-            **{name: hook_text(STEERING, kind, ports) for kind, name, ports in _port_chains(new)}}
+    return {
+        **{name: hook_text(STEERING, name, (HTTP_PROXY,)) for name in ("calling", "proxy_input")},
+        **{name: hook_text(STEERING, kind, ports) for kind, name, ports in _port_chains(new)},
+    }
 
 
 def _collections(new: Steering) -> dict[str, tuple[str, list[str]]]:
@@ -144,20 +161,36 @@ def _collections(new: Steering) -> dict[str, tuple[str, list[str]]]:
     """
     found = {"tls_ports": ("inet_service", [str(port) for port in new.tls_ports])}
     for prefix, targets in (("direct", new.servers), ("proxied", new.clients)):
-        found |= {f"{prefix}-{name}": (f"{ADDRESS[family_of(ranges[0])].value}; flags interval", list(ranges))
-                  for ranges, name in _names(targets).items() if ranges}
+        found |= {
+            f"{prefix}-{name}": (f"{ADDRESS[family_of(ranges[0])].value}; flags interval", list(ranges))
+            for ranges, name in _names(targets).items()
+            if ranges
+        }
     for family in FAMILIES:
         address = ADDRESS[family].value
         found[f"local{family}"] = address, [one for one in new.local if family_of(one) == family]
-        found[f"host_ips{family}"] = f"{address} : {address}", [
-            f"{server} : {host}" for server, host in new.host_ips.items() if family_of(server) == family]
-        found[f"server_ports{family}"] = f"{ADDRESS_PORT[family].value} : iface_index", [
-            f'{server} : "{port}"' for server, port in sorted(new.server_ports.items()) if family_of(server) == family]
+        found[f"host_ips{family}"] = (
+            f"{address} : {address}",
+            [f"{server} : {host}" for server, host in new.host_ips.items() if family_of(server) == family],
+        )
+        found[f"server_ports{family}"] = (
+            f"{ADDRESS_PORT[family].value} : iface_index",
+            [
+                f'{server} : "{port}"'
+                for server, port in sorted(new.server_ports.items())
+                if family_of(server) == family
+            ],
+        )
         for name, prefix, targets in (("servers", "to", new.servers), ("clients", "from", new.clients)):
             names = _names(targets)
-            found[f"{name}{family}"] = f"{ADDRESS_PORT[family].value} : verdict", [
-                f"{key} : jump {prefix}-{names[ranges]}" for key, ranges in sorted(targets.items())
-                if family_of(key) == family]
+            found[f"{name}{family}"] = (
+                f"{ADDRESS_PORT[family].value} : verdict",
+                [
+                    f"{key} : jump {prefix}-{names[ranges]}"
+                    for key, ranges in sorted(targets.items())
+                    if family_of(key) == family
+                ],
+            )
     return found
 
 
@@ -167,19 +200,27 @@ def _per_family(*rules: str) -> list[str]:
     `{ip}` becomes `ip` or `ip6`, and `{v}` becomes 4 or 6. `{request}` and `{reply}` become the family's entries in
     `_REQUEST` and `_REPLY`.
     """
-    return [rule.format(ip=PROTOCOL[family], v=family, request=_REQUEST[family], reply=_REPLY[family])
-            for rule in rules for family in FAMILIES]
+    return [
+        rule.format(ip=PROTOCOL[family], v=family, request=_REQUEST[family], reply=_REPLY[family])
+        for rule in rules
+        for family in FAMILIES
+    ]
 
 
 def _chains(new: Steering) -> dict[str, list[str]]:
     """Return the nftables rules that redirect connections to the HTTP proxy, keyed by chain name."""
     chains = {**_redirect_chains(new), **_probe_chains(), **_proxy_port_chains(new)}
     for free, name in _names(new.servers).items():
-        chains[f"to-{name}"] = [*(f"{PROTOCOL[family_of(first)]} saddr @direct-{name} return" for first in free[:1]),
-                                "goto steer"]
+        chains[f"to-{name}"] = [
+            *(f"{PROTOCOL[family_of(first)]} saddr @direct-{name} return" for first in free[:1]),
+            "goto steer",
+        ]
     for proxied, name in _names(new.clients).items():
-        chains[f"from-{name}"] = [f"{PROTOCOL[family_of(proxied[0])]} daddr != @proxied-{name} return",
-                                  f"ether daddr {new.gateway} goto out", "goto steer"]
+        chains[f"from-{name}"] = [
+            f"{PROTOCOL[family_of(proxied[0])]} daddr != @proxied-{name} return",
+            f"ether daddr {new.gateway} goto out",
+            "goto steer",
+        ]
     rules = {"entering": _entering(), "leaving": _leaving(new)}
     return chains | {name: rules[kind] for kind, name, _ in _port_chains(new)}
 
@@ -193,59 +234,90 @@ def _entering() -> list[str]:
         f"{has_mark(SYN_PROBE)} goto deliver_probe",
         *_per_family("{request} @towards{v} goto steer", "{ip} daddr . tcp dport vmap @servers{v}"),
         *_per_family(f"meta mark & {FROM_PROXY} == 0 {{ip}} saddr . tcp dport vmap @clients{{v}}"),
-        f"{has_mark(MASQUERADED)} goto masquerade_again"]
+        f"{has_mark(MASQUERADED)} goto masquerade_again",
+    ]
 
 
 def _leaving(new: Steering) -> list[str]:
     """Return the rules for frames that enter the bridge from a container."""
     return [
         f"ether saddr {new.mac} counter drop",  # a container that spoofs the proxy's MAC
-        *_per_family(f"{{request}} @back{{v}} {set_mark(PROXY_TO_LOCAL)} ether daddr set {new.mac} accept",
-                     # The proxy has no socket for the SYN-ACK, so its kernel resets the server's half-open connection.
-                     f"{_SYN_ACK} {{reply}} @probed{{v}} goto to_proxy",
-                     f"{_RST} {{reply}} @probed{{v}} delete @towards{{v}} {{{{ {{reply}} }}}}"),
+        *_per_family(
+            f"{{request}} @back{{v}} {set_mark(PROXY_TO_LOCAL)} ether daddr set {new.mac} accept",
+            # The proxy has no socket for the SYN-ACK, so its kernel resets the server's half-open connection.
+            f"{_SYN_ACK} {{reply}} @probed{{v}} goto to_proxy",
+            f"{_RST} {{reply}} @probed{{v}} delete @towards{{v}} {{{{ {{reply}} }}}}",
+        ),
         f"ether daddr != {new.gateway} accept",
-        *_per_family("{request} @outward{v} goto out", "{ip} saddr . tcp dport vmap @clients{v}")]
+        *_per_family("{request} @outward{v} goto out", "{ip} saddr . tcp dport vmap @clients{v}"),
+    ]
 
 
 def _redirect_chains(new: Steering) -> dict[str, list[str]]:
     return {
         "to_proxy": [f'ether daddr set {new.mac} fwd to "{HTTP_PROXY}"'],
-        "steer": [*_per_family("update @towards{v} {{ {request} }}",
-                               f"{_SYN} delete @masqueraded{{v}} {{{{ {{request}} }}}}",
-                               f"{has_mark(MASQUERADED)} update @masqueraded{{v}} {{{{ {{request}} }}}}",
-                               f"{_SYN} {{ip}} daddr @local{{v}} jump probe_if_empty"), "goto to_proxy"],
-        "out": [*_per_family("update @outward{v} {{ {request} }}"),
-                f"{set_mark(FROM_PROXY)} ether daddr set {new.mac} accept"],
-        "masquerade_again": _per_family("{ip} saddr set {ip} daddr map @host_ips{v}")}
+        "steer": [
+            *_per_family(
+                "update @towards{v} {{ {request} }}",
+                f"{_SYN} delete @masqueraded{{v}} {{{{ {{request}} }}}}",
+                f"{has_mark(MASQUERADED)} update @masqueraded{{v}} {{{{ {{request}} }}}}",
+                f"{_SYN} {{ip}} daddr @local{{v}} jump probe_if_empty",
+            ),
+            "goto to_proxy",
+        ],
+        "out": [
+            *_per_family("update @outward{v} {{ {request} }}"),
+            f"{set_mark(FROM_PROXY)} ether daddr set {new.mac} accept",
+        ],
+        "masquerade_again": _per_family("{ip} saddr set {ip} daddr map @host_ips{v}"),
+    }
 
 
 def _probe_chains() -> dict[str, list[str]]:
     """Return the chains that check whether a server is listening, by sending a copy of the client's SYN."""
     return {
-        "probe_if_empty": [f"tcp doff {words} {ip} length {4 * words + header} goto probe"
-                           for words in _TCP_HEADER_WORDS for ip, header in (("ip", 20), ("ip6", 0))],
+        "probe_if_empty": [
+            f"tcp doff {words} {ip} length {4 * words + header} goto probe"
+            for words in _TCP_HEADER_WORDS
+            for ip, header in (("ip", 20), ("ip6", 0))
+        ],
         "probe": [f"{set_mark(SYN_PROBE)} dup to meta oif"],
-        "deliver_probe": [f"{has_mark(MASQUERADED)} jump masquerade_again",
-                          *_per_family("update @probed{v} {{ {request} }}")]}
+        "deliver_probe": [
+            f"{has_mark(MASQUERADED)} jump masquerade_again",
+            *_per_family("update @probed{v} {{ {request} }}"),
+        ],
+    }
 
 
 def _proxy_port_chains(new: Steering) -> dict[str, list[str]]:
     """Return the chains that forward frames from and to the HTTP proxy's bridge port."""
     return {
         "calling": [
-            *_per_family(f"{{reply}} @masqueraded{{v}} {{ip}} daddr set {{ip}} saddr map @host_ips{{v}} "
-                         f"ether daddr set {new.gateway} accept",
-                         "{reply} @towards{v} accept", "{reply} @outward{v} accept"),
+            *_per_family(
+                f"{{reply}} @masqueraded{{v}} {{ip}} daddr set {{ip}} saddr map @host_ips{{v}} "
+                f"ether daddr set {new.gateway} accept",
+                "{reply} @towards{v} accept",
+                "{reply} @outward{v} accept",
+            ),
             f"{_SYN_ACK} drop",  # the server has refused the probe
-            *_per_family("tcp flags & rst == 0 update @back{v} {{ {reply} }}",
-                         f"{{ip}} daddr @local{{v}} {set_mark(PROXY_TO_LOCAL)} tcp flags & syn == 0 "
-                         "fwd to {ip} daddr . tcp dport map @server_ports{v}"),
-            set_mark(FROM_PROXY)],
+            *_per_family(
+                "tcp flags & rst == 0 update @back{v} {{ {reply} }}",
+                f"{{ip}} daddr @local{{v}} {set_mark(PROXY_TO_LOCAL)} tcp flags & syn == 0 "
+                "fwd to {ip} daddr . tcp dport map @server_ports{v}",
+            ),
+            set_mark(FROM_PROXY),
+        ],
         "proxy_input": [
             # A server that rejects an upload sends its response, a FIN and an RST. After an RST, haproxy would discard
             # the unread response.
-            *_per_family("tcp flags & fin != 0 {request} @back{v} update @finished{v} {{ {request} }}",
-                         f"{_RST} {{request}} @finished{{v}} drop"),
-            *(f"{'tcp dport @tls_ports ' * is_tls}{(has_mark(MASQUERADED) + ' ') * is_masqueraded}"
-              f"ether saddr set {tag} accept" for (is_tls, is_masqueraded), tag in LISTENER_TAGS.items())]}
+            *_per_family(
+                "tcp flags & fin != 0 {request} @back{v} update @finished{v} {{ {request} }}",
+                f"{_RST} {{request}} @finished{{v}} drop",
+            ),
+            *(
+                f"{'tcp dport @tls_ports ' * is_tls}{(has_mark(MASQUERADED) + ' ') * is_masqueraded}"
+                f"ether saddr set {tag} accept"
+                for (is_tls, is_masqueraded), tag in LISTENER_TAGS.items()
+            ),
+        ],
+    }

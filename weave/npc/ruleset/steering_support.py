@@ -65,17 +65,31 @@ def host_lines(new: Steering) -> Iterator[str]:
     # A node always reaches its own pods. Its address does not identify it, because masqueraded clients have it too.
     yield f'add rule {OWN} own oifname "{new.bridge}" meta l4proto tcp {set_mark(FROM_HOST)}'
     yield f"add chain {OWN} after_snat"
-    yield (f"add rule {OWN} restore_source ct status snat ct direction original meta l4proto tcp "
-           f"meta mark & {FROM_HOST} == 0 goto after_snat")
+    yield (
+        f"add rule {OWN} restore_source ct status snat ct direction original meta l4proto tcp "
+        f"meta mark & {FROM_HOST} == 0 goto after_snat"
+    )
     for family, ip in PROTOCOL.items():
-        yield from collection_lines(OWN, f"itself{family}", PAIR[family].value,
-                                    (f"{one} . {one}" for one in new.local if family_of(one) == family))
-        yield from collection_lines(OWN, f"masquerading{family}", f"{ADDRESS[family].value} . "
-                                    f"{ADDRESS_PORT[family].value}", _masquerading(new, family))
-        yield from (f"add rule {OWN} after_snat {rule}" for rule in (
-            f"ct original {ip} saddr . {ip} daddr @itself{family} {set_mark(FROM_HOST)} accept",  # hairpin
-            f"{ip} saddr . {ip} daddr . tcp dport @masquerading{family} ct mark set ct mark | {MASQUERADED}",
-            f"ct mark & {MASQUERADED} != 0 {ip} saddr set ct original {ip} saddr {set_mark(MASQUERADED)}"))
+        yield from collection_lines(
+            OWN,
+            f"itself{family}",
+            PAIR[family].value,
+            (f"{one} . {one}" for one in new.local if family_of(one) == family),
+        )
+        yield from collection_lines(
+            OWN,
+            f"masquerading{family}",
+            f"{ADDRESS[family].value} . {ADDRESS_PORT[family].value}",
+            _masquerading(new, family),
+        )
+        yield from (
+            f"add rule {OWN} after_snat {rule}"
+            for rule in (
+                f"ct original {ip} saddr . {ip} daddr @itself{family} {set_mark(FROM_HOST)} accept",  # hairpin
+                f"{ip} saddr . {ip} daddr . tcp dport @masquerading{family} ct mark set ct mark | {MASQUERADED}",
+                f"ct mark & {MASQUERADED} != 0 {ip} saddr set ct original {ip} saddr {set_mark(MASQUERADED)}",
+            )
+        )
 
 
 def _masquerading(new: Steering, family: int) -> Iterator[str]:
@@ -96,6 +110,10 @@ def guard_lines(new: Steering) -> Iterator[str]:
     yield f"add rule {UNSTEERED} sending oif @ports accept"
     for name, end, keys in (("servers", "daddr", new.servers), ("clients", "saddr", new.clients)):
         for family, ip in PROTOCOL.items():
-            yield from collection_lines(UNSTEERED, f"{name}{family}", ADDRESS_PORT[family].value,
-                                        (key for key in sorted(keys) if family_of(key) == family))
+            yield from collection_lines(
+                UNSTEERED,
+                f"{name}{family}",
+                ADDRESS_PORT[family].value,
+                (key for key in sorted(keys) if family_of(key) == family),
+            )
             yield f"add rule {UNSTEERED} sending {ip} {end} . tcp dport @{name}{family} counter drop"

@@ -72,24 +72,37 @@ class DirectorySource:
         except EnvironmentFailure as exc:
             return self._report(SourceState(is_healthy=False, message=str(exc)))
         merged = merge({self._name(path): file.contents for path, file in sorted(self._files.items())})
-        refused = [(ObjectKey("file", "", self._name(path)), file.problem)
-                   for path, file in sorted(self._files.items()) if file.problem]
-        unread = (*refused, *merged.faults.items(), *((ObjectKey("files", "", "in general"), note)
-                                                      for note in merged.notes))
+        refused = [
+            (ObjectKey("file", "", self._name(path)), file.problem)
+            for path, file in sorted(self._files.items())
+            if file.problem
+        ]
+        unread = (
+            *refused,
+            *merged.faults.items(),
+            *((ObjectKey("files", "", "in general"), note) for note in merged.notes),
+        )
         broken = [f"{identity.name}: {problem}" for identity, problem in refused]
         if broken and not self._is_synced:
-            return self._report(SourceState(
-                is_healthy=False, message=f"fix these files to start enforcing: {'; '.join(broken)}", unread=unread))
+            return self._report(
+                SourceState(
+                    is_healthy=False, message=f"fix these files to start enforcing: {'; '.join(broken)}", unread=unread
+                )
+            )
         broken += [fault for identity, fault in merged.faults.items() if identity.kind in NEEDED_KINDS]
         changes = self._difference(merged.objects)
         well = f"{len(merged.objects)} objects in {len(self._files)} files of {self.directory}"
-        return changes + self._report(SourceState(
-            is_healthy=not broken, message="; ".join(broken) or well, unread=unread))
+        return changes + self._report(
+            SourceState(is_healthy=not broken, message="; ".join(broken) or well, unread=unread)
+        )
 
     def _difference(self, found: Mapping[ObjectKey, FileObject]) -> list[SourceChange]:
         """Return the objects that were added, changed or removed since the last poll."""
-        changes: list[SourceChange] = [ObjectChanged(identity, one.original, one.value)
-                                       for identity, one in found.items() if self._reported.get(identity) != one]
+        changes: list[SourceChange] = [
+            ObjectChanged(identity, one.original, one.value)
+            for identity, one in found.items()
+            if self._reported.get(identity) != one
+        ]
         changes += [ObjectRemoved(identity) for identity in self._reported if identity not in found]
         self._reported = dict(found)
         if not self._is_synced:
@@ -104,8 +117,9 @@ class DirectorySource:
         if state == self._state:
             return []
         self._state = state
-        log.log(logging.INFO if state.is_healthy else logging.WARNING, "policy directory",
-                extra=fields(state=state.message))
+        log.log(
+            logging.INFO if state.is_healthy else logging.WARNING, "policy directory", extra=fields(state=state.message)
+        )
         return [state]
 
     def _read_changed(self) -> None:

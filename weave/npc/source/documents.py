@@ -25,8 +25,9 @@ def decode(data: bytes) -> str:
         return decode_text(data)
     except UnicodeDecodeError as exc:
         line = data.count(b"\n", 0, exc.start) + 1
-        raise ManifestError(f"line {line} has a character that is not valid {exc.encoding.upper()}; save the file as "
-                            "UTF-8") from exc
+        raise ManifestError(
+            f"line {line} has a character that is not valid {exc.encoding.upper()}; save the file as UTF-8"
+        ) from exc
 
 
 def read_documents(text: str, *, is_json: bool) -> Iterator[object]:
@@ -55,6 +56,7 @@ def _yaml_hint(text: str) -> str:
 
 
 # JSON
+
 
 def _read_json(text: str) -> Iterator[object]:
     """Yield the concatenated JSON values of a file."""
@@ -105,6 +107,7 @@ def _repeated_key(text: str) -> tuple[str, int]:
 
 # YAML
 
+
 class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]  # chosen at run time
     """Read YAML with unique keys and bounded merge keys."""
 
@@ -124,8 +127,11 @@ class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[mi
         known = {(key.tag, key.value) for key, _ in own if isinstance(key, yaml.ScalarNode)}
         for key, value in node.value:
             for source in self._sources(value) if key.tag == _MERGE else ():
-                own += [(inner, what) for inner, what in source.value
-                        if isinstance(inner, yaml.ScalarNode) and (inner.tag, inner.value) not in known]
+                own += [
+                    (inner, what)
+                    for inner, what in source.value
+                    if isinstance(inner, yaml.ScalarNode) and (inner.tag, inner.value) not in known
+                ]
                 known |= {(inner.tag, inner.value) for inner, _ in source.value if isinstance(inner, yaml.ScalarNode)}
         node.value = own
 

@@ -27,12 +27,23 @@ SUFFIXES = frozenset({".yaml", ".yml", ".json"})
 """The file name suffixes, in lower case."""
 NEEDED_KINDS = frozenset({"Pod", "Namespace", "Node", "file"})
 """An invalid object of these kinds makes the source unhealthy; an invalid workload or service does not."""
-_POLICY_TEXT = re.compile(r"network\W?polic|podselector|\Wnetworking\.k8s\.io(?!.*\bingress)",
-                          re.IGNORECASE | re.DOTALL)
+_POLICY_TEXT = re.compile(
+    r"network\W?polic|podselector|\Wnetworking\.k8s\.io(?!.*\bingress)", re.IGNORECASE | re.DOTALL
+)
 _OBJECT_TEXT = re.compile(
-    r"\bkind[\"']?\s*:\s*[\"']?(Pod|Namespace|Node|Service|Deployment|\w+Set|ReplicationController|(Cron)?Job)\b")
-_CHANGES_OTHERS = ("namespace", "namePrefix", "nameSuffix", "commonLabels", "labels", "patches", "replacements",
-                   "patchesStrategicMerge", "patchesJson6902")
+    r"\bkind[\"']?\s*:\s*[\"']?(Pod|Namespace|Node|Service|Deployment|\w+Set|ReplicationController|(Cron)?Job)\b"
+)
+_CHANGES_OTHERS = (
+    "namespace",
+    "namePrefix",
+    "nameSuffix",
+    "commonLabels",
+    "labels",
+    "patches",
+    "replacements",
+    "patchesStrategicMerge",
+    "patchesJson6902",
+)
 """The fields with which a Kustomization modifies other files."""
 
 
@@ -43,13 +54,17 @@ def place_for(files: Mapping[str, Set[ObjectKey]], name: str, objects: Set[Objec
     """
     matches = sorted(place for place, contained in files.items() if contained & objects)
     if len(matches) > 1:
-        raise LocalError(f"the objects in {name} are already defined in several files ({', '.join(matches)}), but "
-                         f"a file can replace only one other file; split {name} to match the existing files")
+        raise LocalError(
+            f"the objects in {name} are already defined in several files ({', '.join(matches)}), but "
+            f"a file can replace only one other file; split {name} to match the existing files"
+        )
     place = matches[0] if matches else name
     lost = sorted(map(str, files.get(place, frozenset()) - objects))
     if lost:
-        raise LocalError(f"{place} would be replaced, but it also contains {', '.join(lost)}; " + (
-            f"add those objects to {name}" if matches else "give the new file another name"))
+        raise LocalError(
+            f"{place} would be replaced, but it also contains {', '.join(lost)}; "
+            + (f"add those objects to {name}" if matches else "give the new file another name")
+        )
     return place
 
 
@@ -111,8 +126,10 @@ class _Reader:
         if value.get("kind") == "Kustomization":
             changing = [key for key in _CHANGES_OTHERS if value.get(key)]
             if changing:
-                self.notes.append(f"a Kustomization modifies these files ({', '.join(changing)}); to check the "
-                                  "result, save the output of `kustomize build` and read that")
+                self.notes.append(
+                    f"a Kustomization modifies these files ({', '.join(changing)}); to check the "
+                    "result, save the output of `kustomize build` and read that"
+                )
 
     def _read(self, value: Mapping[str, object]) -> None:
         read = reader_of(value)
@@ -129,8 +146,12 @@ class _Reader:
     def _placed(self, value: Mapping[str, object]) -> Mapping[str, object]:
         """Return the object with the reader's default namespace, if the object is namespaced and sets no namespace."""
         metadata = value.get("metadata")
-        if self._namespace == DEFAULT_NAMESPACE or value.get("kind") not in NAMESPACED \
-                or not isinstance(metadata, Mapping) or metadata.get("namespace"):
+        if (
+            self._namespace == DEFAULT_NAMESPACE
+            or value.get("kind") not in NAMESPACED
+            or not isinstance(metadata, Mapping)
+            or metadata.get("namespace")
+        ):
             return value
         return {**value, "metadata": {**metadata, "namespace": self._namespace}}
 
@@ -143,8 +164,10 @@ def merge(files: Mapping[str, FileContents]) -> FileContents:
     notes: list[str] = []
     for place, contents in files.items():
         notes += [f"{place}: {note}" for note in contents.notes]
-        faults |= {replace(identity, name=identity.name or place): f"{place}: {fault}"
-                   for identity, fault in contents.faults.items()}
+        faults |= {
+            replace(identity, name=identity.name or place): f"{place}: {fault}"
+            for identity, fault in contents.faults.items()
+        }
         for identity, one in contents.objects.items():
             known = objects.get(identity)
             if known is not None and known.original != one.original:
@@ -198,5 +221,6 @@ def _require_json(value: object) -> None:
             try:
                 json.dumps(inner, allow_nan=False, ensure_ascii=False).encode()
             except (TypeError, ValueError) as exc:
-                raise ManifestError(f"JSON cannot represent the value {quoted(inner)} ({type(inner).__name__}); "
-                                    "put strings in quotes") from exc
+                raise ManifestError(
+                    f"JSON cannot represent the value {quoted(inner)} ({type(inner).__name__}); put strings in quotes"
+                ) from exc

@@ -31,16 +31,31 @@ from weave.npc.source.store import (
 USER_AGENT = "weave-npc"
 SERVICE_KINDS = (resource.SERVICES, resource.ENDPOINT_SLICES)
 """The kinds that only `toServices` rules need."""
-KINDS = (resource.NAMESPACES, resource.NODES, resource.NETWORK_POLICIES, resource.CLUSTER_NETWORK_POLICIES,
-         *resource.CILIUM_POLICIES, *SERVICE_KINDS, resource.PODS)
-POLICIES = frozenset({resource.NETWORK_POLICIES.kind, resource.CLUSTER_NETWORK_POLICIES.kind,
-                      *(kind.kind for kind in resource.CILIUM_POLICIES)})
+KINDS = (
+    resource.NAMESPACES,
+    resource.NODES,
+    resource.NETWORK_POLICIES,
+    resource.CLUSTER_NETWORK_POLICIES,
+    *resource.CILIUM_POLICIES,
+    *SERVICE_KINDS,
+    resource.PODS,
+)
+POLICIES = frozenset(
+    {
+        resource.NETWORK_POLICIES.kind,
+        resource.CLUSTER_NETWORK_POLICIES.kind,
+        *(kind.kind for kind in resource.CILIUM_POLICIES),
+    }
+)
 REASON = "PolicyNotUnderstood"
 OPTIONAL = frozenset({*resource.CILIUM_POLICIES, *SERVICE_KINDS})
 """The kinds that the RBAC roles of earlier releases do not grant."""
 MAY_BE_ABSENT = frozenset({resource.CLUSTER_NETWORK_POLICIES, *OPTIONAL})
-SELECTIONS = {resource.ENDPOINT_SLICES: {
-    "labelSelector": "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io"}}
+SELECTIONS = {
+    resource.ENDPOINT_SLICES: {
+        "labelSelector": "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io"
+    }
+}
 """Skips the slices of services with a selector. These slices change with every pod, and policies do not need them."""
 
 
@@ -73,8 +88,7 @@ class KindProgress:
                 return [SourceSynced()] if was_missing and not self.missing else []
             case reflector.State():
                 _note(self.errors, kind, f"{kind.plural}: {change.message}", applies=not change.is_healthy)
-                _note(self.absent, kind, change.message,
-                      applies=change.is_absent and kind not in OPTIONAL)
+                _note(self.absent, kind, change.message, applies=change.is_absent and kind not in OPTIONAL)
                 if change.is_forbidden or change.is_absent:
                     self.unlisted.add(kind)
                 elif change.is_healthy:
@@ -91,7 +105,9 @@ class KindProgress:
 
     def _state(self) -> SourceState:
         messages = [self.errors[kind] for kind in sorted(self.errors)] or [
-            "watching the API server", *self.absent.values()]
+            "watching the API server",
+            *self.absent.values(),
+        ]
         return SourceState(not self.errors, "; ".join(messages), knows_services=self.unlisted.isdisjoint(SERVICE_KINDS))
 
 
@@ -135,13 +151,15 @@ def report_problems(changes: Sequence[SourceChange], report: Callable[[Event], o
                 report(Event(change.original, REASON, message))
 
 
-async def _follow(client: KubeClient, kind: Resource,
-                  forward: Callable[[Sequence[reflector.Change]], Awaitable[None]]) -> None:
+async def _follow(
+    client: KubeClient, kind: Resource, forward: Callable[[Sequence[reflector.Change]], Awaitable[None]]
+) -> None:
     await list_and_watch(client, kind, forward, may_be_absent=kind in MAY_BE_ABSENT, selection=SELECTIONS.get(kind))
 
 
-def _forwarder(kind: Resource, progress: KindProgress,
-                deliver: Deliver) -> Callable[[Sequence[reflector.Change]], Awaitable[None]]:
+def _forwarder(
+    kind: Resource, progress: KindProgress, deliver: Deliver
+) -> Callable[[Sequence[reflector.Change]], Awaitable[None]]:
     async def forward(changes: Sequence[reflector.Change]) -> None:
         translated = progress.translate(kind, changes)
         if translated:
@@ -154,4 +172,3 @@ def _forwarder(kind: Resource, progress: KindProgress,
 def _identity(kind: Resource, key: str) -> ObjectKey:
     namespace, _, name = key.rpartition("/")
     return ObjectKey(kind.kind, namespace, name)
-

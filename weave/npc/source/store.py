@@ -79,8 +79,11 @@ class Source(Protocol):
 
 
 _CLUSTER_WIDE = ("Namespace", "Node", CLUSTERWIDE_KIND)
-NAMESPACED = frozenset(kind for version, kind in READERS
-                       if kind not in _CLUSTER_WIDE and not version.startswith("policy.networking.k8s.io/"))
+NAMESPACED = frozenset(
+    kind
+    for version, kind in READERS
+    if kind not in _CLUSTER_WIDE and not version.startswith("policy.networking.k8s.io/")
+)
 
 
 def changed(identity: ObjectKey, original: Object) -> ObjectChanged:
@@ -198,9 +201,17 @@ class PolicyStore:
 
 
 _POLICY = (NetworkPolicy, ClusterPolicy, CombinedPolicy)
-_PLACES = {"Pod": "pods", "Namespace": "namespaces", "Node": "nodes", "NetworkPolicy": "policies",
-           "ClusterNetworkPolicy": "cluster_policies", "AdminNetworkPolicy": "cluster_policies",
-           "BaselineAdminNetworkPolicy": "cluster_policies", "Service": "services", "EndpointSlice": "endpoint_slices"}
+_PLACES = {
+    "Pod": "pods",
+    "Namespace": "namespaces",
+    "Node": "nodes",
+    "NetworkPolicy": "policies",
+    "ClusterNetworkPolicy": "cluster_policies",
+    "AdminNetworkPolicy": "cluster_policies",
+    "BaselineAdminNetworkPolicy": "cluster_policies",
+    "Service": "services",
+    "EndpointSlice": "endpoint_slices",
+}
 """The `Cluster` field for each kind. Workloads have none, because the controller sees the real pods."""
 
 

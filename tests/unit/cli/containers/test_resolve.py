@@ -31,8 +31,11 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(resolve, "PODMAN_STATE", str(tmp_path / "libpod"))
     monkeypatch.setattr(runtime_files, "CONTAINERD_TASKS", tmp_path / "tasks")
     monkeypatch.setattr(runtime_files, "NERDCTL_NAMES", tmp_path / "nerdctl")
-    monkeypatch.setattr(runtime_files, "OCI_STATES", ((tmp_path / "runc", "state.json", "init_process_pid"),
-                                                     (tmp_path / "crun", "status", "pid")))
+    monkeypatch.setattr(
+        runtime_files,
+        "OCI_STATES",
+        ((tmp_path / "runc", "state.json", "init_process_pid"), (tmp_path / "crun", "status", "pid")),
+    )
     monkeypatch.delenv("DOCKER_HOST", raising=False)
     return tmp_path
 
@@ -46,7 +49,11 @@ def test_name_that_is_no_host_name_is_not_registered(machine: Path) -> None:
     assert find("odd_name").fqdn == "odd_name", "the name service takes it"
     assert find("odd.name").fqdn is None
     assert [is_nameless(find(word)) for word in ("blue", "odd_name", "odd.name", f"pid:{ME}")] == [
-        False, False, True, False]
+        False,
+        False,
+        True,
+        False,
+    ]
 
 
 @pytest.mark.parametrize("form", ["{}", "pid:{}", "/proc/{}/ns/net"])
@@ -86,8 +93,10 @@ def runtime(path: Path, status: int, document: object, *refusals: str) -> Iterat
             connection, _ = listener.accept()
             with connection:
                 asked.append(connection.recv(4096))
-                connection.sendall(b"HTTP/1.1 %d OK\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n"
-                                   % (code, len(body), body))
+                connection.sendall(
+                    b"HTTP/1.1 %d OK\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n"
+                    % (code, len(body), body)
+                )
 
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(os.fspath(path))
@@ -104,12 +113,15 @@ def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return path
 
 
-@pytest.mark.parametrize(("config", "fqdn"), [
-    ({"Hostname": "web", "Domainname": "weave.local"}, "web.weave.local"),
-    ({"Hostname": "web", "Domainname": ""}, "web"),
-    ({"Hostname": ID[:12], "Domainname": ""}, "shop"),
-    ({}, "shop"),
-])
+@pytest.mark.parametrize(
+    ("config", "fqdn"),
+    [
+        ({"Hostname": "web", "Domainname": "weave.local"}, "web.weave.local"),
+        ({"Hostname": "web", "Domainname": ""}, "web"),
+        ({"Hostname": ID[:12], "Domainname": ""}, "shop"),
+        ({}, "shop"),
+    ],
+)
 def test_queries_the_runtime(
     config: dict[str, str], fqdn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -119,22 +131,21 @@ def test_queries_the_runtime(
     assert asked[0].startswith(b"GET /v1.24/containers/web/json HTTP/1.1\r\n")
 
 
-@pytest.mark.parametrize("refusal", [
-    "client version 1.24 is too old. Minimum supported API version is 1.44, please upgrade your client",
-    "client version 1.24 is too new. Maximum supported API version is 1.44",
-])
-def test_uses_the_version_that_the_runtime_names(
-    refusal: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        "client version 1.24 is too old. Minimum supported API version is 1.44, please upgrade your client",
+        "client version 1.24 is too new. Maximum supported API version is 1.44",
+    ],
+)
+def test_uses_the_version_that_the_runtime_names(refusal: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     document = {"Id": ID, "Config": {}, "State": {"Pid": ME}}
     with runtime(docker(tmp_path, monkeypatch), 200, document, refusal) as asked:
         assert find("web").ident == ID
     assert [request.split()[1] for request in asked] == [b"/v1.24/containers/web/json", b"/v1.44/containers/web/json"]
 
 
-def test_a_socket_without_a_listener_does_not_end_the_search(
-    machine: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_socket_without_a_listener_does_not_end_the_search(machine: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     stopped, running = machine / "docker.sock", machine / "podman.sock"
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(os.fspath(stopped))
@@ -154,13 +165,16 @@ def test_names_the_runtime_that_does_not_answer(tmp_path: Path, monkeypatch: pyt
             find("web")
 
 
-@pytest.mark.parametrize(("status", "document", "complaint"), [
-    (404, {"message": "No such container"}, "there is no container 'web'"),
-    (500, {"message": "down"}, "Docker .* cannot inspect container web"),
-    (200, {"Id": ID, "Config": {}, "State": {"Pid": 0}}, "web is not running"),
-    (200, {"Id": ID}, "is missing"),
-    (200, [], "cannot inspect"),
-])
+@pytest.mark.parametrize(
+    ("status", "document", "complaint"),
+    [
+        (404, {"message": "No such container"}, "there is no container 'web'"),
+        (500, {"message": "down"}, "Docker .* cannot inspect container web"),
+        (200, {"Id": ID, "Config": {}, "State": {"Pid": 0}}, "web is not running"),
+        (200, {"Id": ID}, "is missing"),
+        (200, [], "cannot inspect"),
+    ],
+)
 def test_runtime_that_cannot_help(
     status: int, document: object, complaint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -174,11 +188,15 @@ def test_identify_finds_a_stopped_container_by_its_id(tmp_path: Path, monkeypatc
         assert identify("web").ident == ID
 
 
-@pytest.mark.parametrize(("file", "content"), [
-    (f"tasks/k8s.io/{ID}/init.pid", str(ME)),
-    (f"runc/{ID}/state.json", json.dumps({"id": ID, "init_process_pid": ME})),
-    (f"crun/{ID}/status", json.dumps({"pid": ME})),
-], ids=["containerd", "Podman with runc", "Podman with crun"])
+@pytest.mark.parametrize(
+    ("file", "content"),
+    [
+        (f"tasks/k8s.io/{ID}/init.pid", str(ME)),
+        (f"runc/{ID}/state.json", json.dumps({"id": ID, "init_process_pid": ME})),
+        (f"crun/{ID}/status", json.dumps({"pid": ME})),
+    ],
+    ids=["containerd", "Podman with runc", "Podman with crun"],
+)
 def test_runtimes_without_a_socket_are_known_by_their_files(machine: Path, file: str, content: str) -> None:
     (machine / file).parent.mkdir(parents=True)
     (machine / file).write_text(content)

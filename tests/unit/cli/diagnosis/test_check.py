@@ -61,8 +61,9 @@ def test_a_missing_router_is_reported(run: Run, tmp_path: Path, monkeypatch: pyt
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["check", "status"])
-def test_a_suspended_router_is_named_at_once(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
-                                             command: str) -> None:
+def test_a_suspended_router_is_named_at_once(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
     path = tmp_path / "weave.sock"
     monkeypatch.setenv("WEAVE_SOCKET", str(path))
     with subprocess.Popen([sys.executable, "-c", LISTENER, str(path)], stdout=subprocess.PIPE) as process:
@@ -75,8 +76,10 @@ def test_a_suspended_router_is_named_at_once(run: Run, tmp_path: Path, monkeypat
         finally:
             process.kill()
     assert result.exit_code == 1
-    assert (f"{process.pid} is stopped (state T), for example by SIGSTOP; `kill -CONT {process.pid}` resumes it"
-            in result.output)
+    assert (
+        f"{process.pid} is stopped (state T), for example by SIGSTOP; `kill -CONT {process.pid}` resumes it"
+        in result.output
+    )
 
 
 @pytest.mark.slow

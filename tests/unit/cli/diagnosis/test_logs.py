@@ -11,11 +11,14 @@ from weave.errors import LocalError
 ID = "c0" * 32
 
 
-@pytest.mark.parametrize(("cgroup", "stderr", "command"), [
-    ("0::/system.slice/weave.service\n", "socket:[7]", "journalctl --no-pager --unit=weave.service"),
-    (f"0::/system.slice/docker-{ID}.scope\n", "pipe:[7]", f"docker logs {ID}"),
-    (f"0::/machine.slice/libpod-{ID}.scope/container\n", "pipe:[7]", f"podman logs {ID}"),
-])
+@pytest.mark.parametrize(
+    ("cgroup", "stderr", "command"),
+    [
+        ("0::/system.slice/weave.service\n", "socket:[7]", "journalctl --no-pager --unit=weave.service"),
+        (f"0::/system.slice/docker-{ID}.scope\n", "pipe:[7]", f"docker logs {ID}"),
+        (f"0::/machine.slice/libpod-{ID}.scope/container\n", "pipe:[7]", f"podman logs {ID}"),
+    ],
+)
 def test_the_cgroup_selects_the_log(cgroup: str, stderr: str, command: str) -> None:
     assert command_for_cgroup(cgroup, stderr) == command.split()
 

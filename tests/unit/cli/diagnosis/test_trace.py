@@ -12,9 +12,12 @@ from tests.unit.cli.conftest import Run
 from tests.unit.cli.controller import PODS, controller
 from weave.api.trace import render_trace
 
-SHUT = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-        "metadata": {"name": "shut", "namespace": "shop"},
-        "spec": {"podSelector": {"matchLabels": {"app": "db"}}, "ingress": []}}
+SHUT = {
+    "apiVersion": "networking.k8s.io/v1",
+    "kind": "NetworkPolicy",
+    "metadata": {"name": "shut", "namespace": "shop"},
+    "spec": {"podSelector": {"matchLabels": {"app": "db"}}, "ingress": []},
+}
 
 
 @pytest.fixture
@@ -36,8 +39,7 @@ def test_exits_with_1_if_the_path_is_broken(router: FakeControl, npc_socket: Pat
     assert result.stderr == "weave: c1 and c3 do not reach each other; see the steps marked BROKEN\n"
 
 
-def test_a_name_unknown_to_the_router_may_be_a_local_container(router: FakeControl, npc_socket: Path,
-                                                                       run: Run) -> None:
+def test_a_name_unknown_to_the_router_may_be_a_local_container(router: FakeControl, npc_socket: Path, run: Run) -> None:
     result = run("trace", str(os.getpid()), "c2")
     assert (result.exit_code, result.stdout) == (0, render_trace(a_trace(str(os.getpid()), "c2", "ok")))
 
@@ -52,12 +54,16 @@ def test_prints_json_for_programs(router: FakeControl, npc_socket: Path, run: Ru
     assert (result.exit_code, json.loads(result.stdout)) == (1, a_trace("c1", "c3", "broken"))
 
 
-@pytest.mark.parametrize(("policies", "words", "code"), [
-    ([], "ok      policy      tcp/5432 is allowed; `weave policy trace` shows why", 0),
-    ([SHUT], "isolated by NetworkPolicy shop/shut; no rule of it opens it", 1),
-])
-def test_policy_is_evaluated_if_a_controller_runs(policies: list[object], words: str, code: int, router: FakeControl,
-                                                    npc_socket: Path, run: Run) -> None:
+@pytest.mark.parametrize(
+    ("policies", "words", "code"),
+    [
+        ([], "ok      policy      tcp/5432 is allowed; `weave policy trace` shows why", 0),
+        ([SHUT], "isolated by NetworkPolicy shop/shut; no rule of it opens it", 1),
+    ],
+)
+def test_policy_is_evaluated_if_a_controller_runs(
+    policies: list[object], words: str, code: int, router: FakeControl, npc_socket: Path, run: Run
+) -> None:
     with controller(npc_socket, [{"synced": True, "manifests": [*PODS, *policies]}]):
         result = run("trace", "c1", "c2", "tcp/5432")
     assert result.exit_code == code

@@ -27,8 +27,10 @@ INVITER = PeerName("02:00:00:00:00:77")
 
 def test_invite_prints_one_line_with_the_command_and_the_token(router: FakeControl, run: Run) -> None:
     done = run("invite")
-    assert done.stdout == ("On the other host, run `weave install --join 192.0.2.1` and enter this token (ID 5f2c9a01) "
-                           f"within 10 minutes: {'a' * 32}\n")
+    assert done.stdout == (
+        "On the other host, run `weave install --join 192.0.2.1` and enter this token (ID 5f2c9a01) "
+        f"within 10 minutes: {'a' * 32}\n"
+    )
     assert '"token": "aaaa' in run("invite", "--json").stdout
 
 
@@ -67,14 +69,17 @@ def test_join_reads_the_token_and_writes_the_received_settings(
     assert TOKEN not in done.output
 
 
-@pytest.mark.parametrize(("stdin", "words", "complaint"), [
-    ("", ["--join", "h1"], "that is not a token"),
-    ("z" * 32, ["--join", "h1"], "unknown token"),
-    (TOKEN, ["--join", "h 1"], "'h 1' is not an address"),
-    ("", ["--join", "h1", TOKEN], "a token on the command line is visible to other users"),
-    ("", [TOKEN], "a token on the command line is visible to other users"),
-    ("", ["10.0.0"], "'10.0.0' is not an address"),
-])
+@pytest.mark.parametrize(
+    ("stdin", "words", "complaint"),
+    [
+        ("", ["--join", "h1"], "that is not a token"),
+        ("z" * 32, ["--join", "h1"], "unknown token"),
+        (TOKEN, ["--join", "h 1"], "'h 1' is not an address"),
+        ("", ["--join", "h1", TOKEN], "a token on the command line is visible to other users"),
+        ("", [TOKEN], "a token on the command line is visible to other users"),
+        ("", ["10.0.0"], "'10.0.0' is not an address"),
+    ],
+)
 def test_join_changes_nothing_where_it_fails(
     stdin: str, words: list[str], complaint: str, asked: list[tuple[str, str]], tmp_path: Path
 ) -> None:
@@ -143,8 +148,9 @@ def test_a_member_of_another_network_does_not_join(router: FakeControl) -> None:
 
 
 @pytest.mark.parametrize(("known", "status"), [(INVITER, 0), (PeerName("02:00:00:00:00:01"), 1)])
-def test_a_stopped_member_joins_only_its_own_network(known: PeerName, status: int, asked: list[tuple[str, str]],
-                                                     tmp_path: Path) -> None:
+def test_a_stopped_member_joins_only_its_own_network(
+    known: PeerName, status: int, asked: list[tuple[str, str]], tmp_path: Path
+) -> None:
     async def store_a_ring() -> None:
         async with open_store(files.database(tmp_path)) as store:
             await store.commit([Put("ipam.seed", b"seed", b""), identity_row(known, b"")])

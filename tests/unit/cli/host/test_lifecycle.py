@@ -61,9 +61,7 @@ def program(tmp_path: Path, socket_path: Path, monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.slow
-def test_launch_waits_until_ready_and_prints_the_name(
-    program: Path, run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_launch_waits_until_ready_and_prints_the_name(program: Path, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     program.write_text(SERVES.format(root=str(ROOT)))
     monkeypatch.setenv("WEAVE_PASSWORD", "secret")
     result = run("launch", "--nickname", "h1", "192.0.2.1")
@@ -95,16 +93,22 @@ def test_launch_re_executes_to_hide_the_password_argument(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("words", "status", "says"), [
-    (["--password=hush"], 1, "--port 0 should be a port"), (["--password"], 2, "expected one argument"),
-    (["--password", ""], 1, "is empty"), (["--password", "hush", "--password-file", "f"], 1, "not both"),
-])
+@pytest.mark.parametrize(
+    ("words", "status", "says"),
+    [
+        (["--password=hush"], 1, "--port 0 should be a port"),
+        (["--password"], 2, "expected one argument"),
+        (["--password", ""], 1, "is empty"),
+        (["--password", "hush", "--password-file", "f"], 1, "not both"),
+    ],
+)
 def test_launch_reports_invalid_options_with_or_without_a_password(
     words: list[str], status: int, says: str, socket_path: Path
 ) -> None:
     for command in ("launch", "router"):
-        done = subprocess.run([sys.executable, "-m", "weave", command, "--port", "0", *words], capture_output=True,
-                              text=True, check=False)
+        done = subprocess.run(
+            [sys.executable, "-m", "weave", command, "--port", "0", *words], capture_output=True, text=True, check=False
+        )
         assert (done.returncode, done.stdout) == (status, "")
         assert says in done.stderr
         assert "Traceback" not in done.stderr
@@ -118,9 +122,11 @@ def test_launch_prints_pid_and_log_as_json(program: Path, tmp_path: Path, run: R
     try:
         printed = json.loads(result.stdout)
         assert (printed["name"], printed["log"]) == (ME, str(log))
-        assert result.stderr == ("weave: this network has no password: any machine that can connect to a host can "
-                             "join; "
-                                 "--password-file FILE sets one\n")
+        assert result.stderr == (
+            "weave: this network has no password: any machine that can connect to a host can "
+            "join; "
+            "--password-file FILE sets one\n"
+        )
         assert os.getpgid(printed["pid"]) == printed["pid"] != os.getpgid(0)
     finally:
         run("stop")
@@ -146,9 +152,10 @@ def test_launch_gives_up_on_a_router_that_does_not_get_ready(
     assert "not ready after 0.2 s" in result.stderr
 
 
-@pytest.mark.parametrize(("words", "status"), [
-    (["--port", "0"], 1), (["--ipalloc-range", "10.0.0.1/8"], 1), (["--port", "x"], 2), (["--nonsense"], 2),
-])
+@pytest.mark.parametrize(
+    ("words", "status"),
+    [(["--port", "0"], 1), (["--ipalloc-range", "10.0.0.1/8"], 1), (["--port", "x"], 2), (["--nonsense"], 2)],
+)
 def test_launch_refuses_wrong_options_before_it_starts_anything(
     words: list[str], status: int, program: Path, run: Run
 ) -> None:
@@ -194,8 +201,9 @@ def test_launch_prints_the_next_steps_on_a_terminal() -> None:
     assert "`weave attach CONTAINER`" in lifecycle._next_steps(second)
 
 
-def test_reset_fails_if_rules_remain_in_the_host_firewall(run: Run, socket_path: Path,
-                                                          monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reset_fails_if_rules_remain_in_the_host_firewall(
+    run: Run, socket_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def wipe(*_words: object, **_options: object) -> "subprocess.CompletedProcess[str]":
         socket_path.with_name("reset-error").write_text("cannot remove weave's rules")
         return subprocess.CompletedProcess([], 0)

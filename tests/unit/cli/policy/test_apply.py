@@ -30,25 +30,40 @@ def places(directory: Path, text: str, file: Path = FILE, namespace: str = "defa
     return in_directory(directory, data, {file: parsed(file, data[file], namespace)})
 
 
-@pytest.mark.parametrize(("files", "place"), [
-    ({}, "new.yaml"),
-    ({"db.yaml": SHUT + "# old"}, "db.yaml"),
-    ({"db.yaml": OTHER}, "new.yaml"),
-], ids=["a new policy", "a changed policy", "another policy"])
+@pytest.mark.parametrize(
+    ("files", "place"),
+    [({}, "new.yaml"), ({"db.yaml": SHUT + "# old"}, "db.yaml"), ({"db.yaml": OTHER}, "new.yaml")],
+    ids=["a new policy", "a changed policy", "another policy"],
+)
 def test_a_file_replaces_the_one_with_the_same_policies(directory: Path, files: dict[str, str], place: str) -> None:
     for name, text in files.items():
         (directory / name).write_text(text)
     assert places(directory, SHUT) == {str(directory / place): SHUT.encode()}
 
 
-@pytest.mark.parametrize(("files", "change", "reason"), [
-    ({"db.yaml": f"{SHUT}---{OTHER}"}, SHUT, "also contains NetworkPolicy shop/other"),
-    ({"new.yaml": OTHER}, SHUT, "give the new file another name"),
-    ({"a.yaml": OTHER, "b.yaml": SHUT}, f"{SHUT}---{OTHER}", r"several files \(a.yaml, b.yaml\)"),
-    ({"db.yaml": SHUT}, SHUT, "has these policies already"),
-    ({"db.json": json.dumps({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {
-        "name": "shut", "namespace": "shop"}, "spec": {"podSelector": {}}})}, SHUT, "cannot read .*db.json"),
-])
+@pytest.mark.parametrize(
+    ("files", "change", "reason"),
+    [
+        ({"db.yaml": f"{SHUT}---{OTHER}"}, SHUT, "also contains NetworkPolicy shop/other"),
+        ({"new.yaml": OTHER}, SHUT, "give the new file another name"),
+        ({"a.yaml": OTHER, "b.yaml": SHUT}, f"{SHUT}---{OTHER}", r"several files \(a.yaml, b.yaml\)"),
+        ({"db.yaml": SHUT}, SHUT, "has these policies already"),
+        (
+            {
+                "db.json": json.dumps(
+                    {
+                        "apiVersion": "networking.k8s.io/v1",
+                        "kind": "NetworkPolicy",
+                        "metadata": {"name": "shut", "namespace": "shop"},
+                        "spec": {"podSelector": {}},
+                    }
+                )
+            },
+            SHUT,
+            "cannot read .*db.json",
+        ),
+    ],
+)
 def test_no_other_policy_is_lost(directory: Path, files: dict[str, str], change: str, reason: str) -> None:
     for name, text in files.items():
         (directory / name).write_text(text)
@@ -72,7 +87,9 @@ def test_a_kubeconfig_comes_before_the_policies(monkeypatch: pytest.MonkeyPatch,
     monkeypatch.delenv("KUBECONFIG", raising=False)
     monkeypatch.setenv("HOME", str(tmp_path))
     assert access_to_kubernetes(None, {Path("-"): f"{KUBECONFIG}---{SHUT}".encode()}) == {
-        "server": "https://192.0.2.1:6443", "token": "secret"}
+        "server": "https://192.0.2.1:6443",
+        "token": "secret",
+    }
     with pytest.raises(LocalError, match="give your kubeconfig"):
         access_to_kubernetes(None, {Path("-"): SHUT.encode()})
 
@@ -88,7 +105,8 @@ def test_nothing_is_applied_if_denials_are_not_reported(run: Run, directory: Pat
 
 @pytest.mark.slow
 def test_a_policy_that_is_not_enforced_in_time_is_rolled_back(
-        router: FakeControl, run: Run, directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    router: FakeControl, run: Run, directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("weave.cli.policy.apply.ENFORCE_S", 0)
     change, socket = tmp_path / "shut.yaml", tmp_path / "npc"
     change.write_text(SHUT)

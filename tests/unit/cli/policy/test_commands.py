@@ -105,17 +105,29 @@ def test_unsupported_fields_produce_a_warning(directory, tmp_path):
     assert "! shop/shut: spec.ingress[0].from[0]" in run("diff", change, "--policy-dir", directory)
 
 
-@pytest.mark.parametrize(("text", "why"), [
-    ("{kind: NetworkPolicy", "bad.yaml: line 2"), ("kind: Pod", "apiVersion is missing"),
-    ("{apiVersion: v1, kind: Pod, metadata: {name: 5}}", "metadata.name should be a string")])
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("{kind: NetworkPolicy", "bad.yaml: line 2"),
+        ("kind: Pod", "apiVersion is missing"),
+        ("{apiVersion: v1, kind: Pod, metadata: {name: 5}}", "metadata.name should be a string"),
+    ],
+)
 def test_an_unreadable_file_is_a_one_line_error(directory, text, why):
     (directory / "bad.yaml").write_text(text)
     assert why in run("table", "--policy-dir", directory, code=1)
 
 
-STATUS = {"ready": True, "trouble": "", "source": {"synced": True, "well": True, "state": "1 objects in 1 files of /p"},
-          "router": {"socket": "/s", "trouble": ""}, "reports": "", "pending": [], "problems": [],
-          "times": {"compile_s": 0.00080271800, "enforce_s": 1.5}}
+STATUS = {
+    "ready": True,
+    "trouble": "",
+    "source": {"synced": True, "well": True, "state": "1 objects in 1 files of /p"},
+    "router": {"socket": "/s", "trouble": ""},
+    "reports": "",
+    "pending": [],
+    "problems": [],
+    "times": {"compile_s": 0.00080271800, "enforce_s": 1.5},
+}
 BROKEN = {"synced": True, "well": False, "state": "bad.yaml: it is broken"}
 
 
@@ -125,31 +137,46 @@ def status(tmp_path: Path, **parts: object) -> str:
 
 
 def test_status_without_errors(tmp_path):
-    assert status(tmp_path, policies=1, pods=3, local_pods=2) == """\
+    assert (
+        status(tmp_path, policies=1, pods=3, local_pods=2)
+        == """\
 Policy is enforced.
 1 NetworkPolicy and 0 ClusterNetworkPolicies apply to 3 pods, 2 on this host.
 Source of the policies: 1 objects in 1 files of /p.
 The last change took 0.8 ms to compile and 1500.0 ms to load.
 """
+    )
 
 
 def test_status_shows_where_http_rules_apply(tmp_path):
     assert "HTTP rules filter the requests to 1 port of pods" in status(tmp_path, http={"servers": 1})
 
 
-@pytest.mark.parametrize(("parts", "trouble"), [
-    ({"source": BROKEN}, "the policies cannot be read: bad.yaml: it is broken"),
-    ({"router": {"socket": "/s", "trouble": "no router answers"}}, "no router answers"),
-    ({"trouble": "nft failed", "source": BROKEN}, "nft failed.\nProblem: the policies cannot be read: bad.yaml"),
-    ({"trouble": "policy is not known yet: bad.yaml: it is broken", "source": BROKEN}, "policy is not known yet: bad"),
-])
+@pytest.mark.parametrize(
+    ("parts", "trouble"),
+    [
+        ({"source": BROKEN}, "the policies cannot be read: bad.yaml: it is broken"),
+        ({"router": {"socket": "/s", "trouble": "no router answers"}}, "no router answers"),
+        ({"trouble": "nft failed", "source": BROKEN}, "nft failed.\nProblem: the policies cannot be read: bad.yaml"),
+        (
+            {"trouble": "policy is not known yet: bad.yaml: it is broken", "source": BROKEN},
+            "policy is not known yet: bad",
+        ),
+    ],
+)
 def test_status_lists_every_error(tmp_path, parts, trouble):
     assert trouble in status(tmp_path, **parts)
 
 
-@pytest.mark.parametrize(("right", "wrong"), [
-    ("kind: NetworkPolicy", "kind: Networkpolicy"), ("networking.k8s.io/v1", "networking.k8s.io/v2"),
-    ("networking.k8s.io/v1", "extensions/v1beta1"), ("apiVersion: networking.k8s.io/v1", "")])
+@pytest.mark.parametrize(
+    ("right", "wrong"),
+    [
+        ("kind: NetworkPolicy", "kind: Networkpolicy"),
+        ("networking.k8s.io/v1", "networking.k8s.io/v2"),
+        ("networking.k8s.io/v1", "extensions/v1beta1"),
+        ("apiVersion: networking.k8s.io/v1", ""),
+    ],
+)
 def test_diff_refuses_a_policy_that_is_mistyped(directory, tmp_path, right, wrong):
     change = tmp_path / "change.yaml"
     change.write_text(SHUT.replace(right, wrong))
@@ -165,8 +192,10 @@ def test_error_without_a_controller_suggests_alternatives(tmp_path, words):
 
 
 def test_running_controller_is_asked(tmp_path):
-    answers = [{"synced": True, "manifests": PODS},
-               {"intact": True, "egress": {"here": True, "allowed": True}, "ingress": {"here": False}}]
+    answers = [
+        {"synced": True, "manifests": PODS},
+        {"intact": True, "egress": {"here": True, "allowed": True}, "ingress": {"here": False}},
+    ]
     with controller(tmp_path / "npc.sock", answers) as asked:
         printed = run("--npc-socket", tmp_path / "npc.sock", "trace", "shop/web", "shop/db", "udp/53")
     assert asked == ["/policy/state", "/policy/kernel?src=10.32.0.9&dst=10.40.0.1&proto=UDP&port=53"]
@@ -175,8 +204,10 @@ def test_running_controller_is_asked(tmp_path):
 
 
 def test_policy_is_asked_about_a_container_of_a_service_and_its_port(tmp_path, router):
-    router.balancer.made["front"] = {**SERVICE, "Backends": [
-        {**SERVICE["Backends"][0], "Address": "10.32.0.9", "State": "down"}, *SERVICE["Backends"]]}
+    router.balancer.made["front"] = {
+        **SERVICE,
+        "Backends": [{**SERVICE["Backends"][0], "Address": "10.32.0.9", "State": "down"}, *SERVICE["Backends"]],
+    }
     answers = [{"synced": True, "manifests": PODS}, {"intact": True, "egress": {"here": False}}]
     for word, port in (("front", "tcp/80"), ("10.32.0.77", None)):
         with controller(tmp_path / "npc.sock", answers) as asked:
@@ -210,7 +241,8 @@ def test_a_directory_without_pods_is_evaluated_with_the_routers_joined_clusters(
     router.cluster = lambda: {"name": "west", "ranges": ["10.32.0.0/12"], "network_ranges": ["10.32.0.0/11"]}
     router.joined_endpoints = lambda: [
         {"cluster": "east", "addresses": [address], "labels": {"app": app}, "host": False, "kubernetes_labels": {}}
-        for address, app in (("10.48.0.1", "web"), ("10.48.0.2", "job"))]
+        for address, app in (("10.48.0.1", "web"), ("10.48.0.2", "job"))
+    ]
     (tmp_path / "policy.yaml").write_text(FROM_EAST)
     [local, *_] = [row["Addresses"][0].partition("/")[0] for row in router.the_report["Endpoints"]]
     for source, verdict in (("10.48.0.1", "allowed"), ("10.48.0.2", "denied")):
@@ -234,12 +266,16 @@ def test_trace_resolves_the_names_of_other_clusters_and_names_the_cluster_that_d
     router.names.append(("web", "web.east.weave.local.", ip_address("10.48.0.1")))
     east = JoinedEndpoint("east", (ip_address("10.48.0.1"),), {"app": "web"})
     (tmp_path / "policy.yaml").write_text(FROM_EAST)
-    policies = Policies(replace(read_files([tmp_path], "default"), pods={Key("default", "b"): B}, identity=WEST,
-                                joined_endpoints=(east,)))
+    policies = Policies(
+        replace(
+            read_files([tmp_path], "default"), pods={Key("default", "b"): B}, identity=WEST, joined_endpoints=(east,)
+        )
+    )
     with click.Context(weave):
         [connection] = _connections(policies, "web.east", "b", None, "default", may_query_router=True)
     assert trace_text(policies, connection).startswith(
         "10.48.0.1 → default/b (10.0.0.2), tcp/80: allowed by this cluster\n\n"
-        "egress of 10.48.0.1: decided by the cluster east\n")
+        "egress of 10.48.0.1: decided by the cluster east\n"
+    )
     with click.Context(weave), pytest.raises(LocalError, match="No reachable host of the cluster east has registered"):
         _connections(policies, "b", "job.east", None, "default", may_query_router=True)

@@ -20,8 +20,9 @@ WORLD = """
 """
 
 
-def test_a_policy_that_cuts_ends_with_1_and_names_who_is_cut(router: FakeControl, run: Run, directory: Path,
-                                                              tmp_path: Path) -> None:
+def test_a_policy_that_cuts_ends_with_1_and_names_who_is_cut(
+    router: FakeControl, run: Run, directory: Path, tmp_path: Path
+) -> None:
     change = tmp_path / "shut.yaml"
     change.write_text(SHUT)
     done = run("policy", "try", str(change), "--policy-dir", str(directory))
@@ -46,8 +47,9 @@ def test_try_without_arguments_is_a_usage_error(run: Run, directory: Path) -> No
     assert run("policy", "try", "--policy-dir", str(directory)).exit_code == 2
 
 
-def test_unresolved_domain_names_produce_a_warning(router: FakeControl, run: Run, directory: Path,
-                                                       tmp_path: Path) -> None:
+def test_unresolved_domain_names_produce_a_warning(
+    router: FakeControl, run: Run, directory: Path, tmp_path: Path
+) -> None:
     change = tmp_path / "domain.yaml"
     change.write_text("""
 apiVersion: policy.networking.k8s.io/v1alpha2
@@ -59,8 +61,10 @@ spec:
   subject: {namespaces: {}}
   egress: [{action: Accept, to: [{domainNames: [api.example.org]}]}]
 """)
-    assert "! the addresses of api.example.org are unknown" in run(
-        "policy", "try", str(change), "--policy-dir", str(directory)).stderr
+    assert (
+        "! the addresses of api.example.org are unknown"
+        in run("policy", "try", str(change), "--policy-dir", str(directory)).stderr
+    )
 
 
 def test_a_suggested_policy_cuts_nothing(router: FakeControl, run: Run, directory: Path, tmp_path: Path) -> None:
@@ -81,8 +85,9 @@ def test_a_denied_client_is_allowed_on_request(router: FakeControl, run: Run, di
 
 
 @pytest.mark.parametrize("subject", [(), ("--for", "shop/db"), ("--for", "10.32.0.9")])
-def test_a_server_whose_only_client_is_denied_gets_a_policy(router: FakeControl, run: Run, directory: Path,
-                                                            tmp_path: Path, subject: tuple[str, ...]) -> None:
+def test_a_server_whose_only_client_is_denied_gets_a_policy(
+    router: FakeControl, run: Run, directory: Path, tmp_path: Path, subject: tuple[str, ...]
+) -> None:
     done = run("policy", "suggest", *subject, "--deny", "10.40.0.1", "--policy-dir", str(directory))
     assert "name: db-seen" in done.stdout
     change = tmp_path / "seen.yaml"
@@ -120,12 +125,16 @@ class Busy(FakeControl):
 
     async def endpoints(self, after: int | None) -> tuple[int, Sequence[EndpointReport]]:
         row = self.the_report["Endpoints"][0]
-        return 1, [{**row, "MAC": address, "Addresses": [f"{address}/128" if ":" in address else f"{address}/12"]}
-                   for address in CLIENTS]
+        return 1, [
+            {**row, "MAC": address, "Addresses": [f"{address}/128" if ":" in address else f"{address}/12"]}
+            for address in CLIENTS
+        ]
 
 
-CLIENTS = [*(f"10.40.{number % 7}.{number}" for number in range(200)),
-           *(f"fd00:77::{number:x}" for number in range(1, 200))]
+CLIENTS = [
+    *(f"10.40.{number % 7}.{number}" for number in range(200)),
+    *(f"fd00:77::{number:x}" for number in range(1, 200)),
+]
 MANY = [flow(end(address), end("10.32.0.9", "shop/db", "c0ffee", "h1")) for address in CLIENTS]
 
 

@@ -29,11 +29,17 @@ def test_invalid_arguments_are_rejected(router: FakeControl, run: Run) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("word", "answer"), [
-    ("web-1", "no container, service or host is called 'web-1'"),
-    ("h22", "no container, service or host is called 'h22'; did you mean `h2`?"),
-    ("h1", ""), ("c1.weave.local", ""), ("c0ffee", ""), ("198.51.100.0/24", ""),
-])
+@pytest.mark.parametrize(
+    ("word", "answer"),
+    [
+        ("web-1", "no container, service or host is called 'web-1'"),
+        ("h22", "no container, service or host is called 'h22'; did you mean `h2`?"),
+        ("h1", ""),
+        ("c1.weave.local", ""),
+        ("c0ffee", ""),
+        ("198.51.100.0/24", ""),
+    ],
+)
 def test_a_mistyped_name_is_an_error(word: str, answer: str, router: FakeControl, run: Run) -> None:
     done = run("flows", "--from", word, "--port", "9")
     assert done.stderr == (f"weave: {answer}\n" if answer else "")
@@ -42,8 +48,9 @@ def test_a_mistyped_name_is_an_error(word: str, answer: str, router: FakeControl
     assert json.loads(run("flows", "--from", word, "--port", "9", "--json").stdout)["Flows"] == []
 
 
-def test_only_a_terminal_groups_flows_by_workload(router: FakeControl, run: Run,
-                                                  monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_a_terminal_groups_flows_by_workload(
+    router: FakeControl, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     net = healthy()
     router.the_report = net.the_report
     monkeypatch.setattr(router.flows, "report", net.flows.report)

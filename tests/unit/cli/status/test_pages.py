@@ -24,10 +24,12 @@ def mesh() -> Report:
 
 def test_the_overview_starts_with_a_verdict_and_one_table() -> None:
     assert render_page(mesh(), None, PLAIN).splitlines()[:5] == [
-        "h1: ok, 1 of 1 other host connected, weave 3.0.0", "",
+        "h1: ok, 1 of 1 other host connected, weave 3.0.0",
+        "",
         "HOST  ADDRESS   STATE      PATH   RTT  LOSS  CONTAINERS",
         "h1    -         this host  -      -    -     1",
-        "h2    10.0.0.9  connected  vxlan  -    -     1"]
+        "h2    10.0.0.9  connected  vxlan  -    -     1",
+    ]
 
 
 def test_a_partitioned_host_is_not_shown_as_healthy() -> None:
@@ -48,32 +50,45 @@ def test_a_shared_reason_is_printed_once() -> None:
     state = mesh()
     state["Links"] = [{**state["Links"][0], "Reason": "a long reason " * 12, "NickName": name} for name in ("h2", "h3")]
     assert render_page(state, None, PLAIN).count("a long reason a") == render_page(state, "links", PLAIN).count(
-        "a long reason a")
+        "a long reason a"
+    )
     assert "vxlan to all hosts: a long reason" in render_page(state, None, PLAIN)
 
 
 def test_hosts_are_listed_separately_only_if_their_reasons_differ() -> None:
     state = mesh()
-    state["Links"] = [{**state["Links"][0], "Mode": "sleeve", "NickName": name, "Address": f"10.0.0.{number}:6783",
-                      "Reason": f"{first}10.0.0.{number} is not trusted; no module"}
-                     for number, name, first in ((2, "h2", ""), (3, "h3", "it starts; "), (4, "h4", ""))]
+    state["Links"] = [
+        {
+            **state["Links"][0],
+            "Mode": "sleeve",
+            "NickName": name,
+            "Address": f"10.0.0.{number}:6783",
+            "Reason": f"{first}10.0.0.{number} is not trusted; no module",
+        }
+        for number, name, first in ((2, "h2", ""), (3, "h3", "it starts; "), (4, "h4", ""))
+    ]
     found = [line for line in render_page(state, None, PLAIN).splitlines() if line.startswith("sleeve to")]
     assert found == ["sleeve to all hosts: its address is not trusted; no module", "sleeve to h3: it starts"]
 
 
-@pytest.mark.parametrize(("modes", "has_password", "line"), [
-    (("sleeve", "vxlan+wireguard"), True, "encrypted: yes"),
-    (("sleeve", "vxlan"), True, "encrypted: yes, but not to h3"),
-    (("vxlan", "vxlan"), True, "encrypted: no"),
-    (("sleeve", "none"), False, "encrypted: no"),
-    (("none", "none"), True, ""),
-])
-def test_the_overview_shows_whether_packets_are_encrypted(modes: tuple[str, str], has_password: bool,
-                                                         line: str) -> None:
+@pytest.mark.parametrize(
+    ("modes", "has_password", "line"),
+    [
+        (("sleeve", "vxlan+wireguard"), True, "encrypted: yes"),
+        (("sleeve", "vxlan"), True, "encrypted: yes, but not to h3"),
+        (("vxlan", "vxlan"), True, "encrypted: no"),
+        (("sleeve", "none"), False, "encrypted: no"),
+        (("none", "none"), True, ""),
+    ],
+)
+def test_the_overview_shows_whether_packets_are_encrypted(
+    modes: tuple[str, str], has_password: bool, line: str
+) -> None:
     state = mesh()
     state["Router"]["Encryption"] = has_password
-    state["Links"] = [{**state["Links"][0], "Mode": mode, "NickName": name}
-                     for mode, name in zip(modes, ("h2", "h3"), strict=True)]
+    state["Links"] = [
+        {**state["Links"][0], "Mode": mode, "NickName": name} for mode, name in zip(modes, ("h2", "h3"), strict=True)
+    ]
     found = [text for text in render_page(state, None, PLAIN).splitlines() if text.startswith("encrypted")]
     assert found == ([line] if line else [])
 
@@ -104,19 +119,23 @@ def test_the_overview_explains_missing_kernel_modules_in_one_line() -> None:
         raise NetlinkFailure("create a device", errno.EOPNOTSUPP)
 
     state = mesh()
-    reasons = [f"no vxlan+{mode}: {_outcome(mode, module, unsupported)}"
-               for mode, module in (("wireguard", "wireguard"), ("ipsec", "esp4"))]
+    reasons = [
+        f"no vxlan+{mode}: {_outcome(mode, module, unsupported)}"
+        for mode, module in (("wireguard", "wireguard"), ("ipsec", "esp4"))
+    ]
     state["Links"][0] |= {"Mode": "sleeve", "Reason": "; ".join(["a password is set", *reasons])}
     lines = render_page(state, None, PLAIN).splitlines()
     assert "sleeve to h2: a password is set" in lines
     assert [line for line in lines if "module" in line or "kernel" in line] == [
-        "Faster encryption needs a kernel module that this host lacks: wireguard or esp4"]
+        "Faster encryption needs a kernel module that this host lacks: wireguard or esp4"
+    ]
     assert "cannot be loaded" in " ".join(render_page(state, "links", PLAIN).split())
 
 
 def test_connections_to_other_clusters_are_listed_with_their_cluster() -> None:
     state = mesh()
-    state["Router"]["ClusterConnections"] = [{**state["Router"]["Connections"][0], "NickName": "e1",
-                                              "Attrs": {"cluster": "east"}}]
+    state["Router"]["ClusterConnections"] = [
+        {**state["Router"]["Connections"][0], "NickName": "e1", "Attrs": {"cluster": "east"}}
+    ]
     assert "e1 (east)" in render_page(state, "connections", PLAIN)
     assert "(e1) cluster=east" in render_part(state, "connections")

@@ -14,10 +14,15 @@ HOST = CniSettings("weave", (ip_network("10.32.0.0/12"),), (), "weave.local.")
 LONG = "a-workflow-with-a-rather-long-name-that-goes-on-and-on-1234567890"
 
 
-@pytest.mark.parametrize(("pod", "names"), [
-    ("web", ("web.shop.weave.local.",)), ("v1.web", ("v1.web.shop.weave.local.",)), (LONG, ()),
-    (".".join("ab" * 120), ()),
-])
+@pytest.mark.parametrize(
+    ("pod", "names"),
+    [
+        ("web", ("web.shop.weave.local.",)),
+        ("v1.web", ("v1.web.shop.weave.local.",)),
+        (LONG, ()),
+        (".".join("ab" * 120), ()),
+    ],
+)
 def test_pod_whose_name_is_none_for_dns_goes_without_it(pod: str, names: tuple[str, ...]) -> None:
     made = call({"podNames": True}, CNI_ARGS=f"K8S_POD_NAME={pod};K8S_POD_NAMESPACE=shop")
     assert names_of(made, HOST) == names

@@ -36,10 +36,21 @@ def answer(verb: str, *, is_guarded: bool) -> tuple[int, Any]:
     addressing: Any = Addressing()
     containers: Any = Containers()
     host = CniSettings("weave", (RANGE,), (RANGE,), "weave.local.")
-    plugin = NetPlugin(host=host, datapath=unused, addressing=addressing, exposure=unused, containers=containers,
-                       readiness=Readiness(addressing, lambda: None, lambda: is_guarded))
-    environment = {"CNI_COMMAND": verb, "CNI_CONTAINERID": "c1", "CNI_NETNS": "/proc/self/ns/net",
-                   "CNI_IFNAME": "eth0", "CNI_PATH": "/opt/cni/bin"}
+    plugin = NetPlugin(
+        host=host,
+        datapath=unused,
+        addressing=addressing,
+        exposure=unused,
+        containers=containers,
+        readiness=Readiness(addressing, lambda: None, lambda: is_guarded),
+    )
+    environment = {
+        "CNI_COMMAND": verb,
+        "CNI_CONTAINERID": "c1",
+        "CNI_NETNS": "/proc/self/ns/net",
+        "CNI_IFNAME": "eth0",
+        "CNI_PATH": "/opt/cni/bin",
+    }
     body = encode_request(Request(environment, json.dumps(CONF).encode()))
     status, messages = trio.run(CniServer({"weave-net": plugin}, lambda *_: None).answer, "weave-net", body)
     return status, json.loads(messages or "{}").get("code")

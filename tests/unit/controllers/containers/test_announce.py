@@ -50,8 +50,9 @@ async def announcing() -> AsyncIterator[tuple[Announcer, Mesh]]:
 
 
 def endpoint(mac: str, *addresses: str) -> Endpoint:
-    return Endpoint(mac=mac, addresses=tuple(map(parse_interface, addresses)), peer=ME, container="c1",
-                    interface="eth0")
+    return Endpoint(
+        mac=mac, addresses=tuple(map(parse_interface, addresses)), peer=ME, container="c1", interface="eth0"
+    )
 
 
 async def test_simultaneous_changes_are_debounced_into_one_announcement(autojump_clock: MockClock) -> None:

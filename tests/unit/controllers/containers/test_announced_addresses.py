@@ -11,8 +11,13 @@ ONE, TWO = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 
 
 def change(owner: PeerName, mac: int, *addresses: str) -> ChannelChange:
-    endpoint = Endpoint(mac=f"02:00:00:00:01:{mac:02x}", addresses=tuple(map(parse_interface, addresses)),
-                        container="c", interface="eth0", peer=owner)
+    endpoint = Endpoint(
+        mac=f"02:00:00:00:01:{mac:02x}",
+        addresses=tuple(map(parse_interface, addresses)),
+        container="c",
+        interface="eth0",
+        peer=owner,
+    )
     return ChannelChange(owner, *encode_endpoint(endpoint))
 
 

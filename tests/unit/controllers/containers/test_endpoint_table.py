@@ -15,8 +15,9 @@ PEERS = [PeerName(f"02:00:00:00:00:0{number}") for number in range(1, 4)]
 
 
 def endpoint(peer, mac, *addresses):
-    return Endpoint(f"0a:00:00:00:00:{mac}", tuple(parse_interface(f"{address}/12") for address in addresses), "c",
-                    "ethwe", peer)
+    return Endpoint(
+        f"0a:00:00:00:00:{mac}", tuple(parse_interface(f"{address}/12") for address in addresses), "c", "ethwe", peer
+    )
 
 
 def table_of(*endpoints, reachable=()):
@@ -68,10 +69,17 @@ def test_what_did_not_change_is_the_same_object():
     assert table.endpoints()[0] is one
 
 
-STEPS = st.lists(st.one_of(
-    st.tuples(st.sampled_from(PEERS), st.sampled_from(["aa", "bb", "cc"]),
-              st.none() | st.lists(st.sampled_from(["10.32.0.1", "10.32.0.2", "10.32.0.3"]), unique=True)),
-    st.frozensets(st.sampled_from(PEERS))), max_size=12)
+STEPS = st.lists(
+    st.one_of(
+        st.tuples(
+            st.sampled_from(PEERS),
+            st.sampled_from(["aa", "bb", "cc"]),
+            st.none() | st.lists(st.sampled_from(["10.32.0.1", "10.32.0.2", "10.32.0.3"]), unique=True),
+        ),
+        st.frozensets(st.sampled_from(PEERS)),
+    ),
+    max_size=12,
+)
 
 
 @pytest.mark.slow
@@ -92,4 +100,5 @@ def test_incremental_updates_match_a_full_recomputation(steps):
         for number in (1, 2, 3):
             address = parse_interface(f"10.32.0.{number}/12")
             assert sorted(table.at(address.ip), key=lambda item: item.mac) == [
-                item for item in expected if address in item.addresses]
+                item for item in expected if address in item.addresses
+            ]

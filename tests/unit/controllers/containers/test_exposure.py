@@ -22,10 +22,12 @@ SOON_S = 1.0
 THERE = PeerName("02:00:00:00:00:02")
 
 
-async def expose(made: FakeHost, *addresses: str, fqdn: str | None = None,
-                 masquerade: bool = True) -> list[IPInterface]:
-    return await made.exposure.expose(parse_address_requests(addresses) or (DEFAULT_REQUEST,), fqdn,
-                                      masquerade=masquerade)
+async def expose(
+    made: FakeHost, *addresses: str, fqdn: str | None = None, masquerade: bool = True
+) -> list[IPInterface]:
+    return await made.exposure.expose(
+        parse_address_requests(addresses) or (DEFAULT_REQUEST,), fqdn, masquerade=masquerade
+    )
 
 
 @pytest.mark.parametrize("fqdn", ["no name at all.weave.local", "h1.example.com", "", "."])

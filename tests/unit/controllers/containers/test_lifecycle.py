@@ -48,7 +48,8 @@ async def test_an_attach_cancelled_while_the_controller_is_awaited_leaves_nothin
 
 
 async def test_a_further_address_cancelled_at_any_step_leaves_the_container_as_it_was(
-        autojump_clock: MockClock) -> None:
+    autojump_clock: MockClock,
+) -> None:
     async with fake_host() as made:
         await made.containers.attach(spec(fqdns=["web.weave.local"]))
         before = await made.state()
@@ -63,7 +64,8 @@ async def test_a_further_address_cancelled_at_any_step_leaves_the_container_as_i
 
 
 async def test_a_further_address_cancelled_while_the_controller_is_awaited_leaves_the_container_as_it_was(
-        autojump_clock: MockClock) -> None:
+    autojump_clock: MockClock,
+) -> None:
     async with fake_host() as made:
         await made.containers.attach(spec(fqdns=["web.weave.local"]))
         before = await made.state()
@@ -100,8 +102,7 @@ async def test_a_detach_cancelled_at_any_step_is_done_or_can_be_asked_for_again(
                 break
 
 
-async def test_a_cancelled_address_removal_completes_or_can_be_retried(
-        autojump_clock: MockClock) -> None:
+async def test_a_cancelled_address_removal_completes_or_can_be_retried(autojump_clock: MockClock) -> None:
     async with fake_host() as made:
         await made.containers.attach(spec(fqdns=["web.weave.local"]))
         before = await made.state()
@@ -119,7 +120,8 @@ async def test_a_cancelled_address_removal_completes_or_can_be_retried(
 
 @pytest.mark.parametrize("requests", [("10.32.0.7/16",), ("10.32.0.8/24", "10.32.0.8/16")])
 async def test_an_address_with_two_prefix_lengths_is_refused(
-        requests: tuple[str, ...], autojump_clock: MockClock) -> None:
+    requests: tuple[str, ...], autojump_clock: MockClock
+) -> None:
     async with fake_host() as made:
         await made.containers.attach(spec("blue", "10.32.0.7/24"))
         before = await made.state()
@@ -185,7 +187,8 @@ async def test_a_container_that_ended_while_the_kernel_fails_is_forgotten_later(
 
 
 async def test_a_container_that_a_list_lacks_keeps_its_address_while_its_device_is_there(
-        autojump_clock: MockClock) -> None:
+    autojump_clock: MockClock,
+) -> None:
     async with fake_host() as made, trio.open_nursery() as nursery:
         attached = await made.containers.attach(spec())
         key = attached.container, attached.interface
@@ -240,9 +243,11 @@ async def test_an_address_in_use_on_another_host_is_refused(taken: str, autojump
         await made.containers.attach(spec("first", taken))
         await made.containers.detach(DetachSpec("first"))
         before = await made.state()
-        for job in (partial(made.containers.attach, spec("blue", taken)),
-                    partial(made.exposure.expose, parse_address_requests([taken]), None, masquerade=True),
-                    partial(made.addressing.claim, "blue", parse_interface(taken))):
+        for job in (
+            partial(made.containers.attach, spec("blue", taken)),
+            partial(made.exposure.expose, parse_address_requests([taken]), None, masquerade=True),
+            partial(made.addressing.claim, "blue", parse_interface(taken)),
+        ):
             with pytest.raises(Conflict, match=f"{taken[:-3]} is in use by far on {THERE}"):
                 await job()
         assert await made.state() == before
@@ -254,8 +259,9 @@ async def test_a_container_in_no_record_keeps_its_addresses_but_for_those_of_oth
     async with fake_host() as made:
         await made.service.claim("victim", parse_interface("10.32.0.7/24"))
         made.remote.append(Endpoint("02:00:00:00:00:99", (parse_interface("192.0.2.8/24"),), "far", "ethwe", THERE))
-        made.kernel.inside["blue", "ethwe"] = tuple(map(parse_interface, (
-            "10.32.0.5/24", "10.32.0.7/24", "192.0.2.8/24", "192.0.2.9/24")))
+        made.kernel.inside["blue", "ethwe"] = tuple(
+            map(parse_interface, ("10.32.0.5/24", "10.32.0.7/24", "192.0.2.8/24", "192.0.2.9/24"))
+        )
         await made.containers.recovery.recover()
         assert "10.32.0.7" not in str(made.announcer.local())
         await made.containers.recovery.claim_orphans()
@@ -264,8 +270,7 @@ async def test_a_container_in_no_record_keeps_its_addresses_but_for_those_of_oth
         assert [item.addresses for item in made.containers.attachments()] == [kept]
         assert [item.addresses for item in made.announcer.local() if item.container == "blue"] == [kept]
         assert made.service.lookup("blue") == list(kept)
-        assert await grants_of(made.store) == {("blue", "ethwe"):
-            Grant(made.containers.attachments()[0].mac, kept)}
+        assert await grants_of(made.store) == {("blue", "ethwe"): Grant(made.containers.attachments()[0].mac, kept)}
 
 
 async def test_the_names_of_a_container_live_as_long_as_its_last_interface(autojump_clock: MockClock) -> None:
@@ -310,11 +315,12 @@ async def test_a_name_that_was_removed_does_not_come_back(autojump_clock: MockCl
         assert names(made, "blue") == []
 
 
-@pytest.mark.parametrize(("fqdns", "expected"), [
-    ([], ["blue.weave.local."]), (["web.weave.local"], ["web.weave.local."]),
-])
+@pytest.mark.parametrize(
+    ("fqdns", "expected"), [([], ["blue.weave.local."]), (["web.weave.local"], ["web.weave.local."])]
+)
 async def test_its_own_name_is_that_of_a_new_container_without_another(
-        fqdns: list[str], expected: list[str], autojump_clock: MockClock) -> None:
+    fqdns: list[str], expected: list[str], autojump_clock: MockClock
+) -> None:
     async with fake_host() as made:
         await made.containers.attach(spec(fqdns=fqdns, own_fqdn="blue.weave.local"))
         await made.containers.attach(spec(own_fqdn="blue.weave.local"))
@@ -323,7 +329,8 @@ async def test_its_own_name_is_that_of_a_new_container_without_another(
 
 @pytest.mark.parametrize("changed", [spec(mac="02:00:00:00:00:78"), spec(mtu=1200)])
 async def test_what_an_attached_container_cannot_become_is_refused(
-        changed: AttachSpec, autojump_clock: MockClock) -> None:
+    changed: AttachSpec, autojump_clock: MockClock
+) -> None:
     async with fake_host() as made:
         await made.containers.attach(spec(mac="02:00:00:00:00:77"))
         before = await made.state()
@@ -356,10 +363,12 @@ async def test_what_is_no_container_is_not_treated_as_one(ident: str, instead: s
         control = RouterControl(parts, on_stop=None)
         before = await made.state()
         assert made.service.owned() == {"weave:expose": list(made.kernel.bridge)}
-        for job in (partial(made.containers.attach, spec(ident)),
-                    partial(made.containers.detach, DetachSpec(ident)),
-                    partial(control.release, ident, None),
-                    partial(control.release, ident, next(iter(made.kernel.bridge)).ip)):
+        for job in (
+            partial(made.containers.attach, spec(ident)),
+            partial(made.containers.detach, DetachSpec(ident)),
+            partial(control.release, ident, None),
+            partial(control.release, ident, next(iter(made.kernel.bridge)).ip),
+        ):
             with pytest.raises(LocalError, match=f"{ident} is not a container.*{instead}"):
                 await job()
         assert await made.state() == before
@@ -367,7 +376,8 @@ async def test_what_is_no_container_is_not_treated_as_one(ident: str, instead: s
 
 @pytest.mark.parametrize("address", ["10.32.0.0/24", "10.32.0.255/24", "192.0.2.255/24"])
 async def test_an_address_that_neighbours_take_for_broadcast_is_refused(
-        address: str, autojump_clock: MockClock) -> None:
+    address: str, autojump_clock: MockClock
+) -> None:
     async with fake_host() as made:
         before = await made.state()
         with pytest.raises(LocalError, match="broadcast address"):

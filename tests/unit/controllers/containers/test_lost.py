@@ -10,8 +10,16 @@ import pytest
 from weave.api.control import ContainerAttachment
 from weave.controllers.containers.lost import LostInterfaces
 
-APP = ContainerAttachment("c0ffee", "ethwe0", "", (ip_interface("10.40.1.2/24"),), 1450,
-                          Path(f"/proc/{os.getpid()}/ns/net"), fqdns=("app.weave.local.",), network="docker:1")
+APP = ContainerAttachment(
+    "c0ffee",
+    "ethwe0",
+    "",
+    (ip_interface("10.40.1.2/24"),),
+    1450,
+    Path(f"/proc/{os.getpid()}/ns/net"),
+    fqdns=("app.weave.local.",),
+    network="docker:1",
+)
 
 
 def texts(lost: LostInterfaces, *attached: ContainerAttachment) -> list[str]:
@@ -26,8 +34,10 @@ def lost() -> LostInterfaces:
 
 
 def test_a_container_of_a_runtime_is_reported(lost: LostInterfaces) -> None:
-    assert texts(lost) == ["app has lost its interface ethwe0 and is no longer attached (it had 10.40.1.2); restart "
-                           "the container, so that its runtime attaches it again"]
+    assert texts(lost) == [
+        "app has lost its interface ethwe0 and is no longer attached (it had 10.40.1.2); restart "
+        "the container, so that its runtime attaches it again"
+    ]
 
 
 def test_the_loss_is_reported_before_garbage_collection() -> None:

@@ -22,8 +22,21 @@ FAILED = LinkDecision(NAME, "h2", MODE_SLEEVE, THERE, f"{VXLAN_FAILED}: no probe
 
 
 def peer(**features: object) -> PeerView:
-    return PeerView(name=NAME, nickname="h2", uid=1, version="3", is_self=False, reachable=True, control_port=6783,
-                    protocol_min=1, protocol_max=1, addresses=(), trusted_subnets=(), features=features, links=())
+    return PeerView(
+        name=NAME,
+        nickname="h2",
+        uid=1,
+        version="3",
+        is_self=False,
+        reachable=True,
+        control_port=6783,
+        protocol_min=1,
+        protocol_max=1,
+        addresses=(),
+        trusted_subnets=(),
+        features=features,
+        links=(),
+    )
 
 
 def test_hosts_that_both_allow_it_are_tried() -> None:
@@ -31,16 +44,20 @@ def test_hosts_that_both_allow_it_are_tried() -> None:
     assert found == DirectPeer(THERE, (LAN,), (LAN,), is_reachable=True)
 
 
-@pytest.mark.parametrize(("features", "link", "says"), [
-    ({}, PLAIN, "no --direct-subnets"),
-    ({DIRECT: True}, PLAIN, "no --direct-subnets"),
-    ({DIRECT: offer([LAN], [RANGE])}, SEALED, "--trusted-subnets"),
-    ({DIRECT: offer([LAN], [RANGE])}, FAILED, "plain VXLAN"),
-    ({DIRECT: offer([LAN], [OTHER_RANGE])}, PLAIN, "--ipalloc-range"),
-    ({DIRECT: {"subnets": 5, "ranges": ["nonsense"]}}, PLAIN, "--ipalloc-range"),
-])
-def test_all_others_keep_their_link_and_the_reason_is_known(features: dict[str, object], link: LinkDecision,
-                                                            says: str) -> None:
+@pytest.mark.parametrize(
+    ("features", "link", "says"),
+    [
+        ({}, PLAIN, "no --direct-subnets"),
+        ({DIRECT: True}, PLAIN, "no --direct-subnets"),
+        ({DIRECT: offer([LAN], [RANGE])}, SEALED, "--trusted-subnets"),
+        ({DIRECT: offer([LAN], [RANGE])}, FAILED, "plain VXLAN"),
+        ({DIRECT: offer([LAN], [OTHER_RANGE])}, PLAIN, "--ipalloc-range"),
+        ({DIRECT: {"subnets": 5, "ranges": ["nonsense"]}}, PLAIN, "--ipalloc-range"),
+    ],
+)
+def test_all_others_keep_their_link_and_the_reason_is_known(
+    features: dict[str, object], link: LinkDecision, says: str
+) -> None:
     why_not = candidate(peer(**features), link, [LAN], [RANGE])
     assert isinstance(why_not, str)
     assert says in why_not

@@ -80,7 +80,8 @@ def test_a_host_with_a_router_of_multicast_gets_everything() -> None:
     assert made.receivers(PEERS, LATER) == {}
 
 
-@pytest.mark.parametrize("key", [b"", b"\1", bytes(6), bytes(7), bytes.fromhex("01005e0000fb"),
-                                 bytes.fromhex("020000000001")])
+@pytest.mark.parametrize(
+    "key", [b"", b"\1", bytes(6), bytes(7), bytes.fromhex("01005e0000fb"), bytes.fromhex("020000000001")]
+)
 def test_nonsense_is_refused(key: bytes) -> None:
     assert not GroupDirectory().claim(H2, key, holds=True)

@@ -52,8 +52,12 @@ def status(*, established: bool, helper: str = "") -> PeerStatus:
 
 def test_help_is_needed_towards_those_that_the_sleeve_does_not_find_or_finds_through_others() -> None:
     direct, silent, relayed, unknown, elsewhere = PEERS[:5]
-    statuses = {direct: status(established=True), silent: status(established=False),
-            relayed: status(established=True, helper=str(direct)), elsewhere: status(established=False)}
+    statuses = {
+        direct: status(established=True),
+        silent: status(established=False),
+        relayed: status(established=True, helper=str(direct)),
+        elsewhere: status(established=False),
+    }
     assert unreached([direct, silent, relayed, unknown], statuses) == {silent, relayed}
 
 

@@ -94,9 +94,16 @@ def test_a_router_without_a_cluster_reports_that_and_stores_nothing():
     trio.run(play)
 
 
-@pytest.mark.parametrize("bad", [
-    {"external_name": f"{'x' * 64}.example.com"}, {"addresses": ["010.0.0.1"]}, {"ports": [["http", "tcp", 0]]},
-    {"endpoints": [{"hostname": "a b", "addresses": ["10.32.0.5"]}]}, {"endpoints": 7}])
+@pytest.mark.parametrize(
+    "bad",
+    [
+        {"external_name": f"{'x' * 64}.example.com"},
+        {"addresses": ["010.0.0.1"]},
+        {"ports": [["http", "tcp", 0]]},
+        {"endpoints": [{"hostname": "a b", "addresses": ["10.32.0.5"]}]},
+        {"endpoints": 7},
+    ],
+)
 def test_a_service_that_cannot_have_names_keeps_no_other_from_its_own(bad, caplog):
     async def play():
         store = MemoryStore()

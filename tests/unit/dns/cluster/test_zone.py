@@ -14,14 +14,28 @@ from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of
 
 HTTP = ["http", "tcp", 80]
-KUBERNETES = {"namespace": "default", "name": "kubernetes", "addresses": ["10.3.0.1", "fd00:3::1"],
-              "ports": [["https", "tcp", 443]]}
-HEADLESS = {"namespace": "default", "name": "headless", "endpoints": [
-    {"hostname": "my-pet", "addresses": ["10.32.0.100"], "ports": [["https", "tcp", 8443]]},
-    {"hostname": "10-32-0-101", "addresses": ["10.32.0.101"], "ports": [["https", "tcp", 8443]]}]}
+KUBERNETES = {
+    "namespace": "default",
+    "name": "kubernetes",
+    "addresses": ["10.3.0.1", "fd00:3::1"],
+    "ports": [["https", "tcp", 443]],
+}
+HEADLESS = {
+    "namespace": "default",
+    "name": "headless",
+    "endpoints": [
+        {"hostname": "my-pet", "addresses": ["10.32.0.100"], "ports": [["https", "tcp", 8443]]},
+        {"hostname": "10-32-0-101", "addresses": ["10.32.0.101"], "ports": [["https", "tcp", 8443]]},
+    ],
+}
 ALIAS = {"namespace": "default", "name": "foo", "external_name": "www.Example.com"}
-STATEFUL = {"namespace": "shop", "name": "db", "addresses": ["10.3.0.2"], "ports": [["sql", "tcp", 5432]],
-            "endpoints": [{"hostname": "db-0", "addresses": ["10.32.0.7"]}]}
+STATEFUL = {
+    "namespace": "shop",
+    "name": "db",
+    "addresses": ["10.3.0.2"],
+    "ports": [["sql", "tcp", 5432]],
+    "endpoints": [{"hostname": "db-0", "addresses": ["10.32.0.7"]}],
+}
 DOCUMENTS = (KUBERNETES, HEADLESS, ALIAS, STATEFUL)
 
 
@@ -38,41 +52,56 @@ def answer(zone: ClusterZone, name: str, qtype: str = "A") -> list[str] | str:
     found = zone.lookup(labels_of(full), dns.rdatatype.from_text(qtype))
     if found.outcome is not LookupOutcome.RECORDS:
         return found.outcome.name
-    return [f"{dns.rdatatype.to_text(dns.rdatatype.RdataType(found.rtype))} "
-            f"{dns.rdata.from_wire('IN', found.rtype, data, 0, len(data)).to_text()}" for data in found.rdatas]
+    return [
+        f"{dns.rdatatype.to_text(dns.rdatatype.RdataType(found.rtype))} "
+        f"{dns.rdata.from_wire('IN', found.rtype, data, 0, len(data)).to_text()}"
+        for data in found.rdatas
+    ]
 
 
-@pytest.mark.parametrize(("name", "qtype", "expected"), [
-    ("dns-version", "TXT", ['TXT "1.1.0"']),
-    ("kubernetes.default.svc", "A", ["A 10.3.0.1"]),
-    ("kubernetes.default.svc", "AAAA", ["AAAA fd00:3::1"]),
-    ("kubernetes.default.svc", "ANY", ["A 10.3.0.1"]),
-    ("kubernetes.default.svc", "TXT", "NODATA"),
-    ("_https._tcp.kubernetes.default.svc", "SRV", ["SRV 0 100 443 kubernetes.default.svc.cluster.local."]),
-    ("_tcp.kubernetes.default.svc", "SRV", "NODATA"),
-    ("1.0.3.10.in-addr.arpa", "PTR", ["PTR kubernetes.default.svc.cluster.local."]),
-    ("1.0.3.10.in-addr.arpa", "A", "NODATA"),
-    ("9.0.3.10.in-addr.arpa", "PTR", "FOREIGN"),
-    ("headless.default.svc", "A", ["A 10.32.0.100", "A 10.32.0.101"]),
-    ("my-pet.headless.default.svc", "A", ["A 10.32.0.100"]),
-    ("10-32-0-101.headless.default.svc", "A", ["A 10.32.0.101"]),
-    ("_https._tcp.headless.default.svc", "SRV", ["SRV 0 100 8443 my-pet.headless.default.svc.cluster.local.",
-                                                 "SRV 0 100 8443 10-32-0-101.headless.default.svc.cluster.local."]),
-    ("100.0.32.10.in-addr.arpa", "PTR", ["PTR my-pet.headless.default.svc.cluster.local."]),
-    ("foo.default.svc", "A", ["CNAME www.example.com."]),
-    ("foo.default.svc", "CNAME", ["CNAME www.example.com."]),
-    ("db.shop.svc", "A", ["A 10.3.0.2"]),
-    ("db-0.db.shop.svc", "A", ["A 10.32.0.7"]),
-    ("7.0.32.10.in-addr.arpa", "PTR", "FOREIGN"),
-    ("10-32-0-9.shop.pod", "A", ["A 10.32.0.9"]),
-    ("10-32-0-9.shop.pod", "AAAA", "NODATA"),
-    ("fd00-32--9.shop.pod", "AAAA", ["AAAA fd00:32::9"]),
-    ("192-0-2-9.shop.pod", "A", "NXDOMAIN"),
-    ("10-32-0-999.shop.pod", "A", "NXDOMAIN"),
-    ("web.shop.pod", "A", "NXDOMAIN"),
-    ("shop.svc", "A", "NODATA"), ("svc", "A", "NODATA"), ("", "A", "NODATA"),
-    ("nothing.shop.svc", "A", "NXDOMAIN"), ("example.com", "A", "NXDOMAIN"),
-])
+@pytest.mark.parametrize(
+    ("name", "qtype", "expected"),
+    [
+        ("dns-version", "TXT", ['TXT "1.1.0"']),
+        ("kubernetes.default.svc", "A", ["A 10.3.0.1"]),
+        ("kubernetes.default.svc", "AAAA", ["AAAA fd00:3::1"]),
+        ("kubernetes.default.svc", "ANY", ["A 10.3.0.1"]),
+        ("kubernetes.default.svc", "TXT", "NODATA"),
+        ("_https._tcp.kubernetes.default.svc", "SRV", ["SRV 0 100 443 kubernetes.default.svc.cluster.local."]),
+        ("_tcp.kubernetes.default.svc", "SRV", "NODATA"),
+        ("1.0.3.10.in-addr.arpa", "PTR", ["PTR kubernetes.default.svc.cluster.local."]),
+        ("1.0.3.10.in-addr.arpa", "A", "NODATA"),
+        ("9.0.3.10.in-addr.arpa", "PTR", "FOREIGN"),
+        ("headless.default.svc", "A", ["A 10.32.0.100", "A 10.32.0.101"]),
+        ("my-pet.headless.default.svc", "A", ["A 10.32.0.100"]),
+        ("10-32-0-101.headless.default.svc", "A", ["A 10.32.0.101"]),
+        (
+            "_https._tcp.headless.default.svc",
+            "SRV",
+            [
+                "SRV 0 100 8443 my-pet.headless.default.svc.cluster.local.",
+                "SRV 0 100 8443 10-32-0-101.headless.default.svc.cluster.local.",
+            ],
+        ),
+        ("100.0.32.10.in-addr.arpa", "PTR", ["PTR my-pet.headless.default.svc.cluster.local."]),
+        ("foo.default.svc", "A", ["CNAME www.example.com."]),
+        ("foo.default.svc", "CNAME", ["CNAME www.example.com."]),
+        ("db.shop.svc", "A", ["A 10.3.0.2"]),
+        ("db-0.db.shop.svc", "A", ["A 10.32.0.7"]),
+        ("7.0.32.10.in-addr.arpa", "PTR", "FOREIGN"),
+        ("10-32-0-9.shop.pod", "A", ["A 10.32.0.9"]),
+        ("10-32-0-9.shop.pod", "AAAA", "NODATA"),
+        ("fd00-32--9.shop.pod", "AAAA", ["AAAA fd00:32::9"]),
+        ("192-0-2-9.shop.pod", "A", "NXDOMAIN"),
+        ("10-32-0-999.shop.pod", "A", "NXDOMAIN"),
+        ("web.shop.pod", "A", "NXDOMAIN"),
+        ("shop.svc", "A", "NODATA"),
+        ("svc", "A", "NODATA"),
+        ("", "A", "NODATA"),
+        ("nothing.shop.svc", "A", "NXDOMAIN"),
+        ("example.com", "A", "NXDOMAIN"),
+    ],
+)
 def test_the_zone_answers(name: str, qtype: str, expected: object) -> None:
     assert answer(small_zone(), name, qtype) == expected
 
@@ -112,8 +141,18 @@ def test_a_document_is_a_service_or_refused(document: object) -> None:
     ClusterZone("cluster.local", []).put("x", service)
 
 
-@pytest.mark.parametrize("change", [{"name": "a.b"}, {"name": "a b"}, {"name": ""}, {"ports": [["a", "tcp", 0]]},
-                                    {"addresses": ["x"]}, {"external_name": "a..b"}, {"endpoints": [{}]}])
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"name": "a.b"},
+        {"name": "a b"},
+        {"name": ""},
+        {"ports": [["a", "tcp", 0]]},
+        {"addresses": ["x"]},
+        {"external_name": "a..b"},
+        {"endpoints": [{}]},
+    ],
+)
 def test_a_bad_field_is_named_with_its_service(change: dict[str, object]) -> None:
     with pytest.raises(BadService, match="the service default/"):
         read_service({**KUBERNETES, **change})

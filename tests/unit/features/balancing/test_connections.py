@@ -11,8 +11,9 @@ from weave.netlink.conntrack import Translated
 
 CLIENT, SHOP, READY, STANDBY, DRAINING, REMOVED = (parse_address(f"10.32.0.{number}") for number in range(1, 7))
 TCP, UDP = Frontend(SHOP, "tcp", 80), Frontend(SHOP, "udp", 80)
-POOL = Pool((Target(READY, 8080),), standby=frozenset({Target(STANDBY, 8080)}),
-            draining=frozenset({Target(DRAINING, 8080)}))
+POOL = Pool(
+    (Target(READY, 8080),), standby=frozenset({Target(STANDBY, 8080)}), draining=frozenset({Target(DRAINING, 8080)})
+)
 NOW = Destinations({TCP: POOL, UDP: POOL}, (), {READY, DRAINING})
 
 
@@ -20,11 +21,18 @@ def connection(protocol: str, server: IPAddress, *, is_answered: bool = True) ->
     return Translated(PROTOCOL_NUMBERS[protocol], CLIENT, 40000, SHOP, 80, server, 8080, is_answered, b"")
 
 
-@pytest.mark.parametrize(("server", "unanswered_moves", "udp_moves", "tcp_is_reset"), [
-    (READY, False, False, False), (STANDBY, True, False, False), (DRAINING, True, True, False),
-    (REMOVED, True, True, True)])
-def test_the_state_of_the_backend_decides(server: IPAddress, unanswered_moves: bool, udp_moves: bool,
-                                          tcp_is_reset: bool) -> None:
+@pytest.mark.parametrize(
+    ("server", "unanswered_moves", "udp_moves", "tcp_is_reset"),
+    [
+        (READY, False, False, False),
+        (STANDBY, True, False, False),
+        (DRAINING, True, True, False),
+        (REMOVED, True, True, True),
+    ],
+)
+def test_the_state_of_the_backend_decides(
+    server: IPAddress, unanswered_moves: bool, udp_moves: bool, tcp_is_reset: bool
+) -> None:
     for protocol in ("tcp", "udp"):
         new = connection(protocol, server, is_answered=False)
         assert (NOW.must_move(new), NOW.must_reset(new)) == (unanswered_moves, False)

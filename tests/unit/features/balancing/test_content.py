@@ -12,8 +12,14 @@ TWO = assign(Pool(WEBS[:2]))
 
 
 def test_a_change_sends_the_same_messages_among_10_and_among_1000_services() -> None:
-    few, many = ([*Content(SERVICES, dict.fromkeys(FRONTENDS[:count], TWO)).apply(
-        {FRONTENDS[0]: assign(Pool(WEBS[:3])), FRONTENDS[1]: TWO})] for count in (10, 1000))
+    few, many = (
+        [
+            *Content(SERVICES, dict.fromkeys(FRONTENDS[:count], TWO)).apply(
+                {FRONTENDS[0]: assign(Pool(WEBS[:3])), FRONTENDS[1]: TWO}
+            )
+        ]
+        for count in (10, 1000)
+    )
     assert few == many
     assert len(few) == 1
 

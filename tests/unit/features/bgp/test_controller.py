@@ -45,19 +45,30 @@ HELLO = encode_open(Open(64512, 30, IPv4Address("192.0.2.9"))) + encode_message(
 OVERSIZED = MARKER + (5000).to_bytes(2) + bytes([Kind.UPDATE])
 ROUTES = HostRoutes(frozenset([ip_network("10.32.0.0/13")]), ("10.32.0.9 (shop) is not announced",))
 ME, REACHABLE, UNREACHABLE = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))
-MESH = cast("MeshService", SimpleNamespace(publish=lambda *_: None,
-                                           core=SimpleNamespace(reachable=lambda: {ME, REACHABLE})))
+MESH = cast(
+    "MeshService", SimpleNamespace(publish=lambda *_: None, core=SimpleNamespace(reachable=lambda: {ME, REACHABLE}))
+)
 Neighbour = Callable[[trio.SocketStream], Awaitable[None]]
 
 
-async def start(nursery: trio.Nursery, neighbour: Neighbour, routes: Callable[[], HostRoutes | None] = lambda: ROUTES,
-                addresses: Mapping[IPAddress, str] | None = None) -> BgpSpeaker:
+async def start(
+    nursery: trio.Nursery,
+    neighbour: Neighbour,
+    routes: Callable[[], HostRoutes | None] = lambda: ROUTES,
+    addresses: Mapping[IPAddress, str] | None = None,
+) -> BgpSpeaker:
     """Start a speaker, and a neighbour that runs `neighbour` for each connection."""
     [listener] = await trio.open_tcp_listeners(0, host=str(LOCALHOST))
     speaker = BgpSpeaker(
-        [ConfiguredRouter(LOCALHOST, 64512, listener.socket.getsockname()[1])], 64513, ME, routes=routes,
-        host_addresses=lambda: addresses or {LOCALHOST: "lo"}, rng=Random(1), ready=trio.lowlevel.checkpoint,
-        anycast=Anycast(MESH, ME))
+        [ConfiguredRouter(LOCALHOST, 64512, listener.socket.getsockname()[1])],
+        64513,
+        ME,
+        routes=routes,
+        host_addresses=lambda: addresses or {LOCALHOST: "lo"},
+        rng=Random(1),
+        ready=trio.lowlevel.checkpoint,
+        anycast=Anycast(MESH, ME),
+    )
     await nursery.start(trio.serve_listeners, neighbour, [listener])
     await nursery.start(speaker.run)
     return speaker
@@ -75,8 +86,7 @@ async def until_routes(speaker: BgpSpeaker, routes: list[str]) -> None:
         await trio.lowlevel.checkpoint()
 
 
-async def test_the_report_lists_advertised_and_omitted_routes(
-        nursery: trio.Nursery, mock_clock: MockClock) -> None:
+async def test_the_report_lists_advertised_and_omitted_routes(nursery: trio.Nursery, mock_clock: MockClock) -> None:
     async def neighbour(stream: trio.SocketStream) -> None:
         await stream.send_all(HELLO)
         await trio.sleep_forever()
@@ -87,13 +97,18 @@ async def test_the_report_lists_advertised_and_omitted_routes(
     assert (report["Routes"], report["Omitted"]) == (["10.32.0.0/13"], [*ROUTES.omitted])
 
 
-@pytest.mark.parametrize(("sent", "notification", "words"), [
-    (b"GET / HTTP/1.1\r\n" * 4, b"\1\1", "not BGP"),
-    (HELLO + OVERSIZED, b"\1\2", "invalid length 5000"),
-    (encode_open(Open(64999, 30, IPv4Address("192.0.2.9"))), b"\2\2", "write as=64999"),
-], ids=["garbled", "oversized", "wrong AS"])
+@pytest.mark.parametrize(
+    ("sent", "notification", "words"),
+    [
+        (b"GET / HTTP/1.1\r\n" * 4, b"\1\1", "not BGP"),
+        (HELLO + OVERSIZED, b"\1\2", "invalid length 5000"),
+        (encode_open(Open(64999, 30, IPv4Address("192.0.2.9"))), b"\2\2", "write as=64999"),
+    ],
+    ids=["garbled", "oversized", "wrong AS"],
+)
 async def test_a_protocol_violation_is_answered_with_a_notification(
-        sent: bytes, notification: bytes, words: str, nursery: trio.Nursery, mock_clock: MockClock) -> None:
+    sent: bytes, notification: bytes, words: str, nursery: trio.Nursery, mock_clock: MockClock
+) -> None:
     received: list[tuple[Kind, bytes]] = []
 
     async def neighbour(stream: trio.SocketStream) -> None:
@@ -111,7 +126,8 @@ async def test_a_protocol_violation_is_answered_with_a_notification(
 
 
 async def test_only_a_session_that_is_down_for_long_causes_a_warning(
-        nursery: trio.Nursery, mock_clock: MockClock) -> None:
+    nursery: trio.Nursery, mock_clock: MockClock
+) -> None:
     async def neighbour(stream: trio.SocketStream) -> None:
         await stream.aclose()
 
@@ -127,14 +143,14 @@ def warnings(speaker: BgpSpeaker) -> Sequence[str]:
     return [*speaker.part.warnings()]
 
 
-async def test_unexposed_host_reports_why_it_announces_nothing(
-        nursery: trio.Nursery, mock_clock: MockClock) -> None:
+async def test_unexposed_host_reports_why_it_announces_nothing(nursery: trio.Nursery, mock_clock: MockClock) -> None:
     speaker = await start(nursery, trio.SocketStream.aclose, routes=lambda: None)
     assert warnings(speaker) == speaker.reports()[0]["Omitted"] == [NOT_EXPOSED]
 
 
 async def test_the_speaker_reconnects_after_the_neighbour_closes_the_session(
-        nursery: trio.Nursery, mock_clock: MockClock) -> None:
+    nursery: trio.Nursery, mock_clock: MockClock
+) -> None:
     calls: list[int] = []
 
     async def neighbour(stream: trio.SocketStream) -> None:
@@ -151,7 +167,8 @@ async def test_the_speaker_reconnects_after_the_neighbour_closes_the_session(
 
 
 async def test_all_routes_are_withdrawn_when_the_host_leaves_the_network(
-        nursery: trio.Nursery, mock_clock: MockClock) -> None:
+    nursery: trio.Nursery, mock_clock: MockClock
+) -> None:
     received = bytearray()
 
     async def neighbour(stream: trio.SocketStream) -> None:
@@ -180,16 +197,20 @@ async def test_an_orderly_stop_withdraws_only_what_a_reachable_host_advertises_t
     shared, stale, own = (ip_address(f"203.0.113.{number}") for number in (1, 2, 3))
     speaker = await start(nursery, accept, lambda: host_routes(ROUTES.networks, [], [shared, stale, own]))
     await until(speaker, "established")
-    speaker.part.channels[ADVERTISED.channel]([
-        ChannelChange(owner=peer, key=address.packed, value=ADVERTISED.encode(True))
-        for peer, address in ((REACHABLE, shared), (UNREACHABLE, stale))])
+    speaker.part.channels[ADVERTISED.channel](
+        [
+            ChannelChange(owner=peer, key=address.packed, value=ADVERTISED.encode(True))
+            for peer, address in ((REACHABLE, shared), (UNREACHABLE, stale))
+        ]
+    )
     assert speaker.part.leave is not None
     await speaker.part.leave()
     assert speaker.reports()[0]["Routes"] == ["10.32.0.0/13", f"{stale}/32", f"{own}/32"]
 
 
 async def test_the_route_to_a_draining_backend_stays_until_another_host_advertises_it(
-        nursery: trio.Nursery, mock_clock: MockClock) -> None:
+    nursery: trio.Nursery, mock_clock: MockClock
+) -> None:
     vip = ip_address("203.0.113.1")
     selected = [host_routes(ROUTES.networks, [], [vip])]
     speaker = await start(nursery, accept, lambda: selected[-1])
@@ -197,8 +218,9 @@ async def test_the_route_to_a_draining_backend_stays_until_another_host_advertis
     selected.append(HostRoutes(frozenset(), draining=frozenset({vip})))
     mock_clock.jump(POLL_INTERVAL_S)
     await until_routes(speaker, [f"{vip}/32"])
-    speaker.part.channels[ADVERTISED.channel]([
-        ChannelChange(owner=REACHABLE, key=vip.packed, value=ADVERTISED.encode(True))])
+    speaker.part.channels[ADVERTISED.channel](
+        [ChannelChange(owner=REACHABLE, key=vip.packed, value=ADVERTISED.encode(True))]
+    )
     mock_clock.jump(POLL_INTERVAL_S)
     await until_routes(speaker, [])
 

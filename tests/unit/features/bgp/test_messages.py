@@ -38,10 +38,15 @@ def test_open_message_matches_the_rfc_encoding() -> None:
         "0104 0002 0001"  # routes of IPv6
         "0200"  # route refresh
         "400a 0078 0001 01 80 0002 01 80"  # graceful restart: 120 s, forwarding went on
-        "4104 0000 fc01")  # AS number of four octets
+        "4104 0000 fc01"
+    )  # AS number of four octets
     assert encode_open(ME) == (
-        MARKER + struct.pack(">HB", 29 + 2 + len(capabilities), 1)
-        + bytes.fromhex("04 fc01 005a c0000201") + bytes((len(capabilities) + 2, 2, len(capabilities))) + capabilities)
+        MARKER
+        + struct.pack(">HB", 29 + 2 + len(capabilities), 1)
+        + bytes.fromhex("04 fc01 005a c0000201")
+        + bytes((len(capabilities) + 2, 2, len(capabilities)))
+        + capabilities
+    )
 
 
 def test_open_survives_a_round_trip() -> None:
@@ -51,16 +56,20 @@ def test_open_survives_a_round_trip() -> None:
 
 def test_open_without_capabilities_implies_ipv4_unicast() -> None:
     assert decode_open(bytes.fromhex("04 fc00 00b4 c0000209 00")) == Open(
-        64512, 180, IPv4Address("192.0.2.9"), has_four_octet_as=False)
+        64512, 180, IPv4Address("192.0.2.9"), has_four_octet_as=False
+    )
 
 
-@pytest.mark.parametrize(("body", "notification", "words"), [
-    ("03 fc00 005a c0000209 00", (2, 1), "version 3"),
-    ("04 fc00 0002 c0000209 00", (2, 6), "hold time of 2 s"),
-    ("04 fc00 005a 00000000 00", (2, 3), "router ID"),
-    ("04 fc00 005a c0000209 05", (2, 0), "malformed"),
-    ("04 fc00 005a c0000209 04 02 09 01 00", (2, 0), "malformed"),
-])
+@pytest.mark.parametrize(
+    ("body", "notification", "words"),
+    [
+        ("03 fc00 005a c0000209 00", (2, 1), "version 3"),
+        ("04 fc00 0002 c0000209 00", (2, 6), "hold time of 2 s"),
+        ("04 fc00 005a 00000000 00", (2, 3), "router ID"),
+        ("04 fc00 005a c0000209 05", (2, 0), "malformed"),
+        ("04 fc00 005a c0000209 04 02 09 01 00", (2, 0), "malformed"),
+    ],
+)
 def test_bad_open_is_refused(body: str, notification: tuple[int, int], words: str) -> None:
     with pytest.raises(BgpError, match=words) as caught:
         decode_open(bytes.fromhex(body))
@@ -75,18 +84,22 @@ def test_encoding_of_an_ipv4_update() -> None:
         "400206 0201 0000fc01"  # only the local AS
         "400304 c0000201"  # next hop
         "0d 0a20"  # 10.32.0.0/13
-        "20 0a280007")
+        "20 0a280007"
+    )
 
 
 def test_ibgp_routes_have_local_pref_and_an_empty_as_path() -> None:
     (update,) = encode_routes([ip_network("10.32.0.0/12")], Path(64513, is_internal=True, next_hop=V4.next_hop))
-    assert bytes.fromhex("400200" "400504 00000064") in update
+    assert bytes.fromhex("400200400504 00000064") in update
 
 
-@pytest.mark.parametrize(("asn", "expected"), [
-    (64513, "400204 0201 fc01"),
-    (4_200_000_001, "400204 0201 5ba0" "c01106 0201 fa56ea01"),  # 23456 stands for it, and AS4_PATH has it
-])
+@pytest.mark.parametrize(
+    ("asn", "expected"),
+    [
+        (64513, "400204 0201 fc01"),
+        (4_200_000_001, "400204 0201 5ba0c01106 0201 fa56ea01"),  # 23456 stands for it, and AS4_PATH has it
+    ],
+)
 def test_router_without_four_octet_as_support_gets_two_octet_numbers(asn: int, expected: str) -> None:
     path = Path(asn, is_internal=False, next_hop=V4.next_hop, has_four_octet_as=False)
     (update,) = encode_routes([ip_network("10.32.0.0/12")], path)
@@ -97,7 +110,7 @@ def test_open_sets_the_restart_bit_and_uses_as_trans_for_a_four_octet_as() -> No
     me = Open(4_200_000_001, 90, IPv4Address("192.0.2.1"), restart_s=120, is_restarting=True)
     open_body = body_of(encode_open(me))
     assert open_body[1:3] == bytes.fromhex("5ba0")
-    assert bytes.fromhex("4006 8078 0001 01 80" "4104 fa56ea01") in open_body
+    assert bytes.fromhex("4006 8078 0001 01 804104 fa56ea01") in open_body
 
 
 def test_encoding_of_an_ipv6_update() -> None:
@@ -108,7 +121,8 @@ def test_encoding_of_an_ipv6_update() -> None:
 def test_encoding_of_withdrawals_and_end_of_rib() -> None:
     assert body_of(next(encode_withdrawal([ip_network("10.32.0.0/13")], 4))) == bytes.fromhex("0003 0d0a20 0000")
     assert body_of(next(encode_withdrawal([ip_network("fd00::/8")], 6))) == bytes.fromhex(
-        "0000 0008 800f05 0002 01 08fd")
+        "0000 0008 800f05 0002 01 08fd"
+    )
     assert body_of(encode_end_of_rib(4)) == bytes(4)
     assert body_of(encode_end_of_rib(6)) == bytes.fromhex("0000 0006 800f03 0002 01")
 
@@ -133,13 +147,16 @@ def test_messages_are_reassembled_from_arbitrary_chunks() -> None:
         assert kinds == [Kind.OPEN, *[Kind.KEEPALIVE] * 3]
 
 
-@pytest.mark.parametrize(("data", "notification"), [
-    (b"GET / HTTP/1.1\r\nHost: router\r\n\r\n", (1, 1)),
-    (MARKER + struct.pack(">HB", 5000, 2), (1, 2)),
-    (MARKER + struct.pack(">HB", 18, 4), (1, 2)),
-    (MARKER + struct.pack(">HB", 20, 4), (1, 2)),
-    (MARKER + struct.pack(">HB", 19, 9), (1, 3)),
-])
+@pytest.mark.parametrize(
+    ("data", "notification"),
+    [
+        (b"GET / HTTP/1.1\r\nHost: router\r\n\r\n", (1, 1)),
+        (MARKER + struct.pack(">HB", 5000, 2), (1, 2)),
+        (MARKER + struct.pack(">HB", 18, 4), (1, 2)),
+        (MARKER + struct.pack(">HB", 20, 4), (1, 2)),
+        (MARKER + struct.pack(">HB", 19, 9), (1, 3)),
+    ],
+)
 def test_bad_header_ends_the_session(data: bytes, notification: tuple[int, int]) -> None:
     with pytest.raises(BgpError) as caught:
         list(MessageReader().feed(data))
@@ -149,5 +166,6 @@ def test_bad_header_ends_the_session(data: bytes, notification: tuple[int, int])
 def test_notification_is_explained() -> None:
     assert "--bgp-as" in describe_notification(b"\x02\x02")
     assert describe_notification(b"\x06\x02\x07tonight") == (
-        "the session is shut down on the neighbour: 'tonight'; enable the session there")
+        "the session is shut down on the neighbour: 'tonight'; enable the session there"
+    )
     assert "code 3/9" in describe_notification(b"\x03\x09")

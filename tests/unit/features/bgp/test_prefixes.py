@@ -11,7 +11,10 @@ def test_containers_outside_the_ipam_blocks_get_host_routes() -> None:
     blocks = [ip_network("10.32.0.0/13"), ip_network("fd00:32::/65")]
     containers = [ip_address(each) for each in ("10.32.0.1", "10.40.0.9", "fd00:32::1", "fd00:32::8000:0:0:1")]
     assert host_routes(blocks, containers).networks == {
-        *blocks, ip_network("10.40.0.9/32"), ip_network("fd00:32::8000:0:0:1/128")}
+        *blocks,
+        ip_network("10.40.0.9/32"),
+        ip_network("fd00:32::8000:0:0:1/128"),
+    }
 
 
 @pytest.mark.slow
@@ -34,7 +37,15 @@ def test_only_services_with_a_local_backend_are_advertised() -> None:
 
 
 def test_the_next_hop_is_the_most_stable_address_on_the_interface_of_the_session() -> None:
-    addresses = {ip_address(text): interface for text, interface in (
-        ("192.0.2.1", "eth0"), ("192.0.2.2", "eth0"), ("fd01::1", "eth1"), ("fe80::1", "eth0"), ("fd00::9", "eth0"),
-        ("fd00::1", "eth0"))}
+    addresses = {
+        ip_address(text): interface
+        for text, interface in (
+            ("192.0.2.1", "eth0"),
+            ("192.0.2.2", "eth0"),
+            ("fd01::1", "eth1"),
+            ("fe80::1", "eth0"),
+            ("fd00::9", "eth0"),
+            ("fd00::1", "eth0"),
+        )
+    }
     assert next_hops(ip_address("192.0.2.2"), addresses) == {4: ip_address("192.0.2.2"), 6: ip_address("fd00::9")}

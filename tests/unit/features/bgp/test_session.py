@@ -95,10 +95,13 @@ def test_the_session_ends_when_the_neighbour_is_silent() -> None:
         session.step(OPEN_TIMEOUT_S)
 
 
-@pytest.mark.parametrize(("router", "words"), [
-    (Open(65000, HOLD_S, ROUTER.router_id), "the neighbour has AS 65000, but --bgp specifies 64512"),
-    (Open(64512, 1, ROUTER.router_id), "hold time"),
-])
+@pytest.mark.parametrize(
+    ("router", "words"),
+    [
+        (Open(65000, HOLD_S, ROUTER.router_id), "the neighbour has AS 65000, but --bgp specifies 64512"),
+        (Open(64512, 1, ROUTER.router_id), "hold time"),
+    ],
+)
 def test_an_incompatible_open_is_refused(router: Open, words: str) -> None:
     session = Session(LOCAL, [], 0.0, is_restarting=False)
     session.drain()

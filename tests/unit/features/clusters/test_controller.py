@@ -41,8 +41,9 @@ from weave.router.report import cluster_connections
 
 pytestmark = pytest.mark.slow
 WEST, EAST = "west 10.32.0.0/13", "east 10.40.0.0/13"
-CONFIG = MeshConfig(channels=(REGISTRY_CHANNEL, EXPORTS_CHANNEL, *SHARED_CHANNELS),
-                    durable=frozenset({REGISTRY_CHANNEL}))
+CONFIG = MeshConfig(
+    channels=(REGISTRY_CHANNEL, EXPORTS_CHANNEL, *SHARED_CHANNELS), durable=frozenset({REGISTRY_CHANNEL})
+)
 TOKEN = make_token(b"t" * 20)
 ISOLATED = ip_network("10.40.9.0/24")
 
@@ -61,22 +62,44 @@ class Host:
         self.mesh = mesh = make_service(nickname)
         mesh.join_settings = JoinSettings("", (), {}).encode
         self.me, store = mesh.core._me.name, MemoryStore()
-        self.inter = InterClusterService(mesh, MeshCore(
-            me=mesh.core._me, signer=mesh._identity, verifier=KeyVerifier(), config=CONFIG, rng=random.SystemRandom(),
-            now=trio.current_time()))
+        self.inter = InterClusterService(
+            mesh,
+            MeshCore(
+                me=mesh.core._me,
+                signer=mesh._identity,
+                verifier=KeyVerifier(),
+                config=CONFIG,
+                rng=random.SystemRandom(),
+                now=trio.current_time(),
+            ),
+        )
         self.linked, self.endpoints = LinkedPeers(mesh), EndpointTable()
         self.catalogue = Catalogue(me=self.me, cluster_name=decode_cluster(cluster).name)
         self.routes, self.host_routes = Routes(list, ()), list[ForeignRoute]()
         self.clusters = Clusters(
-            decode_cluster(cluster), [ip_network("10.32.0.0/11")], [address_of(peer.mesh) for peer in cluster_peers],
-            ClusterHost(self.me, mesh, self.inter, store, Persister(store), self.linked,
-                        Imports(self.endpoints, self.catalogue, lambda _: None, lambda: None), self.routes,
-                        lambda address: "back" if address in ISOLATED else "", lambda _: self.host_routes))
+            decode_cluster(cluster),
+            [ip_network("10.32.0.0/11")],
+            [address_of(peer.mesh) for peer in cluster_peers],
+            ClusterHost(
+                self.me,
+                mesh,
+                self.inter,
+                store,
+                Persister(store),
+                self.linked,
+                Imports(self.endpoints, self.catalogue, lambda _: None, lambda: None),
+                self.routes,
+                lambda address: "back" if address in ISOLATED else "",
+                lambda _: self.host_routes,
+            ),
+        )
 
     def run_container(self, name: str, address: str) -> None:
         interface = ip_interface(f"{address}/13")
-        self.mesh.publish("endpoints", *encode_endpoint(
-            Endpoint(f"02:00:{interface.packed.hex(':')}", (interface,), name, "ethwe", None)))
+        self.mesh.publish(
+            "endpoints",
+            *encode_endpoint(Endpoint(f"02:00:{interface.packed.hex(':')}", (interface,), name, "ethwe", None)),
+        )
         self.mesh.publish("dns", *self.catalogue.add(name, name, interface.ip))
 
     def containers(self) -> set[str]:
@@ -114,16 +137,31 @@ async def test_clusters_share_endpoints_and_names_but_a_router_without_a_name_re
             host.mesh.publish("ipam", b"free4", b"ring")
         e1.run_container("db", "10.40.0.1")
         w2.run_container("web", "10.32.0.1")
-        await until(lambda: w2.containers() == {"db"} and e1.containers() == {"web"}
-                    and w2.catalogue.addresses("db.east") == [ip_address("10.40.0.1")] and ("dns", w2.me) in received
-                    and ("ipam", w1.me) in received and w2.routes.ranges == {"10.40.0.0/13"})
+        await until(
+            lambda: (
+                w2.containers() == {"db"}
+                and e1.containers() == {"web"}
+                and w2.catalogue.addresses("db.east") == [ip_address("10.40.0.1")]
+                and ("dns", w2.me) in received
+                and ("ipam", w1.me) in received
+                and w2.routes.ranges == {"10.40.0.0/13"}
+            )
+        )
         assert {owner for _, owner in received} == {w1.me, w2.me}
         assert {peer.nickname for peer in old.core.peers()} == {"w1", "w2", "old"}
         assert {peer.nickname for peer in w1.linked.peers()} == {"w1", "w2", "old", "e1"}
         assert {entry.owner for entry in e1.mesh.core.entries("ipam")} == {e1.me}
         assert not old.core.refused
-        assert w2.clusters.endpoints() == [{"cluster": "east", "addresses": ["10.40.0.1"], "labels": {}, "host": False,
-                                            "kubernetes_labels": {}, "mac": "02:00:0a:28:00:01"}]
+        assert w2.clusters.endpoints() == [
+            {
+                "cluster": "east",
+                "addresses": ["10.40.0.1"],
+                "labels": {},
+                "host": False,
+                "kubernetes_labels": {},
+                "mac": "02:00:0a:28:00:01",
+            }
+        ]
 
 
 async def test_the_cluster_peer_is_the_rendezvous_relay_and_sends_no_tcp_keepalives() -> None:
@@ -162,11 +200,17 @@ async def test_weave_check_resolves_qualified_names_and_reports_an_unreachable_c
             w1.catalogue.entries_changed([(w1.me, *w1.catalogue.add("web", "web", ip_address("10.32.0.9")))])
             await until(lambda: w1.catalogue.addresses("db") and w1.catalogue.addresses("c2"))
             assert [destinations(name) for name in ("db.east", "DB.east.weave.local.", "db", "web.west", "c2")] == [
-                ["10.40.0.7"], ["10.40.0.7"], ["10.40.0.7"], ["10.32.0.9"], ["10.40.0.1"]]
+                ["10.40.0.7"],
+                ["10.40.0.7"],
+                ["10.40.0.7"],
+                ["10.32.0.9"],
+                ["10.40.0.1"],
+            ]
             await until(lambda: parts.locate(ip_address("10.40.0.7")))
-            assert [row and (row["ContainerID"], row["Peer"], row["NickName"], row["Local"]) for row in (
-                parts.locate(ip_address("10.40.0.7")), parts.locate(ip_address("10.40.0.99")))] == [
-                ("db", e1.me, "e1", False), None]
+            assert [
+                row and (row["ContainerID"], row["Peer"], row["NickName"], row["Local"])
+                for row in (parts.locate(ip_address("10.40.0.7")), parts.locate(ip_address("10.40.0.99")))
+            ] == [("db", e1.me, "e1", False), None]
         await until(lambda: w1.states()["east"] == "unreachable")
         assert parts.findings()[0]["Cause"] == "no host of the cluster east is reachable"
         assert destinations("db.east") == ["10.40.0.7"]
@@ -189,12 +233,18 @@ async def test_a_failed_cluster_peer_is_listed_and_is_an_error_only_if_a_cluster
         await until(lambda: e1.warnings().count("cannot connect to --cluster-peer") == 2)
         assert findings() == []
         async with started(w1):
-            await until(lambda: e1.states().get("west") == "connected" and len(e1.inter.core.connections()) == 2
-                        and len(findings()) == 1)
+            await until(
+                lambda: (
+                    e1.states().get("west") == "connected"
+                    and len(e1.inter.core.connections()) == 2
+                    and len(findings()) == 1
+                )
+            )
             assert (e1.warnings(), findings()) == ("", ["doubt"])
-            assert [(row["NickName"], row["Attrs"].get("cluster"), "refused" in row["Info"])
-                    for row in cluster_connections(settings, e1.mesh, (), 1400, trio.current_time())] == [
-                ("w1", "west", False), (None, None, True)]
+            assert [
+                (row["NickName"], row["Attrs"].get("cluster"), "refused" in row["Info"])
+                for row in cluster_connections(settings, e1.mesh, (), 1400, trio.current_time())
+            ] == [("w1", "west", False), (None, None, True)]
 
 
 async def test_an_overlapping_cluster_is_refused_and_reports_a_free_range() -> None:
@@ -220,7 +270,8 @@ async def test_a_host_of_another_cluster_is_no_ordinary_peer_and_an_unnamed_host
 
 @pytest.mark.parametrize("by_itself", [True, False])
 async def test_leaving_removes_routes_names_and_endpoints_until_a_new_invitation(
-        by_itself: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    by_itself: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(controller, "DISCONNECT_DELAY_S", 0.5)
     w1 = Host("w1", WEST)
     e1 = Host("e1", EAST, w1)
@@ -231,8 +282,16 @@ async def test_leaving_removes_routes_names_and_endpoints_until_a_new_invitation
         await until(lambda: w1.states()["east"] == e1.states()["west"] == "connected")  # links are gossiped later
         assert await (e1.clusters.leave(None) if by_itself else w1.clusters.leave("east")) == []
         await until(lambda: not w1.inter.core.connections() and not w1.routes.ranges and not e1.routes.ranges)
-        assert not any((w1.containers(), e1.containers(), w1.catalogue.addresses("db"), e1.catalogue.addresses("web"),
-                        w1.linked.joined, e1.linked.joined))
+        assert not any(
+            (
+                w1.containers(),
+                e1.containers(),
+                w1.catalogue.addresses("db"),
+                e1.catalogue.addresses("web"),
+                w1.linked.joined,
+                e1.linked.joined,
+            )
+        )
         assert (w1.states(), e1.states()) == ({"west": "local", "east": "left"}, {"east": "left"})
         w1.mesh.invitations.open(TOKEN, trio.current_time())
         await join(w1, EAST)

@@ -42,7 +42,9 @@ def test_a_cluster_that_has_joined_no_other_cluster_has_no_finding() -> None:
 def test_faults_of_a_cluster_and_of_its_hosts() -> None:
     assert faults(replace(healthy(), reachable={W1})) == [("broken", "no host of the cluster east is reachable")]
     assert faults(replace(healthy(), reachable={W1, E1}, dead_links={W1, E1, E2})) == [
-        ("doubt", "cannot reach e2 in the cluster east"), ("broken", "there is no data path to e1 in the cluster east")]
+        ("doubt", "cannot reach e2 in the cluster east"),
+        ("broken", "there is no data path to e1 in the cluster east"),
+    ]
 
 
 def test_the_finding_and_the_warning_about_an_unreachable_cluster_are_shown_once() -> None:
@@ -54,26 +56,36 @@ def test_the_command_for_an_unreachable_cluster_changes_nothing() -> None:
     assert [item["Command"] for item in replace(healthy(), reachable={W1}).findings()] == ["weave status connections"]
 
 
-@pytest.mark.parametrize(("health", "address", "owner", "reason"), [
-    (healthy(), "10.40.0.1", E1, ""),
-    (healthy(), "10.32.0.1", None, ""),
-    (healthy(), "192.0.2.1", None, ""),
-    (healthy(), "fd00::1", None, ""),
-    (healthy(), "10.40.0.1", None, "no container or host of the cluster east has 10.40.0.1"),
-    (healthy(), "10.44.0.1", None, "this host ignores the cluster twin: 10.40.0.0/13 overlaps cluster east"),
-    (healthy(), "10.60.0.1", None, "10.60.0.1 is in --network-range, but in no joined cluster"),
-    (replace(healthy(), reachable={W1}), "10.40.0.1", E1, "no host of the cluster east is reachable"),
-    (replace(healthy(), reachable={W1, E2}), "10.40.0.1", E1, "cannot reach e1 in the cluster east"),
-    (replace(healthy(), dead_links={E1}), "10.40.0.1", E1, "there is no data path to e1 in the cluster east"),
-    (replace(healthy(), unrouted={EAST.ranges[0]: "no route; move it"}), "10.40.0.1", E1, "no route"),
-])
+@pytest.mark.parametrize(
+    ("health", "address", "owner", "reason"),
+    [
+        (healthy(), "10.40.0.1", E1, ""),
+        (healthy(), "10.32.0.1", None, ""),
+        (healthy(), "192.0.2.1", None, ""),
+        (healthy(), "fd00::1", None, ""),
+        (healthy(), "10.40.0.1", None, "no container or host of the cluster east has 10.40.0.1"),
+        (healthy(), "10.44.0.1", None, "this host ignores the cluster twin: 10.40.0.0/13 overlaps cluster east"),
+        (healthy(), "10.60.0.1", None, "10.60.0.1 is in --network-range, but in no joined cluster"),
+        (replace(healthy(), reachable={W1}), "10.40.0.1", E1, "no host of the cluster east is reachable"),
+        (replace(healthy(), reachable={W1, E2}), "10.40.0.1", E1, "cannot reach e1 in the cluster east"),
+        (replace(healthy(), dead_links={E1}), "10.40.0.1", E1, "there is no data path to e1 in the cluster east"),
+        (replace(healthy(), unrouted={EAST.ranges[0]: "no route; move it"}), "10.40.0.1", E1, "no route"),
+    ],
+)
 def test_why_an_address_does_not_answer(health: ClusterHealth, address: str, owner: PeerName, reason: str) -> None:
     assert "".join(item["Text"].partition(";")[0] for item in health.explain(ip_address(address), owner)) == reason
 
 
-@pytest.mark.parametrize(("source", "destination", "is_isolated"), [
-    ("10.33.0.1/16", "10.40.0.1", True), ("10.32.0.1/16", "10.40.0.1", False), ("10.32.0.1/13", "10.40.0.1", False),
-    ("10.33.0.1/16", "10.32.0.1", False), ("10.33.0.1/16", "fd00::1", False)])
+@pytest.mark.parametrize(
+    ("source", "destination", "is_isolated"),
+    [
+        ("10.33.0.1/16", "10.40.0.1", True),
+        ("10.32.0.1/16", "10.40.0.1", False),
+        ("10.32.0.1/13", "10.40.0.1", False),
+        ("10.33.0.1/16", "10.32.0.1", False),
+        ("10.33.0.1/16", "fd00::1", False),
+    ],
+)
 def test_only_the_default_subnet_reaches_other_clusters(source: str, destination: str, is_isolated: bool) -> None:
     client = report()["Endpoints"][0].copy()
     client["Addresses"] = [source]

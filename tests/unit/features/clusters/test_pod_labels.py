@@ -42,14 +42,23 @@ async def watched(store: MemoryStore) -> PodInterfaces:
     return pods
 
 
-@pytest.mark.parametrize("invalid", [None, [], {"app": 1}, {"a b": "c"}, {**LARGEST, "one": "more"},
-                                     dict.fromkeys(LARGEST, "v" * 97)])
+@pytest.mark.parametrize(
+    "invalid", [None, [], {"app": 1}, {"a b": "c"}, {**LARGEST, "one": "more"}, dict.fromkeys(LARGEST, "v" * 97)]
+)
 def test_invalid_or_too_many_labels_are_unknown(invalid: object) -> None:
     assert read_pod_labels({"pod": invalid, "namespace": LARGEST}) == PodLabels(None, LARGEST)
 
 
-@pytest.mark.parametrize("other", [{**POD, POD_UID: "2-2"}, {**POD, POD_NAME: "db-1"}, {POD_UID: "1-1"},
-                                   {POD_NAMESPACE: "shop", POD_NAME: "db-0"}, {}])
+@pytest.mark.parametrize(
+    "other",
+    [
+        {**POD, POD_UID: "2-2"},
+        {**POD, POD_NAME: "db-1"},
+        {POD_UID: "1-1"},
+        {POD_NAMESPACE: "shop", POD_NAME: "db-0"},
+        {},
+    ],
+)
 async def test_labels_apply_only_to_the_pod_with_the_same_name_and_uid(other: dict[str, str]) -> None:
     pods = await watched(MemoryStore())
     await report(pods, DB)
@@ -95,7 +104,9 @@ def test_the_largest_labels_fit_into_an_entry_that_still_decodes_as_an_endpoint(
     assert value is not None
     assert len(value) <= MAX_VALUE_BYTES
     assert (decode_endpoint(PeerName("a"), key, value), decode_pod_labels(value)) == (
-        largest, PodLabels(LARGEST, LARGEST))
+        largest,
+        PodLabels(LARGEST, LARGEST),
+    )
 
 
 def test_endpoints_beyond_the_limit_of_a_host_are_shared_without_labels(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,9 +10,24 @@ def relays(*connections: str, down: str = "") -> set[str]:
     """Each connection is "dialler>acceptor". A host's first letter is its cluster; the cluster `x` has not joined."""
     pairs = [tuple(map(PeerName, each.split(">"))) for each in connections]
     names = sorted({name for pair in pairs for name in pair})
-    peers = [PeerView(name, name, 0, "", False, name != down, 0, 0, 0, (), (), {}, tuple(
-        LinkView(pair[pair[0] == name], "", "", pair[0] == name, True) for pair in pairs if name in pair))
-        for name in names]
+    peers = [
+        PeerView(
+            name,
+            name,
+            0,
+            "",
+            False,
+            name != down,
+            0,
+            0,
+            0,
+            (),
+            (),
+            {},
+            tuple(LinkView(pair[pair[0] == name], "", "", pair[0] == name, True) for pair in pairs if name in pair),
+        )
+        for name in names
+    ]
     return set(rendezvous_relays(peers, {name: Cluster(name[0], ()) for name in names if name[0] != "x"}))
 
 

@@ -23,13 +23,16 @@ def west(*joined: Cluster, left: tuple[Cluster, ...] = ()) -> ClusterState:
     return state
 
 
-@pytest.mark.parametrize(("remote", "detail"), [
-    ("south 10.32.0.0/12", "10.32.0.0/12 overlaps cluster west; use --ipalloc-range 10.48.0.0/12"),
-    ("south 10.41.0.0/16", "10.41.0.0/16 overlaps cluster east; use --ipalloc-range 10.48.0.0/16"),
-    ("south 10.96.0.0/13", "10.96.0.0/13 is outside 10.32.0.0/11; use --ipalloc-range 10.48.0.0/13"),
-    ("east 10.48.0.0/13", "another cluster is called east; choose another name"),
-    ("west 10.48.0.0/13", "another cluster is called west; choose another name"),
-])
+@pytest.mark.parametrize(
+    ("remote", "detail"),
+    [
+        ("south 10.32.0.0/12", "10.32.0.0/12 overlaps cluster west; use --ipalloc-range 10.48.0.0/12"),
+        ("south 10.41.0.0/16", "10.41.0.0/16 overlaps cluster east; use --ipalloc-range 10.48.0.0/16"),
+        ("south 10.96.0.0/13", "10.96.0.0/13 is outside 10.32.0.0/11; use --ipalloc-range 10.48.0.0/13"),
+        ("east 10.48.0.0/13", "another cluster is called east; choose another name"),
+        ("west 10.48.0.0/13", "another cluster is called west; choose another name"),
+    ],
+)
 def test_a_conflicting_cluster_is_refused_with_a_fix(remote: str, detail: str) -> None:
     state, cluster = west(EAST), decode_cluster(remote)
     assert state.check_initiator(cluster) == state.check_invited(cluster) == (Reason.CLUSTER_CONFLICT, detail)
@@ -45,8 +48,10 @@ def test_the_suggested_range_fits_into_a_refusal() -> None:
 
 def test_the_suggestion_for_a_dual_stack_cluster_keeps_its_other_range() -> None:
     state = ClusterState(decode_cluster(f"{WEST} fd00::/64"), [ip_network("10.32.0.0/11"), ip_network("fd00::/16")])
-    assert state.check_invited(decode_cluster(f"{EAST} fd00::/64")) == (Reason.CLUSTER_CONFLICT, (
-        "the IPv6 range overlaps cluster west; use --ipalloc-range 10.40.0.0/13,fd00:0:0:1::/64"))
+    assert state.check_invited(decode_cluster(f"{EAST} fd00::/64")) == (
+        Reason.CLUSTER_CONFLICT,
+        ("the IPv6 range overlaps cluster west; use --ipalloc-range 10.40.0.0/13,fd00:0:0:1::/64"),
+    )
 
 
 def test_the_refusal_of_a_second_join_names_the_host_for_the_fix_and_is_not_truncated() -> None:
@@ -105,4 +110,6 @@ def test_an_unreachable_cluster_stays_joined() -> None:
     state = west(EAST)
     assert state.joined == (EAST,)
     assert [(row["State"], row["Hosts"], row["ReachableHosts"]) for row in state.reports({H1})] == [
-        ("local", 1, 1), ("unreachable", 1, 0)]
+        ("local", 1, 1),
+        ("unreachable", 1, 0),
+    ]

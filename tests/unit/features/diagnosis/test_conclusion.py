@@ -1,6 +1,6 @@
 """One verdict from everything that was found between two ends.
 
-    c1 on h1 -> c3 on h2, which serves tcp/5432
+c1 on h1 -> c3 on h2, which serves tcp/5432
 """
 
 from typing import Any
@@ -20,16 +20,32 @@ from weave.features.diagnosis.vip_check import first_fault
 
 def sent(flow: str, answered: int, *, arrived: int = 3) -> PacketsReport:
     """Return three packets from h1, so many of which arrived at h2 and were answered."""
-    hops = [{"Host": "h1", "Place": "tunnel", "There": 3, "Back": answered},
-            {"Host": "h2", "Place": "tunnel", "There": arrived, "Back": answered}]
-    verdict = step("packets", "ok" if answered else "broken", f"{flow}: {answered} answered",
-                   "" if answered else "look for a firewall")
-    return {"Flow": flow, "Sent": 3, "Answered": answered, "RTTms": None, "Hops": hops,  # type: ignore[typeddict-item]
-            "Verdict": verdict}
+    hops = [
+        {"Host": "h1", "Place": "tunnel", "There": 3, "Back": answered},
+        {"Host": "h2", "Place": "tunnel", "There": arrived, "Back": answered},
+    ]
+    verdict = step(
+        "packets",
+        "ok" if answered else "broken",
+        f"{flow}: {answered} answered",
+        "" if answered else "look for a firewall",
+    )
+    return {
+        "Flow": flow,
+        "Sent": 3,
+        "Answered": answered,
+        "RTTms": None,
+        "Hops": hops,  # type: ignore[typeddict-item]
+        "Verdict": verdict,
+    }
 
 
-def path(*packets: PacketsReport, cause: StepReport | None = None, names: tuple[StepReport, ...] = (),
-         services: tuple[str, ...] = ("tcp/5432",)) -> PathReport:
+def path(
+    *packets: PacketsReport,
+    cause: StepReport | None = None,
+    names: tuple[StepReport, ...] = (),
+    services: tuple[str, ...] = ("tcp/5432",),
+) -> PathReport:
     trace = a_trace("c1", "c3", "ok")
     if cause is not None:
         trace["Legs"][1]["Steps"].append(cause)
@@ -38,8 +54,11 @@ def path(*packets: PacketsReport, cause: StepReport | None = None, names: tuple[
 
 def outcome(found: PathReport) -> tuple[str, str, list[Any]]:
     report = path_report([found])
-    return report["Verdict"]["State"], report["Verdict"]["Text"], [
-        (item["State"], item["Subject"], item["Seen"]) for item in report["Findings"]]
+    return (
+        report["Verdict"]["State"],
+        report["Verdict"]["Text"],
+        [(item["State"], item["Subject"], item["Seen"]) for item in report["Findings"]],
+    )
 
 
 OPEN, SHUT = sent("tcp/5432", 3), sent("tcp/5432", 0)
@@ -52,7 +71,10 @@ DENIAL = step("policy", "broken", "tcp/9090: ingress is denied: default/db", "ch
 
 def test_one_failing_port_fails_the_check() -> None:
     assert outcome(path(OPEN, sent("tcp/9090", 0), sent("icmp", 3), services=BOTH)) == (
-        "broken", "c1 does not reach c3 (10.40.0.1) on tcp/9090", [("broken", "packets", "")])
+        "broken",
+        "c1 does not reach c3 (10.40.0.1) on tcp/9090",
+        [("broken", "packets", "")],
+    )
 
 
 def test_a_port_without_a_result_does_not_pass() -> None:
@@ -68,8 +90,10 @@ def test_without_open_ports_a_failed_probe_is_a_warning() -> None:
 
 
 def test_only_denials_by_policy_can_be_tolerated() -> None:
-    states = [tolerate_denials(path_report([path(OPEN, sent("tcp/9090", 0), services=BOTH, cause=cause)]))["Verdict"]
-              for cause in (DENIAL, DROP)]
+    states = [
+        tolerate_denials(path_report([path(OPEN, sent("tcp/9090", 0), services=BOTH, cause=cause)]))["Verdict"]
+        for cause in (DENIAL, DROP)
+    ]
     assert [verdict["State"] for verdict in states] == ["doubt", "broken"]
     assert "does not reach c3 (10.40.0.1) on tcp/9090" in states[0]["Text"]
 
@@ -94,8 +118,10 @@ def test_silent_datagrams_do_not_refute_a_firewall_rule() -> None:
 def test_a_dead_service_ip_fails_although_its_backend_works() -> None:
     front = path(SHUT)
     front["Trace"]["To"] = {**front["Trace"]["To"], "Word": "shop", "Address": "10.32.0.77", "Peer": ""}
-    assert path_report([front, path(OPEN)])["Verdict"] == {"State": "broken",
-                                                           "Text": "c1 does not reach shop (10.32.0.77)"}
+    assert path_report([front, path(OPEN)])["Verdict"] == {
+        "State": "broken",
+        "Text": "c1 does not reach shop (10.32.0.77)",
+    }
     assert [item["Subject"] for item in path_report([front, path(SHUT, cause=DROP)])["Findings"]] == ["firewall"]
 
 
@@ -112,9 +138,10 @@ def test_a_loss_behind_an_egress_ip_names_that_address() -> None:
 
 def test_the_probe_of_a_vip_reports_faults_but_no_denials() -> None:
     silent = path(SHUT, cause=step("router", "doubt", "the router of h2 does not respond"))
-    assert [[item["State"] for item in first_fault(path_report(paths), "the VIP")] for paths in (
-        [path(SHUT, cause=DENIAL)], [path(SHUT, cause=DENIAL), path(SHUT, cause=DROP)], [silent])] == [
-        [], ["broken"], ["doubt"]]
+    assert [
+        [item["State"] for item in first_fault(path_report(paths), "the VIP")]
+        for paths in ([path(SHUT, cause=DENIAL)], [path(SHUT, cause=DENIAL), path(SHUT, cause=DROP)], [silent])
+    ] == [[], ["broken"], ["doubt"]]
 
 
 def test_a_slow_router_does_not_break_a_path_whose_ports_work() -> None:
@@ -128,12 +155,18 @@ def test_a_repair_is_no_finding() -> None:
 
 def test_probe_counters_are_the_evidence_of_the_cause() -> None:
     assert outcome(path(SHUT, sent("icmp", 0), cause=DROP)) == (
-        "broken", "c1 does not reach c3 (10.40.0.1)", [("broken", "firewall", "tcp/5432: 0 answered")])
+        "broken",
+        "c1 does not reach c3 (10.40.0.1)",
+        [("broken", "firewall", "tcp/5432: 0 answered")],
+    )
 
 
 def test_a_rule_that_drops_no_probe_is_only_a_warning() -> None:
     assert outcome(path(OPEN, sent("icmp", 3), cause=DROP)) == (
-        "doubt", "c1 reaches c3 (10.40.0.1); 1 warning", [("doubt", "firewall", "")])
+        "doubt",
+        "c1 reaches c3 (10.40.0.1); 1 warning",
+        [("doubt", "firewall", "")],
+    )
 
 
 def test_a_qdisc_is_reported_only_if_the_path_is_slow_or_lossy() -> None:
@@ -162,31 +195,42 @@ def test_quality_is_the_evidence_where_its_cause_is_known() -> None:
     small = step("container", "broken", "its port has MTU 1300", "", "ip link set x mtu 1450")
     assert outcome(path(OPEN, cause=small, names=(lossy,)))[2] == [("broken", "container", "0 of 29 came back")]
     assert outcome(path(OPEN, names=(lossy,)))[1:] == (
-        "c1 reaches c3 (10.40.0.1), with 1 problem", [("broken", "quality", "0 of 29 came back")])
+        "c1 reaches c3 (10.40.0.1), with 1 problem",
+        [("broken", "quality", "0 of 29 came back")],
+    )
 
 
 LOST_PINGS = step("quality", "broken", "90% of the packets are lost", "check the NICs", seen="6 of 60")
 LARGE_PASS, LARGE_LOST = step(SIZE, "ok", "segments pass"), step(SIZE, "broken", "lost", "check the MTU", seen="1398")
 
 
-@pytest.mark.parametrize(("found", "expected"), [
-    (path(OPEN, sent("icmp", 3), names=(LARGE_PASS, LOST_PINGS)), [("doubt", "quality", "6 of 60")]),
-    (path(OPEN, sent("icmp", 3), names=(LARGE_LOST, LOST_PINGS)), [("broken", "quality", "1398")]),
-    (path(sent("icmp", 3), names=(LOST_PINGS,), services=("icmp",)), [("broken", "quality", "6 of 60")]),
-    (path(OPEN, sent("icmp", 0), names=(LARGE_PASS,)), []),
-    (path(OPEN, sent("icmp", 0), names=(LARGE_LOST,)), [("broken", "quality", "1398")]),
-    (path(sent("udp/53", 3), sent("icmp", 0), services=("udp/53",)), [("doubt", "probe", "")]),
-], ids=["ICMP is limited", "TCP confirms", "ICMP was asked about", "no ping", "no ping, black hole", "untested"])
+@pytest.mark.parametrize(
+    ("found", "expected"),
+    [
+        (path(OPEN, sent("icmp", 3), names=(LARGE_PASS, LOST_PINGS)), [("doubt", "quality", "6 of 60")]),
+        (path(OPEN, sent("icmp", 3), names=(LARGE_LOST, LOST_PINGS)), [("broken", "quality", "1398")]),
+        (path(sent("icmp", 3), names=(LOST_PINGS,), services=("icmp",)), [("broken", "quality", "6 of 60")]),
+        (path(OPEN, sent("icmp", 0), names=(LARGE_PASS,)), []),
+        (path(OPEN, sent("icmp", 0), names=(LARGE_LOST,)), [("broken", "quality", "1398")]),
+        (path(sent("udp/53", 3), sent("icmp", 0), services=("udp/53",)), [("doubt", "probe", "")]),
+    ],
+    ids=["ICMP is limited", "TCP confirms", "ICMP was asked about", "no ping", "no ping, black hole", "untested"],
+)
 def test_the_requested_protocol_outweighs_ping(found: PathReport, expected: list[Any]) -> None:
     assert outcome({**found, "Names": weigh_pings(found)})[2] == expected
 
 
 def test_probes_that_reach_only_the_http_proxy_prove_nothing() -> None:
-    proxied: PacketsReport = {**OPEN, "Hops": [{"Host": "h1", "Place": PROXY, "There": 3, "Back": 3}],
-                              "Verdict": step("packets", "doubt", "only the proxy")}
+    proxied: PacketsReport = {
+        **OPEN,
+        "Hops": [{"Host": "h1", "Place": PROXY, "There": 3, "Back": 3}],
+        "Verdict": step("packets", "doubt", "only the proxy"),
+    }
     for services in (("tcp/5432",), ()):
         assert outcome(path(proxied, sent("icmp", 0), services=services))[:2] == (
-            "doubt", "c1 may reach c3 (10.40.0.1); 1 warning")
+            "doubt",
+            "c1 may reach c3 (10.40.0.1); 1 warning",
+        )
     assert outcome(path(proxied, cause=DROP))[0] == "broken"
 
 
@@ -196,7 +240,8 @@ def test_a_trace_does_not_repeat_or_contradict_the_dns_queries() -> None:
 
 def test_a_blocked_ping_is_not_shown_as_a_loss() -> None:
     assert list(tried(path(OPEN, sent("icmp", 0))))[2:] == [
-        "  icmp: no reply; network policy or a firewall may block ping"]
+        "  icmp: no reply; network policy or a firewall may block ping"
+    ]
 
 
 def test_a_link_that_carries_nothing_is_one_finding_for_both_directions() -> None:

@@ -19,8 +19,10 @@ ENTER = "nsenter --net=/run/netns/web"
 
 def found(facts: ContainerFacts, *, is_guarded: bool = True) -> list[tuple[str, str, str]]:
     owners = {"10.32.0.7": "db on h2"}
-    return [(item["State"], item["Cause"], item["Command"])
-            for item in container_findings("h1", [facts], owners, mtu=1450, is_guarded=is_guarded)]
+    return [
+        (item["State"], item["Cause"], item["Command"])
+        for item in container_findings("h1", [facts], owners, mtu=1450, is_guarded=is_guarded)
+    ]
 
 
 def inside(*addresses: str, **changes: object) -> ContainerFacts:
@@ -36,22 +38,44 @@ CASES = [
     (inside(mac=OTHER), "broken", f"has the MAC {OTHER}", f"{ENTER} ip link set ethwe address {MAC}"),
     (inside(has_arp=False), "broken", "has ARP disabled", f"{ENTER} ip link set ethwe arp on"),
     (inside(mtu=1500), "broken", "has MTU 1500", f"{ENTER} ip link set ethwe mtu 1450"),
-    (replace(WEB, inside=replace(INSIDE, addresses=frozenset({ip_interface("fd00::9/64")}))), "broken",
-     "ethwe in web is missing the address 10.32.0.9", f"{ENTER} ip address add 10.32.0.9/12 dev ethwe"),
-    (replace(WEB, inside=replace(INSIDE, addresses=frozenset({ip_interface("10.32.0.9/12")}), has_ipv6=False)),
-     "broken", "IPv6 is disabled on ethwe in web",
-     f"{ENTER} sh -c 'sysctl -w net.ipv6.conf.ethwe.disable_ipv6=0; ip address add fd00::9/64 dev ethwe'"),
+    (
+        replace(WEB, inside=replace(INSIDE, addresses=frozenset({ip_interface("fd00::9/64")}))),
+        "broken",
+        "ethwe in web is missing the address 10.32.0.9",
+        f"{ENTER} ip address add 10.32.0.9/12 dev ethwe",
+    ),
+    (
+        replace(WEB, inside=replace(INSIDE, addresses=frozenset({ip_interface("10.32.0.9/12")}), has_ipv6=False)),
+        "broken",
+        "IPv6 is disabled on ethwe in web",
+        f"{ENTER} sh -c 'sysctl -w net.ipv6.conf.ethwe.disable_ipv6=0; ip address add fd00::9/64 dev ethwe'",
+    ),
     (replace(inside(mtu=1200), port=("vethwe1", 1200)), "", "", ""),
     (replace(WEB, port=("vethwe1", 1300)), "broken", "vethwe1 of web has MTU 1300", "ip link set vethwe1 mtu 1450"),
-    (inside("10.32.0.7/32"), "broken", "web uses 10.32.0.7, which is assigned to db on h2",
-     "weave attach 10.32.0.7/12 c0ffee"),
-    (inside("10.32.0.8/32"), "doubt", "web has the address 10.32.0.8, which weave did not assign to it",
-     "weave attach 10.32.0.8/12 c0ffee"),
-    (inside("fd00::abc/64", is_temporary=True), "broken",
-     "web sends from the temporary (privacy) IPv6 address fd00::abc",
-     f"{ENTER} sysctl -w net.ipv6.conf.ethwe.use_tempaddr=0"),
-    (inside(stuck=HUNG), "broken",
-     "the process that listens on tcp/80 in web is not accepting connections (6 are queued)", ""),
+    (
+        inside("10.32.0.7/32"),
+        "broken",
+        "web uses 10.32.0.7, which is assigned to db on h2",
+        "weave attach 10.32.0.7/12 c0ffee",
+    ),
+    (
+        inside("10.32.0.8/32"),
+        "doubt",
+        "web has the address 10.32.0.8, which weave did not assign to it",
+        "weave attach 10.32.0.8/12 c0ffee",
+    ),
+    (
+        inside("fd00::abc/64", is_temporary=True),
+        "broken",
+        "web sends from the temporary (privacy) IPv6 address fd00::abc",
+        f"{ENTER} sysctl -w net.ipv6.conf.ethwe.use_tempaddr=0",
+    ),
+    (
+        inside(stuck=HUNG),
+        "broken",
+        "the process that listens on tcp/80 in web is not accepting connections (6 are queued)",
+        "",
+    ),
 ]
 
 
@@ -82,14 +106,22 @@ def frame(mac: str, kind: int, header: bytes) -> bytes:
 IPV4 = bytes(12) + ip_address("10.32.0.9").packed + bytes(4)
 
 
-@pytest.mark.parametrize(("sent", "spoofed"), [
-    (frame(MAC, 0x0800, IPV4), None),
-    (frame(OTHER, 0x0800, IPV4), SpoofedSource("p", mac=OTHER)),
-    (frame(MAC, 0x0800, bytes(12) + b"\x0a\x20\0\7" + bytes(4)), SpoofedSource("p", address=ip_address("10.32.0.7"))),
-    (frame(MAC, 0x0806, bytes(14) + b"\x0a\x20\0\7"), SpoofedSource("p", address=ip_address("10.32.0.7"))),
-    (frame(MAC, 0x86DD, bytes(8) + ip_address("fe80::1").packed), None),
-    (frame(MAC, 0x88CC, b""), None), (frame(MAC, 0x0800, b"short"), None),
-], ids=["own", "MAC", "IPv4", "ARP", "link-local", "LLDP", "short"])
+@pytest.mark.parametrize(
+    ("sent", "spoofed"),
+    [
+        (frame(MAC, 0x0800, IPV4), None),
+        (frame(OTHER, 0x0800, IPV4), SpoofedSource("p", mac=OTHER)),
+        (
+            frame(MAC, 0x0800, bytes(12) + b"\x0a\x20\0\7" + bytes(4)),
+            SpoofedSource("p", address=ip_address("10.32.0.7")),
+        ),
+        (frame(MAC, 0x0806, bytes(14) + b"\x0a\x20\0\7"), SpoofedSource("p", address=ip_address("10.32.0.7"))),
+        (frame(MAC, 0x86DD, bytes(8) + ip_address("fe80::1").packed), None),
+        (frame(MAC, 0x88CC, b""), None),
+        (frame(MAC, 0x0800, b"short"), None),
+    ],
+    ids=["own", "MAC", "IPv4", "ARP", "link-local", "LLDP", "short"],
+)
 def test_a_spoofed_source_is_detected_in_a_frame(sent: bytes, spoofed: SpoofedSource | None) -> None:
     assert spoofed_source("p", sent, MAC, frozenset(item.ip for item in OWN)) == spoofed
 

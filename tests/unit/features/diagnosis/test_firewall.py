@@ -34,12 +34,19 @@ def table(*rules: list[Any], policy: str = "accept", name: str = "fw") -> Listed
     """Return an input chain with these rules, and one called `other` that drops all."""
     where = {"family": "inet", "table": name}
     hosts = [{"prefix": {"addr": "10.0.0.0", "len": 24}}, {"range": ["192.0.2.1", "192.0.2.9"]}]
-    return read_nft({"nftables": [
-        {"metainfo": {}}, {"table": {"family": "inet", "name": name}},
-        {"set": {**where, "name": "hosts", "elem": hosts}},
-        {"chain": {**where, "name": "in", "type": "filter", "hook": "input", "prio": 0, "policy": policy}},
-        {"chain": {**where, "name": "other"}}, {"rule": {**where, "chain": "other", "expr": [DROP]}},
-        *({"rule": {**where, "chain": "in", "expr": rule}} for rule in rules)]})
+    return read_nft(
+        {
+            "nftables": [
+                {"metainfo": {}},
+                {"table": {"family": "inet", "name": name}},
+                {"set": {**where, "name": "hosts", "elem": hosts}},
+                {"chain": {**where, "name": "in", "type": "filter", "hook": "input", "prio": 0, "policy": policy}},
+                {"chain": {**where, "name": "other"}},
+                {"rule": {**where, "chain": "other", "expr": [DROP]}},
+                *({"rule": {**where, "chain": "in", "expr": rule}} for rule in rules),
+            ]
+        }
+    )
 
 
 def dropped(rules: ListedRuleset, packet: TracedPacket = VXLAN) -> DroppedAt | None:
@@ -61,10 +68,16 @@ DROPPED = [
     [port(6784), {"xt": {"type": "match", "name": "comment"}}, {"xt": {"type": "target", "name": "REJECT"}}],
 ]
 PASSED = [
-    [port(53), DROP], [port(6784, "tcp"), DROP], [arriving("eth1"), DROP], [source("192.0.2.1"), DROP],
-    [match({"ct": {"key": "state"}}, "invalid", "in"), DROP], [port(6784), ACCEPT], [port(6784), {"return": None}],
+    [port(53), DROP],
+    [port(6784, "tcp"), DROP],
+    [arriving("eth1"), DROP],
+    [source("192.0.2.1"), DROP],
+    [match({"ct": {"key": "state"}}, "invalid", "in"), DROP],
+    [port(6784), ACCEPT],
+    [port(6784), {"return": None}],
     [match({"payload": {"protocol": "ip6", "field": "saddr"}}, "fd00::1"), DROP],
-    [match({"meta": {"key": "mark"}}, 1), DROP], [{"limit": {"rate": 5}}, DROP],
+    [match({"meta": {"key": "mark"}}, 1), DROP],
+    [{"limit": {"rate": 5}}, DROP],
 ]
 
 
@@ -96,8 +109,11 @@ def test_an_unknown_match_makes_a_drop_uncertain() -> None:
 
 def test_a_partial_drop_is_distinguished_from_a_drop() -> None:
     chance = match({"numgen": {"mode": "random", "mod": 100}}, 20, "<")
-    for part in (chance, {"limit": {"rate": 60, "per": "second", "inv": True}}, {"xt": {"type": "match",
-                                                                                        "name": "statistic"}}):
+    for part in (
+        chance,
+        {"limit": {"rate": 60, "per": "second", "inv": True}},
+        {"xt": {"type": "match", "name": "statistic"}},
+    ):
         rules = table([port(6784), part, DROP])
         assert dropped(rules) is None
         found = find_drops(rules, VXLAN, [INPUT])[0]
@@ -145,7 +161,12 @@ def test_what_nft_does_not_show_of_iptables_is_known() -> None:
 
 def test_extensions_that_an_old_nft_lists_as_null_are_not_evaluated() -> None:
     where = {"family": "ip", "table": "filter"}
-    found = read_nft({"nftables": [
-        {"chain": {**where, "name": "INPUT", "type": "filter", "hook": "input", "prio": 0, "policy": "accept"}},
-        {"rule": {**where, "chain": "INPUT", "expr": [{"xt": None}, DROP]}}]})
+    found = read_nft(
+        {
+            "nftables": [
+                {"chain": {**where, "name": "INPUT", "type": "filter", "hook": "input", "prio": 0, "policy": "accept"}},
+                {"rule": {**where, "chain": "INPUT", "expr": [{"xt": None}, DROP]}},
+            ]
+        }
+    )
     assert uses_extensions(found) == ["ip"]

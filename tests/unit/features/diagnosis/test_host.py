@@ -22,17 +22,24 @@ def conntrack(count: int) -> dict[str, str]:
 
 
 H2, C2 = ip_address("10.0.0.9"), ip_address("10.40.0.1")
-PORTS = {name: BridgePort(name, is_up=True, is_isolated=name == "vxlan-6784", is_forwarding=True)
-         for name in ("vethwe1", "vxlan-6784")}
+PORTS = {
+    name: BridgePort(name, is_up=True, is_isolated=name == "vxlan-6784", is_forwarding=True)
+    for name in ("vethwe1", "vxlan-6784")
+}
 FINE = HostFacts(
-    HostNetwork(ports=PORTS, settings={"ipv4.ip_forward": "1", **conntrack(100)}), ProcessFacts(7, "S", 20, 1024),
-    ProcessFacts(8, "S", 9, 1024), DiskFacts("/var/lib/weave", 1 << 30, is_read_only=False),
-    routes={H2: RouteLookup("eth0", on_link="eth0"), C2: RouteLookup("weave")})
+    HostNetwork(ports=PORTS, settings={"ipv4.ip_forward": "1", **conntrack(100)}),
+    ProcessFacts(7, "S", 20, 1024),
+    ProcessFacts(8, "S", 9, 1024),
+    DiskFacts("/var/lib/weave", 1 << 30, is_read_only=False),
+    routes={H2: RouteLookup("eth0", on_link="eth0"), C2: RouteLookup("weave")},
+)
 
 
 def found(facts: HostFacts) -> list[str]:
-    return [f"{item['State']} {item['Subject']}: {item['Text']}"
-            for item in host_findings(report(), facts, vxlan_port=6784, is_gateway=True)]
+    return [
+        f"{item['State']} {item['Subject']}: {item['Text']}"
+        for item in host_findings(report(), facts, vxlan_port=6784, is_gateway=True)
+    ]
 
 
 def dropping(hook: str, family: str = "inet") -> HostFacts:
@@ -54,17 +61,25 @@ def filtered(facts: HostFacts) -> HostFacts:
 
 BROKEN = [
     (replace(FINE, network=HostNetwork(settings={"ipv4.ip_forward": "0"})), "settings: net.ipv4.ip_forward is 0"),
-    (replace(FINE, network=HostNetwork(settings={"ipv4.ip_forward": "1", "ipv4.conf.eth0.forwarding": "0"})),
-     "settings: net.ipv4.conf.eth0.forwarding is 0"),
-    (replace(FINE, network=HostNetwork(settings=conntrack(65000))),
-     "settings: the conntrack table has 65000 of at most 65536 entries"),
-    (replace(FINE, routes={H2: RouteLookup("tun0", on_link="eth0")}),
-     "route: this host routes packets for h2 at 10.0.0.9 via tun0"),
+    (
+        replace(FINE, network=HostNetwork(settings={"ipv4.ip_forward": "1", "ipv4.conf.eth0.forwarding": "0"})),
+        "settings: net.ipv4.conf.eth0.forwarding is 0",
+    ),
+    (
+        replace(FINE, network=HostNetwork(settings=conntrack(65000))),
+        "settings: the conntrack table has 65000 of at most 65536 entries",
+    ),
+    (
+        replace(FINE, routes={H2: RouteLookup("tun0", on_link="eth0")}),
+        "route: this host routes packets for h2 at 10.0.0.9 via tun0",
+    ),
     (replace(FINE, routes={H2: RouteLookup(error="Network is unreachable")}), "route: this host has no usable route"),
     (replace(FINE, routes={C2: RouteLookup("tun0")}), "this host routes container addresses such as 10.40.0.1 via"),
     (ports("vethwe1", is_isolated=True), "forwarding: the bridge port vethwe1 is isolated"),
-    (ports("vxlan-6784", is_up=False),
-     "forwarding: the bridge port vxlan-6784 is down, so other hosts are unreachable"),
+    (
+        ports("vxlan-6784", is_up=False),
+        "forwarding: the bridge port vxlan-6784 is down, so other hosts are unreachable",
+    ),
     (ports("vethwe1", is_up=False), "container: the bridge port vethwe1 is down, so a container is unreachable"),
     (with_rule("prerouting", "notrack"), "disables connection tracking, and thus masquerading, for outbound"),
     (dropping("input"), "firewall: a rule in chain x (inet fw) drops UDP 6784 (vxlan) from h2"),
@@ -94,29 +109,44 @@ def test_a_healthy_host_has_no_findings() -> None:
 def test_high_scheduling_latency_is_a_warning() -> None:
     assert found(replace(FINE, delay_s=2.5)) == [
         "doubt cpu: the router waited 2.5 s for CPU time; add CPU capacity to this host, or raise the priority of "
-        "the router"]
+        "the router"
+    ]
 
 
-@pytest.mark.parametrize(("process", "text"), [
-    (None, "the router is not running"), (ProcessFacts(7, "T"), "process 7 is stopped (state T)"),
-    (ProcessFacts(7, "S"), "process 7 does not respond, although it is idle (state S)"),
-])
+@pytest.mark.parametrize(
+    ("process", "text"),
+    [
+        (None, "the router is not running"),
+        (ProcessFacts(7, "T"), "process 7 is stopped (state T)"),
+        (ProcessFacts(7, "S"), "process 7 does not respond, although it is idle (state S)"),
+    ],
+)
 def test_the_reason_for_an_unresponsive_router_is_reported(process: ProcessFacts | None, text: str) -> None:
     assert text in router_finding("h1", process, "/run/weave/weave.sock")["Text"]
 
 
 def test_no_route_to_refused_hosts_is_needed() -> None:
     seen = report()
-    seen["Router"]["Connections"] = [{"Address": "10.32.0.2:40000", "Outbound": False, "State": "failed", "Name": None,
-                                      "Info": "it closed the connection", "NickName": None, "Attrs": {}}]
+    seen["Router"]["Connections"] = [
+        {
+            "Address": "10.32.0.2:40000",
+            "Outbound": False,
+            "State": "failed",
+            "Name": None,
+            "Info": "it closed the connection",
+            "NickName": None,
+            "Attrs": {},
+        }
+    ]
     assert ip_address("10.32.0.2") not in underlay_addresses(seen)
 
 
 def test_the_kernel_is_checked_without_a_router() -> None:
     assert "still forwards traffic for 1 container," in kernel_finding("h1", FINE)["Text"]
     without = report_without_router("h1", "weave", ["10.32.0.1/12"], [H2])
-    texts: Iterable[str] = (item["Text"] for item in host_findings(without, dropping("input"), vxlan_port=6784,
-                                                                   is_gateway=False))
+    texts: Iterable[str] = (
+        item["Text"] for item in host_findings(without, dropping("input"), vxlan_port=6784, is_gateway=False)
+    )
     assert any("from 10.0.0.9" in text for text in texts)
 
 
@@ -130,16 +160,27 @@ def test_notrack_is_harmless_if_the_host_masquerades_nothing() -> None:
     assert not list(host_findings(report(), with_rule("prerouting", "notrack"), vxlan_port=6784, is_gateway=False))
 
 
-@pytest.mark.parametrize(("source", "device", "count"), [("10.0.0.111", "lo", 1), ("10.0.0.1", "lo", 0),
-                                                         ("10.0.0.111", "eth0", 0)], ids=["other", "same", "NAT"])
+@pytest.mark.parametrize(
+    ("source", "device", "count"),
+    [("10.0.0.111", "lo", 1), ("10.0.0.1", "lo", 0), ("10.0.0.111", "eth0", 0)],
+    ids=["other", "same", "NAT"],
+)
 def test_a_source_address_that_the_peer_does_not_expect_is_reported(source: str, device: str, count: int) -> None:
     seen = report()
     seen["Links"][0]["Reason"] = VXLAN_FAILED
     [peer] = [peer for peer in seen["Router"]["Peers"] if peer["Name"] == seen["Links"][0]["Peer"]]
-    peer["Connections"] = [{"Name": seen["Router"]["Name"], "NickName": "h1", "Address": "10.0.0.1:6783",
-                            "Outbound": True, "Established": True}]
-    facts = replace(FINE, routes={H2: RouteLookup("eth0", source=ip_address(source)),
-                                  ip_address("10.0.0.1"): RouteLookup(device)})
+    peer["Connections"] = [
+        {
+            "Name": seen["Router"]["Name"],
+            "NickName": "h1",
+            "Address": "10.0.0.1:6783",
+            "Outbound": True,
+            "Established": True,
+        }
+    ]
+    facts = replace(
+        FINE, routes={H2: RouteLookup("eth0", source=ip_address(source)), ip_address("10.0.0.1"): RouteLookup(device)}
+    )
     texts = [item["Text"] for item in host_findings(seen, facts, vxlan_port=6784, is_gateway=True)]
     assert ["from 10.0.0.111" in text and "`src 10.0.0.1`" in text for text in texts] == [True] * count
 

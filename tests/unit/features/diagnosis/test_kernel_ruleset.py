@@ -4,14 +4,18 @@ import json
 
 from weave.features.diagnosis.gather import kernel
 
-CHAIN = {"chain": {"family": "inet", "table": "firewall", "name": "input", "hook": "input", "prio": 0,
-                   "policy": "drop"}}
+CHAIN = {
+    "chain": {"family": "inet", "table": "firewall", "name": "input", "hook": "input", "prio": 0, "policy": "drop"}
+}
 
 
 def test_chains_are_listed_one_by_one_if_nft_truncates_the_ruleset(monkeypatch):
     listing = json.dumps({"nftables": [CHAIN]})
-    outputs = {"tables": "table inet firewall\ntable inet weave_nat\n", "list chains": listing,
-               "list table inet firewall;": '{"nftables": [{"table": {"flags": ',
-               "list chain inet firewall input;": listing}
+    outputs = {
+        "tables": "table inet firewall\ntable inet weave_nat\n",
+        "list chains": listing,
+        "list table inet firewall;": '{"nftables": [{"table": {"flags": ',
+        "list chain inet firewall input;": listing,
+    }
     monkeypatch.setattr(kernel, "run", lambda *command: outputs.get(command[-1], ""))
     assert list(kernel.ruleset().chains) == [("inet", "firewall", "input")]

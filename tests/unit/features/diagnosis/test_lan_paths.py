@@ -1,6 +1,6 @@
 """What blocks a connection between the LAN and a container, and the verdict for a client that did not send the probes.
 
-    client 203.0.113.9 --> VIP 192.0.2.50:80 on h1 (here, eth0) --> backend 10.40.0.1:8080
+client 203.0.113.9 --> VIP 192.0.2.50:80 on h1 (here, eth0) --> backend 10.40.0.1:8080
 """
 
 from dataclasses import replace
@@ -37,11 +37,15 @@ def on_owner(flow: Flow, rules: ListedRuleset, route: RouteLookup = UPLINK) -> d
     return found(kernel, "host", CLIENT, flow=flow)
 
 
-@pytest.mark.parametrize(("rules", "is_by_source"), [
-    (chain("forward", [source(CLIENT), DROP]), True),
-    (chain("forward", [source("192.0.2.7"), ACCEPT], [port(8080, "tcp"), DROP]), True),
-    (chain("prerouting", [source(CLIENT), port(80, "tcp"), DROP], priority=-300), True),
-    (chain("forward", [port(8080, "tcp"), DROP]), False)])
+@pytest.mark.parametrize(
+    ("rules", "is_by_source"),
+    [
+        (chain("forward", [source(CLIENT), DROP]), True),
+        (chain("forward", [source("192.0.2.7"), ACCEPT], [port(8080, "tcp"), DROP]), True),
+        (chain("prerouting", [source(CLIENT), port(80, "tcp"), DROP], priority=-300), True),
+        (chain("forward", [port(8080, "tcp"), DROP]), False),
+    ],
+)
 def test_a_drop_on_the_owner_of_a_vip_says_whether_the_source_matters(rules: ListedRuleset, is_by_source: bool) -> None:
     state, text = on_owner(VIP, rules)["firewall"]
     assert (state, BY_SOURCE in text) == ("broken", is_by_source)
@@ -52,11 +56,18 @@ def test_the_owner_of_a_vip_needs_a_return_route() -> None:
     assert (state, f"replies from 10.40.0.1 to {CLIENT}" in text) == ("broken", True)
 
 
-@pytest.mark.parametrize(("flow", "hook", "verb", "priority", "state"), [
-    (VIP, "prerouting", "redirect", -150, "broken"), (VIP, "prerouting", "dnat", -100, "ok"),
-    (EGRESS, "postrouting", "masquerade", 50, "broken"), (EGRESS, "postrouting", "masquerade", 100, "ok")])
-def test_foreign_nat_matters_only_before_the_nat_of_weave(flow: Flow, hook: str, verb: str, priority: int,
-                                                          state: str) -> None:
+@pytest.mark.parametrize(
+    ("flow", "hook", "verb", "priority", "state"),
+    [
+        (VIP, "prerouting", "redirect", -150, "broken"),
+        (VIP, "prerouting", "dnat", -100, "ok"),
+        (EGRESS, "postrouting", "masquerade", 50, "broken"),
+        (EGRESS, "postrouting", "masquerade", 100, "ok"),
+    ],
+)
+def test_foreign_nat_matters_only_before_the_nat_of_weave(
+    flow: Flow, hook: str, verb: str, priority: int, state: str
+) -> None:
     assert on_owner(flow, chain(hook, [{verb: None}], priority=priority, is_nat=True))["firewall"][0] == state
 
 
@@ -69,19 +80,40 @@ def test_packets_to_the_lan_address_of_a_host_pass_its_input_hook(hook: str, sta
 
 def test_the_owner_of_an_egress_ip_is_traced_only_for_external_destinations() -> None:
     report = network()
-    report["Egress"].append({"Address": "192.0.2.60", "From": [], "Holder": "h1", "Problems": [],
-                             "Clients": [{"ContainerID": "c0ffee", "Address": "10.32.0.9", "NickName": "h1"}]})
-    assert [[(end.title, str(flow.container))
-             for end, _, flow in lan_sides(report, *find_ends(report, "10.32.0.9", to), Flow())]
-            for to in (CLIENT, "c2", "10.0.0.9")] == [[("h1", "10.32.0.9")], [], []]
+    report["Egress"].append(
+        {
+            "Address": "192.0.2.60",
+            "From": [],
+            "Holder": "h1",
+            "Problems": [],
+            "Clients": [{"ContainerID": "c0ffee", "Address": "10.32.0.9", "NickName": "h1"}],
+        }
+    )
+    assert [
+        [
+            (end.title, str(flow.container))
+            for end, _, flow in lan_sides(report, *find_ends(report, "10.32.0.9", to), Flow())
+        ]
+        for to in (CLIENT, "c2", "10.0.0.9")
+    ] == [[("h1", "10.32.0.9")], [], []]
 
 
-@pytest.mark.parametrize(("probes", "client", "sender", "state"), [
-    (OPEN, "broken", "ok", "broken"), (OPEN, "doubt", "ok", "doubt"), (OPEN, "ok", "ok", "ok"),
-    (OPEN, "broken", "broken", "ok"), (SHUT, "ok", "broken", "doubt"), (SHUT, "broken", "broken", "broken"),
-    (SHUT, "doubt", "ok", "broken"), (SHUT, "ok", "ok", "broken")])
-def test_the_probes_count_for_a_client_unless_a_rule_blocks_only_one_of_them(probes: PacketsReport, client: Any,
-                                                                             sender: Any, state: str) -> None:
+@pytest.mark.parametrize(
+    ("probes", "client", "sender", "state"),
+    [
+        (OPEN, "broken", "ok", "broken"),
+        (OPEN, "doubt", "ok", "doubt"),
+        (OPEN, "ok", "ok", "ok"),
+        (OPEN, "broken", "broken", "ok"),
+        (SHUT, "ok", "broken", "doubt"),
+        (SHUT, "broken", "broken", "broken"),
+        (SHUT, "doubt", "ok", "broken"),
+        (SHUT, "ok", "ok", "broken"),
+    ],
+)
+def test_the_probes_count_for_a_client_unless_a_rule_blocks_only_one_of_them(
+    probes: PacketsReport, client: Any, sender: Any, state: str
+) -> None:
     of_client, of_sender = (blocks(path(cause=step("firewall", item, "a rule"))["Trace"]) for item in (client, sender))
     assert client_verdict(probes, CLIENT, "192.0.2.3", of_client, of_sender)["State"] == state
 

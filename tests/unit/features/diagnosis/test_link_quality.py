@@ -50,7 +50,10 @@ async def test_a_working_link_is_reported_at_once(autojump_clock: MockClock) -> 
 async def test_a_dead_link_is_measured_again_after_failover(autojump_clock: MockClock) -> None:
     starting = (5, link_report(MODE_SLEEVE, f"{SLEEVE_STARTS}; VXLAN does not get through"))
     assert await Network((0, link_report()), starting, (7, link_report(MODE_SLEEVE)), works_from=7).run() == (
-        MODE_SLEEVE, True, pytest.approx(7, abs=1))
+        MODE_SLEEVE,
+        True,
+        pytest.approx(7, abs=1),
+    )
 
 
 async def test_a_host_that_drops_icmp_delays_only_the_first_check(autojump_clock: MockClock) -> None:

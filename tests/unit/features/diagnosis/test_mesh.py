@@ -30,13 +30,21 @@ def test_a_healthy_mesh_has_no_findings() -> None:
 
 
 def unreachable(reported: Report) -> None:
-    reported["Router"]["Peers"].append({"Name": "x", "NickName": "h3", "UID": 3, "Version": 3, "Reachable": False,
-                                        "Connections": []})
+    reported["Router"]["Peers"].append(
+        {"Name": "x", "NickName": "h3", "UID": 3, "Version": 3, "Reachable": False, "Connections": []}
+    )
 
 
 def failure(address: str, info: str) -> ConnectionReport:
-    return {"Address": address, "Outbound": True, "State": "retrying", "Name": None, "NickName": None, "Attrs": {},
-            "Info": info}
+    return {
+        "Address": address,
+        "Outbound": True,
+        "State": "retrying",
+        "Name": None,
+        "NickName": None,
+        "Attrs": {},
+        "Info": info,
+    }
 
 
 def refused(reported: Report) -> None:
@@ -48,12 +56,14 @@ def refused(reported: Report) -> None:
 def test_a_connection_error_is_attributed_to_the_right_host() -> None:
     reported = healthy()
     unreachable(reported)
-    reported["Router"]["Connections"] += [failure(f"{name}:6783", "no answer")
-                                          for name in ("web.example", "db.example")]
+    reported["Router"]["Connections"] += [
+        failure(f"{name}:6783", "no answer") for name in ("web.example", "db.example")
+    ]
     assert found(reported) == [
         "broken mesh: the router of h3 cannot be reached; start that router",
         f"doubt mesh: no connection to web.example:6783: no answer; {DROPPED}",
-        f"doubt mesh: no connection to db.example:6783: no answer; {DROPPED}"]
+        f"doubt mesh: no connection to db.example:6783: no answer; {DROPPED}",
+    ]
 
 
 def alone(reported: Report) -> None:
@@ -69,6 +79,7 @@ def ipam(**changes: object) -> Callable[[Report], None]:
     def change(reported: Report) -> None:
         assert reported["IPAM"] is not None
         reported["IPAM"].update(changes)  # type: ignore[typeddict-item]
+
     return change
 
 
@@ -88,8 +99,9 @@ def taken_over(reported: Report) -> None:
 def forgotten(reported: Report) -> None:
     """h9 is down, and the mesh has forgotten it, or this router has restarted since."""
     assert reported["IPAM"] is not None
-    reported["IPAM"]["Owners"].append({"Peer": "x", "Nickname": "h9", "IPs": 64, "Percent": 1.0, "Active": None,
-                                       "Reachable": False})
+    reported["IPAM"]["Owners"].append(
+        {"Peer": "x", "Nickname": "h9", "IPs": 64, "Percent": 1.0, "Active": None, "Reachable": False}
+    )
 
 
 def same_names(reported: Report) -> None:
@@ -99,13 +111,15 @@ def same_names(reported: Report) -> None:
 
 def mistyped(reported: Report) -> None:
     reported["Router"]["Connections"].append(
-        failure("host-twoo", "cannot resolve host-twoo: Name or service not known; retry in 7 s"))
+        failure("host-twoo", "cannot resolve host-twoo: Name or service not known; retry in 7 s")
+    )
 
 
 def left(reported: Report) -> None:
     """A host ran `weave reset`, and is still a target."""
-    reported["Router"]["Connections"].append({**failure("10.0.0.3", "connection refused; retry in 7 s"),
-                                              "Attrs": {"peer": "x"}})
+    reported["Router"]["Connections"].append(
+        {**failure("10.0.0.3", "connection refused; retry in 7 s"), "Attrs": {"peer": "x"}}
+    )
 
 
 def cloned(reported: Report) -> None:
@@ -129,45 +143,86 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
     (lambda reported: reported["Router"]["Warnings"].append("port 53 is taken"), "broken router: port 53 is taken"),
     (cloned, "broken router: another machine runs with the key of this peer (x); stop the copy"),
     (unreachable, "broken mesh: the router of h3 cannot be reached; start that router"),
-    (refused, "broken mesh: the router of h3 cannot be reached: no connection to 10.0.0.3: connection refused; start "
-     "the router on that host"),
+    (
+        refused,
+        "broken mesh: the router of h3 cannot be reached: no connection to 10.0.0.3: connection refused; start "
+        "the router on that host",
+    ),
     (alone, f"broken mesh: this host cannot reach any peer: no connection to 10.0.0.9:6783: no answer; {DROPPED}"),
     (link(Mode="none", Reason="that peer cannot"), "broken link: there is no data path to h2: that peer cannot"),
-    (link(Mode=MODE_SLEEVE),
-     "broken link: no reply from h2 on UDP 6783; allow UDP 6783 on both hosts, and check the network between them"),
-    (link(Quality=quality(1.0, 7.0)),
-     "doubt link: 7% of the packets to h2 are lost; check the NICs, switch ports and load between the hosts"),
+    (
+        link(Mode=MODE_SLEEVE),
+        "broken link: no reply from h2 on UDP 6783; allow UDP 6783 on both hosts, and check the network between them",
+    ),
+    (
+        link(Quality=quality(1.0, 7.0)),
+        "doubt link: 7% of the packets to h2 are lost; check the NICs, switch ports and load between the hosts",
+    ),
     (link(Quality=quality(1.0, 2.0)), ""),
-    (link(Mode=MODE_SLEEVE, Quality=quality(1.0, 99.0)),
-     "broken link: 99% of the packets to h2 are lost; allow UDP 6783 on both hosts"),
-    (link(Mode=MODE_SLEEVE, Reason=f"{VXLAN_FAILED}: {BEHIND_NAT}", Quality=quality(1.0, 0.0)),
-     f"note link: traffic to h2 uses the sleeve tunnel, because {BEHIND_NAT}; no action is needed"),
+    (
+        link(Mode=MODE_SLEEVE, Quality=quality(1.0, 99.0)),
+        "broken link: 99% of the packets to h2 are lost; allow UDP 6783 on both hosts",
+    ),
+    (
+        link(Mode=MODE_SLEEVE, Reason=f"{VXLAN_FAILED}: {BEHIND_NAT}", Quality=quality(1.0, 0.0)),
+        f"note link: traffic to h2 uses the sleeve tunnel, because {BEHIND_NAT}; no action is needed",
+    ),
     (taken_over, ""),
-    (forgotten, "broken mesh: the router of h9 cannot be reached (it owns 64 addresses); start that router; if the "
-     'host is gone for good, follow "Remove a host" in the guide'),
-    (same_names, "doubt mesh: 2 hosts have the nickname h2, so their findings are ambiguous; start each router with a "
-     "unique --nickname"),
-    (mistyped, "doubt mesh: no connection to host-twoo: cannot resolve host-twoo: Name or service not known; correct "
-     "the host name, or remove it from the peers: `weave forget host-twoo`"),
+    (
+        forgotten,
+        "broken mesh: the router of h9 cannot be reached (it owns 64 addresses); start that router; if the "
+        'host is gone for good, follow "Remove a host" in the guide',
+    ),
+    (
+        same_names,
+        "doubt mesh: 2 hosts have the nickname h2, so their findings are ambiguous; start each router with a "
+        "unique --nickname",
+    ),
+    (
+        mistyped,
+        "doubt mesh: no connection to host-twoo: cannot resolve host-twoo: Name or service not known; correct "
+        "the host name, or remove it from the peers: `weave forget host-twoo`",
+    ),
     (left, ""),
-    (link(Mode=MODE_SLEEVE, Reason=f"{VXLAN_FAILED}: a firewall", Quality=quality(1.0, 0.0)),
-     f"doubt link: traffic to h2 uses the slower sleeve tunnel: {VXLAN_FAILED}: a firewall; allow UDP 6784 on both "
-     "hosts"),
-    (link(Reason=f"no password is set; {NOT_DIRECT}: probes are no longer answered"),
-     "note link: traffic to h2 is encapsulated, although --direct-subnets allows direct routing: probes are no longer "
-     "answered; check whether a switch drops packets with container source addresses"),
-    (ipam(Conflicts=["h3 runs another ring; run `weave reset` there"]),
-     "broken addresses: h3 runs another ring; run `weave reset` there"),
-    (dead_owner, "broken addresses: the free addresses of 10.32.0.0/12 belong to unreachable hosts (h2); start their "
-     "routers; if the hosts were removed permanently, run: `weave rmpeer h2`"),
-    (ipam(PendingAllocates=["c9"]), "broken addresses: 10.32.0.0/12 is full: 1 container is waiting for an address; "
-     "detach unused containers, or choose a larger --ipalloc-range"),
-    (ipam(Status="priming", Owners=[]), "broken addresses: the range 10.32.0.0/12 is not initialised, because all "
-     "reachable routers are observers; start one router without `--ipalloc-init observer`"),
-    (upstream, "broken names: this host has no upstream DNS server, so external names do not resolve; add a nameserver "
-     "to the host's /etc/resolv.conf, or select another file with --resolv-conf"),
-    (ipam(PendingAllocates=["c8 10.33.0.0/30", "c9 10.33.0.0/30"]), "broken addresses: 10.33.0.0/30 is full: 2 "
-     "containers are waiting for an address; detach unused containers, or attach new containers to another subnet"),
+    (
+        link(Mode=MODE_SLEEVE, Reason=f"{VXLAN_FAILED}: a firewall", Quality=quality(1.0, 0.0)),
+        f"doubt link: traffic to h2 uses the slower sleeve tunnel: {VXLAN_FAILED}: a firewall; allow UDP 6784 on both "
+        "hosts",
+    ),
+    (
+        link(Reason=f"no password is set; {NOT_DIRECT}: probes are no longer answered"),
+        "note link: traffic to h2 is encapsulated, although --direct-subnets allows direct routing: "
+        "probes are no longer answered; check whether a switch drops packets with container source addresses",
+    ),
+    (
+        ipam(Conflicts=["h3 runs another ring; run `weave reset` there"]),
+        "broken addresses: h3 runs another ring; run `weave reset` there",
+    ),
+    (
+        dead_owner,
+        "broken addresses: the free addresses of 10.32.0.0/12 belong to unreachable hosts (h2); start their "
+        "routers; if the hosts were removed permanently, run: `weave rmpeer h2`",
+    ),
+    (
+        ipam(PendingAllocates=["c9"]),
+        "broken addresses: 10.32.0.0/12 is full: 1 container is waiting for an address; "
+        "detach unused containers, or choose a larger --ipalloc-range",
+    ),
+    (
+        ipam(Status="priming", Owners=[]),
+        "broken addresses: the range 10.32.0.0/12 is not initialised, because all "
+        "reachable routers are observers; start one router without `--ipalloc-init observer`",
+    ),
+    (
+        upstream,
+        "broken names: this host has no upstream DNS server, so external names do not resolve; add a nameserver "
+        "to the host's /etc/resolv.conf, or select another file with --resolv-conf",
+    ),
+    (
+        ipam(PendingAllocates=["c8 10.33.0.0/30", "c9 10.33.0.0/30"]),
+        "broken addresses: 10.33.0.0/30 is full: 2 "
+        "containers are waiting for an address; detach unused containers, or attach new containers to another subnet",
+    ),
 ]
 
 
@@ -199,9 +254,16 @@ def test_a_link_to_an_unreachable_host_is_not_reported_twice() -> None:
     assert YOU
 
 
-@pytest.mark.parametrize(("reason", "outbound", "state"), [
-    (Reason.REVOKED, False, "doubt"), (Reason.REVOKED, True, "doubt"), (Reason.WRONG_PASSWORD, False, "doubt"),
-    (Reason.REVOKED_HERE, True, "broken"), (Reason.WRONG_PASSWORD, True, "broken")])
+@pytest.mark.parametrize(
+    ("reason", "outbound", "state"),
+    [
+        (Reason.REVOKED, False, "doubt"),
+        (Reason.REVOKED, True, "doubt"),
+        (Reason.WRONG_PASSWORD, False, "doubt"),
+        (Reason.REVOKED_HERE, True, "broken"),
+        (Reason.WRONG_PASSWORD, True, "broken"),
+    ],
+)
 def test_a_single_host_is_not_isolated_by_refusing_another_host(reason: Reason, outbound: bool, state: str) -> None:
     reported = healthy()
     router = reported["Router"]
@@ -214,8 +276,10 @@ def test_a_revoked_host_is_not_the_cause_of_isolation() -> None:
     reported = healthy()
     alone(reported)
     reported["Router"]["Connections"] = [{**failure("10.0.0.9:40000", Reason.REVOKED.sentence), "Outbound": False}]
-    assert found(reported) == ["broken mesh: this host cannot reach any peer; check that the other routers are running "
-                               "and that TCP 6783 is open"]
+    assert found(reported) == [
+        "broken mesh: this host cannot reach any peer; check that the other routers are running "
+        "and that TCP 6783 is open"
+    ]
 
 
 def test_a_peer_list_may_include_the_local_host() -> None:

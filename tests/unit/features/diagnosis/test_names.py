@@ -25,12 +25,15 @@ def test_a_resolv_conf_is_read_as_the_resolver_does() -> None:
     assert read_resolv_conf("nameserver\nnonsense") == ResolvConf()
 
 
-@pytest.mark.parametrize(("name", "tried"), [
-    ("db", ["db.weave.local.", "db.example.org.", "db."]),
-    ("db.shop", ["db.shop.weave.local.", "db.shop.example.org.", "db.shop."]),
-    ("a.b.c", ["a.b.c.", "a.b.c.weave.local.", "a.b.c.example.org."]),
-    ("db.weave.local.", ["db.weave.local."]),
-])
+@pytest.mark.parametrize(
+    ("name", "tried"),
+    [
+        ("db", ["db.weave.local.", "db.example.org.", "db."]),
+        ("db.shop", ["db.shop.weave.local.", "db.shop.example.org.", "db.shop."]),
+        ("a.b.c", ["a.b.c.", "a.b.c.weave.local.", "a.b.c.example.org."]),
+        ("db.weave.local.", ["db.weave.local."]),
+    ],
+)
 def test_names_are_tried_in_order(name: str, tried: list[str]) -> None:
     assert candidates(CONF, name) == tried
 
@@ -41,22 +44,46 @@ UNKNOWN = DnsResponse("192.0.2.53", "db.", failure="NXDOMAIN")
 FOREIGN = ResolvConf(("192.0.2.53",))
 
 
-@pytest.mark.parametrize(("conf", "responses", "state", "text"), [
-    (CONF, [FOUND, SILENT], "ok", "web resolves db to 10.40.0.1 via 10.32.0.1"),
-    (ResolvConf(), [], "doubt", "lists no nameserver"),
-    (FOREIGN, [SILENT], "broken",
-     "its nameserver 192.0.2.53 does not respond (nothing within 0.9 s), and it is not weave DNS"),
-    (FOREIGN, [UNKNOWN], "broken",
-     "has no record for db., and it is not weave DNS (10.32.0.1); start the container with the options"),
-    (ResolvConf((WEAVE_DNS,)), [DnsResponse(WEAVE_DNS, "db.", failure="NXDOMAIN")], "broken",
-     "add its domain to `search`"),
-    (ResolvConf((WEAVE_DNS,)), [DnsResponse(WEAVE_DNS, "db.", failure="Connection refused")], "broken",
-     "firewalls for the cause"),
-    (CONF, [DnsResponse(WEAVE_DNS, "db.", ("203.0.113.7",))], "broken",
-     "but its address on the weave network is 10.40.0.1"),
-])
-def test_what_a_container_gets_for_a_name(conf: ResolvConf, responses: list[DnsResponse], state: str,
-                                          text: str) -> None:
+@pytest.mark.parametrize(
+    ("conf", "responses", "state", "text"),
+    [
+        (CONF, [FOUND, SILENT], "ok", "web resolves db to 10.40.0.1 via 10.32.0.1"),
+        (ResolvConf(), [], "doubt", "lists no nameserver"),
+        (
+            FOREIGN,
+            [SILENT],
+            "broken",
+            "its nameserver 192.0.2.53 does not respond (nothing within 0.9 s), and it is not weave DNS",
+        ),
+        (
+            FOREIGN,
+            [UNKNOWN],
+            "broken",
+            "has no record for db., and it is not weave DNS (10.32.0.1); start the container with the options",
+        ),
+        (
+            ResolvConf((WEAVE_DNS,)),
+            [DnsResponse(WEAVE_DNS, "db.", failure="NXDOMAIN")],
+            "broken",
+            "add its domain to `search`",
+        ),
+        (
+            ResolvConf((WEAVE_DNS,)),
+            [DnsResponse(WEAVE_DNS, "db.", failure="Connection refused")],
+            "broken",
+            "firewalls for the cause",
+        ),
+        (
+            CONF,
+            [DnsResponse(WEAVE_DNS, "db.", ("203.0.113.7",))],
+            "broken",
+            "but its address on the weave network is 10.40.0.1",
+        ),
+    ],
+)
+def test_what_a_container_gets_for_a_name(
+    conf: ResolvConf, responses: list[DnsResponse], state: str, text: str
+) -> None:
     step = names_steps("web", "db", conf, responses, ["10.40.0.1"], [WEAVE_DNS], is_requested=True)[-1]
     assert step["State"] == state
     assert text in step["Text"]
@@ -73,8 +100,9 @@ def test_a_dns_failure_is_a_warning_unless_the_user_specified_the_name() -> None
     assert step["State"] == "doubt"
 
 
-@pytest.mark.parametrize(("second", "addresses", "failure"), [
-    ("NOERROR", ("10.48.0.1",), ""), ("NXDOMAIN", (), "SERVFAIL")])
+@pytest.mark.parametrize(
+    ("second", "addresses", "failure"), [("NOERROR", ("10.48.0.1",), ""), ("NXDOMAIN", (), "SERVFAIL")]
+)
 def test_the_search_continues_after_a_servfail(second: str, addresses: tuple[str, ...], failure: str) -> None:
     client, server = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
     with client, server, ThreadPoolExecutor(1) as pool:
@@ -101,13 +129,25 @@ def test_names_of_a_host_that_cannot_be_reached_are_left_out() -> None:
 
 
 def test_a_policy_that_blocks_dns_is_the_cause_only_if_the_queries_fail() -> None:
-    assert [names_steps("web", "db", CONF, [response], (), [WEAVE_DNS], is_requested=True, upstream=["192.0.2.53"],
-                        denial="policy blocks DNS")[0]["Text"] for response in (SILENT, FOUND)] == [
-        "web cannot resolve db: policy blocks DNS", "web resolves db to 10.40.0.1 via 10.32.0.1"]
+    assert [
+        names_steps(
+            "web",
+            "db",
+            CONF,
+            [response],
+            (),
+            [WEAVE_DNS],
+            is_requested=True,
+            upstream=["192.0.2.53"],
+            denial="policy blocks DNS",
+        )[0]["Text"]
+        for response in (SILENT, FOUND)
+    ] == ["web cannot resolve db: policy blocks DNS", "web resolves db to 10.40.0.1 via 10.32.0.1"]
 
 
 def test_an_external_name_depends_on_the_upstream_server() -> None:
     failed = DnsResponse(WEAVE_DNS, "www.example.", failure="SERVFAIL")
-    [step] = names_steps("web", "www.example", CONF, [failed], (), [WEAVE_DNS], is_requested=True,
-                         upstream=["192.0.2.53"])
+    [step] = names_steps(
+        "web", "www.example", CONF, [failed], (), [WEAVE_DNS], is_requested=True, upstream=["192.0.2.53"]
+    )
     assert "the host's upstream DNS server 192.0.2.53 does not respond" in step["Text"]

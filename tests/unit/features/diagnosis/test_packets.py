@@ -20,8 +20,15 @@ PLACES = [("h1", "the veth of web"), ("h1", "tunnel vxlan-6784"), ("h2", "tunnel
 
 def hops(there: int, back: int) -> list[HopReport]:
     """Return the counters if probes pass the first `there` interfaces and replies pass the last `back`."""
-    return [{"Host": host, "Place": place, "There": 3 if number < there else 0,
-             "Back": 3 if number >= len(PLACES) - back else 0} for number, (host, place) in enumerate(PLACES)]
+    return [
+        {
+            "Host": host,
+            "Place": place,
+            "There": 3 if number < there else 0,
+            "Back": 3 if number >= len(PLACES) - back else 0,
+        }
+        for number, (host, place) in enumerate(PLACES)
+    ]
 
 
 LOST = [
@@ -44,42 +51,68 @@ def test_a_loss_is_located_whatever_its_cause(there: int, back: int, error: str)
     assert f"tcp/80: {error} (3 probes, no reply)" in verdict["Text"]
 
 
-@pytest.mark.parametrize(("seen", "far_host", "state"), [
-    (hops(4, 0), "h2", "ok"), (hops(3, 0), "h2", "broken"), (hops(2, 0)[:2], "h2", "doubt"),
-    (hops(1, 0)[:1], "", "doubt")])
-def test_a_silent_udp_port_passes_only_if_the_datagrams_arrived(seen: list[HopReport], far_host: str,
-                                                                state: str) -> None:
+@pytest.mark.parametrize(
+    ("seen", "far_host", "state"),
+    [
+        (hops(4, 0), "h2", "ok"),
+        (hops(3, 0), "h2", "broken"),
+        (hops(2, 0)[:2], "h2", "doubt"),
+        (hops(1, 0)[:1], "", "doubt"),
+    ],
+)
+def test_a_silent_udp_port_passes_only_if_the_datagrams_arrived(
+    seen: list[HopReport], far_host: str, state: str
+) -> None:
     assert evaluate_probes("udp/53", ENDS, ["", "", ""], None, seen, far_host)["State"] == state
 
 
 def test_a_udp_port_fails_if_its_replies_are_lost() -> None:
     verdict = evaluate_probes("udp/53", ENDS, ["", "", ""], None, hops(4, 2), "h2")
     assert (verdict["State"], verdict["Cause"]) == (
-        "broken", "udp/53: the replies were lost between the hosts h2 and h1 (3 probes, no reply)")
+        "broken",
+        "udp/53: the replies were lost between the hosts h2 and h1 (3 probes, no reply)",
+    )
 
 
 def test_a_service_of_which_some_connections_fail_is_broken() -> None:
     assert evaluate_probes("tcp/80", ENDS, ["answered", ""] * 4, 0.25, [], "", is_served=True)["State"] == "broken"
 
 
-@pytest.mark.parametrize(("outcome", "seen", "owner", "text"), [
-    ("", hops(0, 0)[1:3], "h2", "h1 gets no ARP or NDP reply for 192.0.2.50 from its owner h2"),
-    ("answered", hops(2, 0)[1:3], "h2", "were answered, but not through its owner h2"),
-    ("answered", hops(4, 4)[1:3], "h2", ""), ("", hops(2, 0)[1:2], "", "192.0.2.50 is not an external IP")])
+@pytest.mark.parametrize(
+    ("outcome", "seen", "owner", "text"),
+    [
+        ("", hops(0, 0)[1:3], "h2", "h1 gets no ARP or NDP reply for 192.0.2.50 from its owner h2"),
+        ("answered", hops(2, 0)[1:3], "h2", "were answered, but not through its owner h2"),
+        ("answered", hops(4, 4)[1:3], "h2", ""),
+        ("", hops(2, 0)[1:2], "", "192.0.2.50 is not an external IP"),
+    ],
+)
 def test_probes_from_the_lan_must_pass_the_owner(outcome: str, seen: list[HopReport], owner: str, text: str) -> None:
-    packets: PacketsReport = {"Flow": "tcp/80", "Sent": 1, "Answered": len(outcome[:1]), "RTTms": None, "Hops": seen,
-                              "Verdict": evaluate_probes("tcp/80", ENDS, [outcome], 1, seen, owner)}
+    packets: PacketsReport = {
+        "Flow": "tcp/80",
+        "Sent": 1,
+        "Answered": len(outcome[:1]),
+        "RTTms": None,
+        "Hops": seen,
+        "Verdict": evaluate_probes("tcp/80", ENDS, [outcome], 1, seen, owner),
+    }
     found = lan_fault(packets, ip_address("192.0.2.50"), owner, is_overlay=not owner)
     assert (text in found["Text"] and text) if found else not text
 
 
-@pytest.mark.parametrize(("there", "back", "error"), [
-    (0, 0, "the packets were lost between the veth of web on h1 and the egress IP 192.0.2.60 on h2"),
-    (3, 0, "the packets left web via the egress IP 192.0.2.60 on h2, and were not answered"),
-    (3, 3, "the replies were lost between the egress IP 192.0.2.60 on h2 and the veth of web on h1")])
+@pytest.mark.parametrize(
+    ("there", "back", "error"),
+    [
+        (0, 0, "the packets were lost between the veth of web on h1 and the egress IP 192.0.2.60 on h2"),
+        (3, 0, "the packets left web via the egress IP 192.0.2.60 on h2, and were not answered"),
+        (3, 3, "the replies were lost between the egress IP 192.0.2.60 on h2 and the veth of web on h1"),
+    ],
+)
 def test_a_loss_is_located_before_or_after_the_egress_ip(there: int, back: int, error: str) -> None:
-    seen: list[HopReport] = [hops(1, 0)[0],
-                             {"Host": "h2", "Place": "the egress IP 192.0.2.60", "There": there, "Back": back}]
+    seen: list[HopReport] = [
+        hops(1, 0)[0],
+        {"Host": "h2", "Place": "the egress IP 192.0.2.60", "There": there, "Back": back},
+    ]
     assert error in evaluate_probes("tcp/443", ("web", "203.0.113.9"), ["", "", ""], None, seen, "")["Text"]
 
 
@@ -87,13 +120,18 @@ def proxy(host: str) -> HopReport:
     return {"Host": host, "Place": PROXY, "There": 3, "Back": 3}
 
 
-@pytest.mark.parametrize(("seen", "far_host", "state", "text"), [
-    ([hops(4, 4)[0], proxy("h1")], "", "doubt", "the probes reached only the HTTP proxy on h1"),
-    ([hops(4, 4)[0], proxy("h1"), *hops(0, 0)[1:]], "h2", "doubt", "the probes reached only the HTTP proxy on h1"),
-    ([*hops(4, 4)[:3], proxy("h2"), hops(4, 0)[3]], "h2", "broken", "db received the packets but sent no reply"),
-    ([*hops(4, 4)[:3], proxy("h2"), hops(4, 4)[3]], "h2", "ok", "reached db (HTTP rules filter the requests)")])
-def test_a_reply_from_the_http_proxy_is_no_reply_from_the_server(seen: list[HopReport], far_host: str, state: str,
-                                                                 text: str) -> None:
+@pytest.mark.parametrize(
+    ("seen", "far_host", "state", "text"),
+    [
+        ([hops(4, 4)[0], proxy("h1")], "", "doubt", "the probes reached only the HTTP proxy on h1"),
+        ([hops(4, 4)[0], proxy("h1"), *hops(0, 0)[1:]], "h2", "doubt", "the probes reached only the HTTP proxy on h1"),
+        ([*hops(4, 4)[:3], proxy("h2"), hops(4, 0)[3]], "h2", "broken", "db received the packets but sent no reply"),
+        ([*hops(4, 4)[:3], proxy("h2"), hops(4, 4)[3]], "h2", "ok", "reached db (HTTP rules filter the requests)"),
+    ],
+)
+def test_a_reply_from_the_http_proxy_is_no_reply_from_the_server(
+    seen: list[HopReport], far_host: str, state: str, text: str
+) -> None:
     verdict = evaluate_probes("tcp/80", ENDS, ["answered"] * 3, 0.25, seen, far_host, is_served=True)
     assert verdict["State"] == state
     assert text in verdict["Text"]
@@ -104,12 +142,15 @@ def test_missing_remote_counters_are_reported() -> None:
     assert "the packets left h1, and h2 did not report whether they arrived" in text
 
 
-@pytest.mark.parametrize(("outcomes", "state", "error"), [
-    (["answered", "answered"], "ok", "2 packets reached db; RTT 0.25 ms"),
-    (["refused", "refused"], "ok", "2 packets reached db, which refused the connections"),
-    (["answered", ""], "doubt", "1 of 2 probes from web to db got no reply"),
-    (["No route to host", ""], "broken", "the packets are rejected after the veth of db on h2 (No route to host)"),
-])
+@pytest.mark.parametrize(
+    ("outcomes", "state", "error"),
+    [
+        (["answered", "answered"], "ok", "2 packets reached db; RTT 0.25 ms"),
+        (["refused", "refused"], "ok", "2 packets reached db, which refused the connections"),
+        (["answered", ""], "doubt", "1 of 2 probes from web to db got no reply"),
+        (["No route to host", ""], "broken", "the packets are rejected after the veth of db on h2 (No route to host)"),
+    ],
+)
 def test_answers_and_errors_count(outcomes: list[str], state: str, error: str) -> None:
     verdict = evaluate_probes("tcp/80", ENDS, outcomes, 0.25, hops(4, 4), "h2")
     assert verdict["State"] == state
@@ -136,8 +177,15 @@ def test_a_refused_connection_proves_reachability_but_fails_a_served_port() -> N
 
 
 def test_a_recently_used_port_that_refuses_connections_is_broken() -> None:
-    rows: list[Any] = [{"Protocol": protocol, "Port": port, "Verdict": verdict} for protocol, port, verdict in (
-        ("tcp", 5432, "allowed"), ("tcp", 5432, "allowed"), ("tcp", 22, "denied"), ("udp", 53, "allowed"))]
+    rows: list[Any] = [
+        {"Protocol": protocol, "Port": port, "Verdict": verdict}
+        for protocol, port, verdict in (
+            ("tcp", 5432, "allowed"),
+            ("tcp", 5432, "allowed"),
+            ("tcp", 22, "denied"),
+            ("udp", 53, "allowed"),
+        )
+    ]
     [flow] = used_ports(rows)
     verdict = evaluate_probes(flow.title, ENDS, ["refused"] * 3, 0.25, hops(4, 4), "h2", is_served=flow.is_chosen)
     assert (verdict["State"], verdict["Cause"]) == ("broken", "tcp/5432: db refuses the connections")
@@ -180,14 +228,19 @@ def test_an_interface_that_is_down_keeps_the_counts_of_earlier_frames() -> None:
 
 
 def test_a_captured_reset_is_a_refusal_unless_it_follows_the_handshake() -> None:
-    counter = capture(segment(80, 4000, SYN | ACK), segment(80, 4000, RST), segment(80, 4001, RST | ACK),
-                      segment(4002, 80, SYN), BlockingIOError())
+    counter = capture(
+        segment(80, 4000, SYN | ACK),
+        segment(80, 4000, RST),
+        segment(80, 4001, RST | ACK),
+        segment(4002, 80, SYN),
+        BlockingIOError(),
+    )
     counter.counts("h1")
     assert counter.answers == {4000: "answered", 4001: "refused"}
 
 
 def test_an_echo_carries_its_mark_and_a_right_checksum() -> None:
     request = echo(7, 56, is_v4=True)
-    total = sum(int.from_bytes(request[at:at + 2]) for at in range(0, len(request), 2))
+    total = sum(int.from_bytes(request[at : at + 2]) for at in range(0, len(request), 2))
     assert (total & 0xFFFF) + (total >> 16) == 0xFFFF
     assert read_mark(frame("10.32.0.1", "10.40.0.1", request, 1), ProbePacket("icmp", A, B, (7,))) == (7, False)

@@ -36,9 +36,16 @@ def test_a_link_has_two_hosts() -> None:
     assert (found["Host"], found["Other"], found["Subject"]) == ("h1", "h2", "link")
 
 
-@pytest.mark.parametrize(("lost", "is_outage"), [
-    (range(0), False), (range(0, SMALL, 2), False), (range(20, 40), True), (range(40, SMALL), True), (range(20), True),
-])
+@pytest.mark.parametrize(
+    ("lost", "is_outage"),
+    [
+        (range(0), False),
+        (range(0, SMALL, 2), False),
+        (range(20, 40), True),
+        (range(40, SMALL), True),
+        (range(20), True),
+    ],
+)
 def test_losses_in_a_row_are_an_outage(lost: range, is_outage: bool) -> None:
     assert _is_flapping([number for number in range(SMALL) if number not in lost]) == is_outage
 

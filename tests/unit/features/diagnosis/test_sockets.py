@@ -16,10 +16,17 @@ def test_sockets_that_serve_ipv6_alone_are_read() -> None:
     assert read_v6_only(LISTED) == {("tcp", 80)}
 
 
-@pytest.mark.parametrize(("at", "is_v6_only", "address", "serves"), [
-    ("0.0.0.0", False, "10.32.0.1", True), ("127.0.0.1", False, "10.32.0.1", False), ("::", False, "10.32.0.1", True),
-    ("::", True, "10.32.0.1", False), ("::", True, "fd00::1", True), ("0.0.0.0", False, "fd00::1", False),
-])
+@pytest.mark.parametrize(
+    ("at", "is_v6_only", "address", "serves"),
+    [
+        ("0.0.0.0", False, "10.32.0.1", True),
+        ("127.0.0.1", False, "10.32.0.1", False),
+        ("::", False, "10.32.0.1", True),
+        ("::", True, "10.32.0.1", False),
+        ("::", True, "fd00::1", True),
+        ("0.0.0.0", False, "fd00::1", False),
+    ],
+)
 def test_a_socket_serves_its_address(at: str, is_v6_only: bool, address: str, serves: bool) -> None:
     socket = Listener("tcp", ip_address(at), 80, is_v6_only=is_v6_only)
     assert socket.serves(ip_address(address)) == serves

@@ -16,9 +16,16 @@ from weave.features.diagnosis.trace.path import backend_flow, read_flow
 
 
 def endpoint(container: str, *addresses: str, local: bool = False, **labels: str) -> EndpointReport:
-    return {"MAC": container, "Addresses": list(addresses), "ContainerID": container, "Interface": "ethwe",
-            "Peer": ME if local else YOU, "NickName": "h1" if local else "h2", "Local": local,
-            "Labels": {key.replace("__", "/").replace("_", "."): value for key, value in labels.items()}}
+    return {
+        "MAC": container,
+        "Addresses": list(addresses),
+        "ContainerID": container,
+        "Interface": "ethwe",
+        "Peer": ME if local else YOU,
+        "NickName": "h1" if local else "h2",
+        "Local": local,
+        "Labels": {key.replace("__", "/").replace("_", "."): value for key, value in labels.items()},
+    }
 
 
 def network(*more: EndpointReport) -> Report:
@@ -27,26 +34,30 @@ def network(*more: EndpointReport) -> Report:
     return reported
 
 
-@pytest.mark.parametrize(("arg", "address"), [
-    ("10.40.0.1", "10.40.0.1"),
-    ("c2", "10.40.0.1"),
-    ("C2.weave.local", "10.40.0.1"),
-    ("c2.weave.local.", "10.40.0.1"),
-    ("beef" * 16, "10.40.0.1"),
-    ("beefb", "10.40.0.1"),
-    ("host", "10.32.0.1"),
-    ("h1", "10.32.0.1"),
-    (ME, "10.32.0.1"),
-    ("default/" + "beef" * 16, "10.40.0.1"),
-    ("shop/web", "10.40.0.7"),
-    ("lab/printer", "10.40.0.8"),
-    ("10.32.0.99", "10.32.0.99"),
-    ("192.0.2.1", "192.0.2.1"),
-])
+@pytest.mark.parametrize(
+    ("arg", "address"),
+    [
+        ("10.40.0.1", "10.40.0.1"),
+        ("c2", "10.40.0.1"),
+        ("C2.weave.local", "10.40.0.1"),
+        ("c2.weave.local.", "10.40.0.1"),
+        ("beef" * 16, "10.40.0.1"),
+        ("beefb", "10.40.0.1"),
+        ("host", "10.32.0.1"),
+        ("h1", "10.32.0.1"),
+        (ME, "10.32.0.1"),
+        ("default/" + "beef" * 16, "10.40.0.1"),
+        ("shop/web", "10.40.0.7"),
+        ("lab/printer", "10.40.0.8"),
+        ("10.32.0.99", "10.32.0.99"),
+        ("192.0.2.1", "192.0.2.1"),
+    ],
+)
 def test_an_argument_resolves_to_an_endpoint(arg: str, address: str) -> None:
     reported = network(
         endpoint("4711", "10.40.0.7/12", io_kubernetes_pod_namespace="shop", io_kubernetes_pod_name="web"),
-        endpoint("printer", "10.40.0.8/12", weave_local__namespace="lab"))
+        endpoint("printer", "10.40.0.8/12", weave_local__namespace="lab"),
+    )
     one, other = find_ends(reported, "10.32.0.9", arg)
     assert (str(one.address), str(other.address), other.arg) == ("10.32.0.9", address, arg)
     assert (other.endpoint is None) == (address in ("10.32.0.99", "192.0.2.1"))
@@ -54,15 +65,30 @@ def test_an_argument_resolves_to_an_endpoint(arg: str, address: str) -> None:
 
 def test_a_service_means_a_container_that_is_up_and_its_port() -> None:
     reported, states = network(), {"10.32.0.1": "down", "10.40.0.1": "up"}
-    reported["Services"] = [{
-        "Name": "shop", "Addresses": ["10.32.0.77"], "Ports": ["443:8443/tcp", "80:8080/tcp"], "Of": "web", "Check": "",
-        "Sticky": False, "Near": False, "Conflicts": [], "SecondsDown": 0, "Backends": [
-            {"Address": address, "ContainerID": "", "NickName": "", "State": state, "Reason": ""}
-            for address, state in states.items()]}]
+    reported["Services"] = [
+        {
+            "Name": "shop",
+            "Addresses": ["10.32.0.77"],
+            "Ports": ["443:8443/tcp", "80:8080/tcp"],
+            "Of": "web",
+            "Check": "",
+            "Sticky": False,
+            "Near": False,
+            "Conflicts": [],
+            "SecondsDown": 0,
+            "Backends": [
+                {"Address": address, "ContainerID": "", "NickName": "", "State": state, "Reason": ""}
+                for address, state in states.items()
+            ],
+        }
+    ]
     for arg in ("shop", "shop.weave.local", "10.32.0.77"):
         assert str(find_ends(reported, "10.32.0.9", arg)[1].address) == "10.40.0.1"
         assert [backend_flow(reported, arg, read_flow(port)).title for port in (None, "443", "icmp")] == [
-            "tcp/8080", "tcp/8443", "icmp"]
+            "tcp/8080",
+            "tcp/8443",
+            "icmp",
+        ]
         assert backend_flow(reported, arg, read_flow(None)).is_chosen, "other ports of the backend must not count"
         with pytest.raises(NotFound, match="the service shop has no port udp/80; it has 443:8443/tcp, 80:8080/tcp"):
             backend_flow(reported, arg, read_flow("udp/80"))
@@ -72,19 +98,23 @@ def test_a_service_means_a_container_that_is_up_and_its_port() -> None:
         find_ends(reported, "c1", "shop")
 
 
-@pytest.mark.parametrize(("source", "destination", "sentence"), [
-    ("c1", "nobody", "'nobody' is not an address, host, pod, container or name"),
-    ("c1", "shop/web", "'shop/web' is not an address"),
-    ("c1", "be", "'be' is not an address"),
-    ("192.0.2.1", "c1", "no container or host has the source address 192.0.2.1"),
-    ("c2", "10.40.0.1", "c2 and 10.40.0.1 are the same"),
-    ("c2", "fd00::1", "c2 and fd00::1 have no address family in common"),
-    ("c1", "six", "c1 and six have no address family in common"),
-    ("c1", "twin", "2 containers match the prefix twin: twin-a, twin-b; use a longer prefix"),
-])
+@pytest.mark.parametrize(
+    ("source", "destination", "sentence"),
+    [
+        ("c1", "nobody", "'nobody' is not an address, host, pod, container or name"),
+        ("c1", "shop/web", "'shop/web' is not an address"),
+        ("c1", "be", "'be' is not an address"),
+        ("192.0.2.1", "c1", "no container or host has the source address 192.0.2.1"),
+        ("c2", "10.40.0.1", "c2 and 10.40.0.1 are the same"),
+        ("c2", "fd00::1", "c2 and fd00::1 have no address family in common"),
+        ("c1", "six", "c1 and six have no address family in common"),
+        ("c1", "twin", "2 containers match the prefix twin: twin-a, twin-b; use a longer prefix"),
+    ],
+)
 def test_what_means_nothing_is_refused(source: str, destination: str, sentence: str) -> None:
-    reported = network(endpoint("six", "fd00::7/64"),
-                       endpoint("twin-a", "10.40.0.3/12"), endpoint("twin-b", "10.40.0.4/12"))
+    reported = network(
+        endpoint("six", "fd00::7/64"), endpoint("twin-a", "10.40.0.3/12"), endpoint("twin-b", "10.40.0.4/12")
+    )
     with pytest.raises(LocalError, match=sentence.replace("?", r"\?")):
         find_ends(reported, source, destination)
 
@@ -98,8 +128,9 @@ def test_an_unexposed_host_is_reported_with_the_fix() -> None:
 def test_an_unexposed_peer_is_reported_with_the_fix(arg: str) -> None:
     reported = report()
     reported["Router"]["Peers"][0]["NickName"], reported["Router"]["Peers"][0]["Name"] = "h2", "7a:00:00:00:00:02"
-    with pytest.raises(NotFound,
-                       match=f"the host {arg} has no address on the weave network; run `weave expose` on that host"):
+    with pytest.raises(
+        NotFound, match=f"the host {arg} has no address on the weave network; run `weave expose` on that host"
+    ):
         find_ends(reported, "c1", arg)
 
 
@@ -117,8 +148,15 @@ def test_addresses_of_one_subnet_go_before_those_of_one_family() -> None:
 def test_a_name_of_several_containers_is_traced_to_one_that_is_reachable() -> None:
     reported = network()
     assert reported["DNS"] is not None
-    reported["DNS"]["Entries"].append({"Hostname": "c2.weave.local.", "Origin": ME, "ContainerID": "c0ffee",
-                                       "Address": "10.32.0.9", "Reachable": True})
+    reported["DNS"]["Entries"].append(
+        {
+            "Hostname": "c2.weave.local.",
+            "Origin": ME,
+            "ContainerID": "c0ffee",
+            "Address": "10.32.0.9",
+            "Reachable": True,
+        }
+    )
     assert str(find_ends(reported, "host", "c2")[1].address) == "10.32.0.9"
 
 
@@ -133,25 +171,34 @@ def test_an_address_in_another_network_is_named() -> None:
         refuse_extra(extras, ("10.32.0.5", "192.0.2.5"))
 
 
-SERVERS = [VirtualServer("shop", ip_address("10.32.0.77")),
-           VirtualServer("shop", ip_address("192.0.2.50"), is_external=True)]
+SERVERS = [
+    VirtualServer("shop", ip_address("10.32.0.77")),
+    VirtualServer("shop", ip_address("192.0.2.50"), is_external=True),
+]
 
 
-@pytest.mark.parametrize(("source", "destination", "addresses"), [
-    ("10.32.0.9", "shop", [("10.32.0.9", "10.32.0.77")]),
-    ("10.32.0.9", "192.0.2.50", [("10.32.0.9", "192.0.2.50")]),
-    ("lan", "shop", [("0.0.0.0", "192.0.2.50")]),
-    ("203.0.113.7", "shop", [("203.0.113.7", "192.0.2.50")]),
-])
-def test_a_check_probes_the_address_that_the_client_uses(source: str, destination: str,
-                                                         addresses: list[tuple[str, str]]) -> None:
+@pytest.mark.parametrize(
+    ("source", "destination", "addresses"),
+    [
+        ("10.32.0.9", "shop", [("10.32.0.9", "10.32.0.77")]),
+        ("10.32.0.9", "192.0.2.50", [("10.32.0.9", "192.0.2.50")]),
+        ("lan", "shop", [("0.0.0.0", "192.0.2.50")]),
+        ("203.0.113.7", "shop", [("203.0.113.7", "192.0.2.50")]),
+    ],
+)
+def test_a_check_probes_the_address_that_the_client_uses(
+    source: str, destination: str, addresses: list[tuple[str, str]]
+) -> None:
     pairs = find_pairs(network(), source, destination, SERVERS)
     assert [(str(src.address), str(dst.address)) for src, dst in pairs if dst.server] == addresses
 
 
 def test_a_check_uses_both_families_and_only_the_shared_network() -> None:
-    reported = network(endpoint("app", "10.50.0.2/24", "fd00::2/64"), endpoint("app", "10.60.0.2/24"),
-                       endpoint("front", "10.50.0.3/24", "fd00::3/64"))
+    reported = network(
+        endpoint("app", "10.50.0.2/24", "fd00::2/64"),
+        endpoint("app", "10.60.0.2/24"),
+        endpoint("front", "10.50.0.3/24", "fd00::3/64"),
+    )
     assert [str(dst.address) for _, dst in find_pairs(reported, "front", "app", ())] == ["10.50.0.2", "fd00::2"]
 
 
@@ -173,7 +220,8 @@ def test_a_backend_is_titled_with_a_name_that_no_other_container_has() -> None:
     row = reported["DNS"]["Entries"][0]
     reported["DNS"]["Entries"] = [
         {**row, "Hostname": f"{name}.weave.local.", "ContainerID": f"web{number}", "Address": f"10.40.0.{number}"}
-        for name, number in (("web", 1), ("web", 2), ("canary", 2))]
+        for name, number in (("web", 1), ("web", 2), ("canary", 2))
+    ]
     assert [named_end(reported, ip_address(f"10.40.0.{number}")).arg for number in (1, 2)] == ["web1", "canary"]
 
 

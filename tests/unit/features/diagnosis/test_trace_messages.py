@@ -23,8 +23,14 @@ from weave.wire import Plain, WireError, expect_map, pack, unpack
 STEP: StepReport = {"Step": "link", "State": "doubt", "Text": "vxlan to 10.0.0.9"}
 
 
-@pytest.mark.parametrize("flow", [ANY_FLOW, Flow("icmp", 0, is_chosen=True, is_back=True),
-                                  Flow(container=ip_address("10.40.0.2"), frontend=(ip_address("192.0.2.50"), 443))])
+@pytest.mark.parametrize(
+    "flow",
+    [
+        ANY_FLOW,
+        Flow("icmp", 0, is_chosen=True, is_back=True),
+        Flow(container=ip_address("10.40.0.2"), frontend=(ip_address("192.0.2.50"), 443)),
+    ],
+)
 @pytest.mark.parametrize("address", ["10.32.0.1", "fd00::1"])
 def test_a_request_round_trips(address: str, flow: Flow) -> None:
     request = TraceRequest(ip_address(address), ip_address("10.40.0.1"), flow, ("web", "shop/db"))
@@ -48,20 +54,39 @@ def test_a_response_is_truncated_to_the_limits() -> None:
     assert found[0]["Text"] == "x" * MAX_TEXT
 
 
-@pytest.mark.parametrize("body", [
-    {}, {"f": b"abcde", "t": b"abcd"}, {"f": "10.32.0.1", "t": b"abcd"}, {"f": b"abcd", "t": b"abcd", "n": 65536},
-    {"f": b"abcd", "t": b"abcd", "p": 6}, {"f": b"abcd", "t": b"abcd", "b": 1},
-    {"f": b"abcd", "t": b"abcd", "w": ["web"]}, {"f": b"abcd", "t": b"abcd", "w": ["web", "\x1b[2J"]},
-], ids=str)
+@pytest.mark.parametrize(
+    "body",
+    [
+        {},
+        {"f": b"abcde", "t": b"abcd"},
+        {"f": "10.32.0.1", "t": b"abcd"},
+        {"f": b"abcd", "t": b"abcd", "n": 65536},
+        {"f": b"abcd", "t": b"abcd", "p": 6},
+        {"f": b"abcd", "t": b"abcd", "b": 1},
+        {"f": b"abcd", "t": b"abcd", "w": ["web"]},
+        {"f": b"abcd", "t": b"abcd", "w": ["web", "\x1b[2J"]},
+    ],
+    ids=str,
+)
 def test_an_invalid_request_is_rejected(body: dict[str, object]) -> None:
     with pytest.raises(WireError):
         decode_request(body)
 
 
-@pytest.mark.parametrize("rows", [
-    None, [["link", "ok"]], [["link", "fine", "text"]], [["link", ["ok"], "text"]], [["link", "ok", "\x1b[2J"]],
-    [["link", "ok", "x" * (MAX_TEXT + 1)]], [["x" * 33, "ok", ""]], [["link", "ok", ""]] * (MAX_STEPS + 1),
-], ids=str)
+@pytest.mark.parametrize(
+    "rows",
+    [
+        None,
+        [["link", "ok"]],
+        [["link", "fine", "text"]],
+        [["link", ["ok"], "text"]],
+        [["link", "ok", "\x1b[2J"]],
+        [["link", "ok", "x" * (MAX_TEXT + 1)]],
+        [["x" * 33, "ok", ""]],
+        [["link", "ok", ""]] * (MAX_STEPS + 1),
+    ],
+    ids=str,
+)
 def test_an_invalid_response_is_rejected(rows: Plain) -> None:
     with pytest.raises(WireError):
         decode_steps({"s": rows})
@@ -70,5 +95,6 @@ def test_an_invalid_response_is_rejected(rows: Plain) -> None:
 def test_a_finding_keeps_its_container_on_the_wire() -> None:
     sent: list[FindingReport] = [
         finding("broken", "disk", "h2", "the disk is full"),
-        {**finding("broken", "container", "h2", "db has lost its interface"), "Container": {"ID": "c0f", "Name": "db"}}]
+        {**finding("broken", "container", "h2", "db has lost its interface"), "Container": {"ID": "c0f", "Name": "db"}},
+    ]
     assert decode_findings(encode_findings(sent, structured=True), "h2") == sent

@@ -1,6 +1,6 @@
 """What a packet depends on, from what gossip says and what the kernel has.
 
-    c1 10.32.0.9 on h1 (here)   h1 itself 10.32.0.1   c2 10.40.0.1 on h2, by VXLAN to 10.0.0.9
+c1 10.32.0.9 on h1 (here)   h1 itself 10.32.0.1   c2 10.40.0.1 on h2, by VXLAN to 10.0.0.9
 """
 
 from collections.abc import Callable
@@ -30,38 +30,74 @@ from weave.features.diagnosis.trace.steps import steps
 from weave.net import InsideState, NextHop, Route
 
 C1, C2 = "02:00:00:00:00:01", "02:00:00:00:00:02"
-INSIDE = InsideState(C1, 1450, True, frozenset({ip_interface("10.32.0.9/12"), ip_interface("10.32.0.10/12")}),
-                     frozenset(), "vethwe12345678", "02:00:00:00:00:77", True)
+INSIDE = InsideState(
+    C1,
+    1450,
+    True,
+    frozenset({ip_interface("10.32.0.9/12"), ip_interface("10.32.0.10/12")}),
+    frozenset(),
+    "vethwe12345678",
+    "02:00:00:00:00:77",
+    True,
+)
 ENTRIES = NextHop(C2, "vxlan-6784", ip_address("10.0.0.9"))
 NETNS = NamespaceState(RouteLookup("ethwe", table=254))
-PORTS = {name: BridgePort(name, is_up=True, is_isolated=isolated, is_forwarding=True)
-         for name, isolated in (("vethwe12345678", False), ("vxlan-6784", True))}
+PORTS = {
+    name: BridgePort(name, is_up=True, is_isolated=isolated, is_forwarding=True)
+    for name, isolated in (("vethwe12345678", False), ("vxlan-6784", True))
+}
 HOST = HostNetwork(ports=PORTS, underlay=RouteLookup("eth0", on_link="eth0"))
 KERNEL = KernelState(INSIDE, ENTRIES, netns=NETNS, host=HOST, exit_port="vxlan-6784")
 
 
 def network() -> Report:
     reported = report()
-    reported["Endpoints"].append({"MAC": "7a:00:00:00:00:01", "Addresses": ["10.32.0.1/12"],
-                                  "ContainerID": "weave:expose",
-                                  "Interface": "weave", "Peer": ME, "NickName": "h1", "Local": True, "Labels": {}})
+    reported["Endpoints"].append(
+        {
+            "MAC": "7a:00:00:00:00:01",
+            "Addresses": ["10.32.0.1/12"],
+            "ContainerID": "weave:expose",
+            "Interface": "weave",
+            "Peer": ME,
+            "NickName": "h1",
+            "Local": True,
+            "Labels": {},
+        }
+    )
     return reported
 
 
-def found(kernel: KernelState, source: str = "10.32.0.9", destination: str = "c2", reported: Report | None = None,
-          flow: Flow = ANY_FLOW) -> dict[str, tuple[str, str]]:
+def found(
+    kernel: KernelState,
+    source: str = "10.32.0.9",
+    destination: str = "c2",
+    reported: Report | None = None,
+    flow: Flow = ANY_FLOW,
+) -> dict[str, tuple[str, str]]:
     """Return state and text of each step."""
     reported = reported or network()
-    return {step["Step"]: (step["State"], step["Text"])
-            for step in steps(TracePath(reported, kernel, *find_ends(reported, source, destination), flow))}
+    return {
+        step["Step"]: (step["State"], step["Text"])
+        for step in steps(TracePath(reported, kernel, *find_ends(reported, source, destination), flow))
+    }
 
 
 def inside(**changes: Any) -> KernelState:
     state = replace(INSIDE, **changes)
-    return replace(KERNEL, inside=state, container=ContainerFacts(
-        "10.32.0.9", "c0ffee", "ethwe", "", C1, frozenset({ip_interface("10.32.0.9/12")}),
-        InterfaceState(state.mac, state.mtu, state.is_up, state.addresses - {ip_interface("10.32.0.10/12")}),
-        ("vethwe12345678", 1450)))
+    return replace(
+        KERNEL,
+        inside=state,
+        container=ContainerFacts(
+            "10.32.0.9",
+            "c0ffee",
+            "ethwe",
+            "",
+            C1,
+            frozenset({ip_interface("10.32.0.9/12")}),
+            InterfaceState(state.mac, state.mtu, state.is_up, state.addresses - {ip_interface("10.32.0.10/12")}),
+            ("vethwe12345678", 1450),
+        ),
+    )
 
 
 def entries(**changes: Any) -> KernelState:
@@ -80,13 +116,16 @@ def test_every_step_passes_when_the_kernel_matches_gossip() -> None:
 
 
 def test_addresses_of_the_other_family_do_not_matter() -> None:
-    both = inside(addresses=INSIDE.addresses | {ip_interface("fd00::9/64")},
-                  routes=frozenset({Route(ip_network("fe80::/64")), Route(ip_network("224.0.0.0/4"))}))
+    both = inside(
+        addresses=INSIDE.addresses | {ip_interface("fd00::9/64")},
+        routes=frozenset({Route(ip_network("fe80::/64")), Route(ip_network("224.0.0.0/4"))}),
+    )
     reported = network()
     reported["Bridge"]["Addresses"].append("fd00::1/64")
     assert found(both, reported=reported) == found(KERNEL)
-    assert found(KernelState(None, ENTRIES, netns=NamespaceState(RouteLookup("weave"))), "host",
-                 reported=reported)["route"] == ("ok", "10.40.0.1 is on-link in 10.32.0.0/12")
+    assert found(KernelState(None, ENTRIES, netns=NamespaceState(RouteLookup("weave"))), "host", reported=reported)[
+        "route"
+    ] == ("ok", "10.40.0.1 is on-link in 10.32.0.0/12")
 
 
 def test_between_containers_of_one_host_there_is_the_bridge_alone() -> None:
@@ -178,11 +217,14 @@ def test_an_external_destination_of_a_host_is_not_broken(address: str, has_ring:
     assert found(KernelState(None, None), "host", "fd00::99", reported)["address"][0] == "broken"
 
 
-@pytest.mark.parametrize(("address", "state", "text"), [
-    ("10.32.0.99", "broken", "that h1 allocates"),
-    ("10.40.0.99", "broken", "that h2 allocates"),
-    ("192.0.2.1", "ok", "is outside the weave network"),
-])
+@pytest.mark.parametrize(
+    ("address", "state", "text"),
+    [
+        ("10.32.0.99", "broken", "that h1 allocates"),
+        ("10.40.0.99", "broken", "that h2 allocates"),
+        ("192.0.2.1", "ok", "is outside the weave network"),
+    ],
+)
 def test_an_unused_address_is_reported_with_the_owner_of_its_range(address: str, state: str, text: str) -> None:
     steps_found = found(replace(KERNEL, entries=None), destination=address)
     assert steps_found["address"][0] == state
@@ -194,14 +236,19 @@ def test_without_ipam_an_unused_address_has_no_owner() -> None:
     reported = network()
     reported["IPAM"] = None
     assert found(replace(KERNEL, entries=None), destination="10.32.0.99", reported=reported)["address"][1].startswith(
-        "no container or host has 10.32.0.99; ")
+        "no container or host has 10.32.0.99; "
+    )
 
 
 ENTRY_FAULTS = [
     (entries(neighbour=None), "neighbour", "doubt", "has no proxy ARP entry for 10.40.0.1, so requests are flooded"),
     (entries(neighbour=C1), "neighbour", "broken", f"answers ARP for 10.40.0.1 with {C1}, but c2 has the MAC {C2}"),
-    (entries(device=None, vtep=None), "forwarding", "doubt",
-     f"no FDB entry for {C2}, so its packets are flooded to all hosts"),
+    (
+        entries(device=None, vtep=None),
+        "forwarding",
+        "doubt",
+        f"no FDB entry for {C2}, so its packets are flooded to all hosts",
+    ),
     (entries(device="weave-sleeve", vtep=None), "forwarding", "doubt", "via weave-sleeve, but the link mode is vxlan"),
 ]
 
@@ -233,14 +280,20 @@ def link(**changes: object) -> Callable[[Report], None]:
 
 
 LINKS = [
-    (unreachable, "doubt", "the router of h2 cannot be reached; the existing data path stays in use: vxlan to "
-     "10.0.0.9"),
+    (
+        unreachable,
+        "doubt",
+        "the router of h2 cannot be reached; the existing data path stays in use: vxlan to 10.0.0.9",
+    ),
     (unknown, "broken", "h2 is no longer part of the mesh"),
     (link(Mode="none", Reason="that peer cannot"), "broken", "there is no link to h2: that peer cannot"),
     (link(Mode="sleeve"), "broken", "no reply from h2 on UDP 6783; allow UDP 6783 on both hosts"),
     (link(Mode="sleeve", Quality=quality(None, 0)), "broken", "no reply from h2 on UDP 6783"),
-    (link(Mode="sleeve", Address="via h3", Quality=quality(0.25, 0.5)), "ok",
-     "sleeve via h3, MTU 1450, RTT 0.25 ms, loss 0.5%"),
+    (
+        link(Mode="sleeve", Address="via h3", Quality=quality(0.25, 0.5)),
+        "ok",
+        "sleeve via h3, MTU 1450, RTT 0.25 ms, loss 0.5%",
+    ),
     (link(Quality=quality(0.25, 5)), "doubt", "5% of the packets to h2 are lost; check the NICs"),
     (link(Reason="no password is set"), "ok", "vxlan to 10.0.0.9, MTU 1450; no password is set"),
 ]
@@ -259,7 +312,9 @@ def test_the_sleeve_has_no_host_to_send_to() -> None:
     reported = network()
     link(Mode="sleeve", Quality=quality(0.25, 0))(reported)
     assert found(entries(device="weave-sleeve", vtep=None), reported=reported)["forwarding"] == (
-        "ok", f"{C2} is forwarded via weave-sleeve")
+        "ok",
+        f"{C2} is forwarded via weave-sleeve",
+    )
 
 
 MISROUTED = [
@@ -298,18 +353,23 @@ def test_the_route_to_the_other_host_matters(answer: RouteLookup, text: str) -> 
 
 def egress_route(answer: RouteLookup, **settings: str) -> KernelState:
     values = {name.replace("_", ".", 1): value for name, value in settings.items()}
-    return replace(gateway(), entries=None,
-                   host=HostNetwork(settings=values, egress_route=answer))
+    return replace(gateway(), entries=None, host=HostNetwork(settings=values, egress_route=answer))
 
 
 EGRESS = [
     (egress_route(RouteLookup("eth0"), ipv4_ip_forward="0"), "broken", "net.ipv4.ip_forward is 0"),
     (egress_route(RouteLookup("eth0"), ipv4_ip_forward="1"), "ok", "has a route to 192.0.2.1 via eth0"),
-    (egress_route(RouteLookup("eth0"), ipv4_ip_forward="1", **{"ipv4_conf.eth0.forwarding": "0"}), "broken",
-     "net.ipv4.conf.eth0.forwarding is 0"),
+    (
+        egress_route(RouteLookup("eth0"), ipv4_ip_forward="1", **{"ipv4_conf.eth0.forwarding": "0"}),
+        "broken",
+        "net.ipv4.conf.eth0.forwarding is 0",
+    ),
     (egress_route(RouteLookup("lo"), ipv4_ip_forward="0"), "ok", "192.0.2.1 is an address of this host"),
-    (egress_route(RouteLookup(error="Invalid cross-device link"), ipv4_ip_forward="1"), "broken",
-     "reverse path filter"),
+    (
+        egress_route(RouteLookup(error="Invalid cross-device link"), ipv4_ip_forward="1"),
+        "broken",
+        "reverse path filter",
+    ),
 ]
 
 
@@ -320,30 +380,50 @@ def test_what_leaves_the_network_is_forwarded_by_the_host(kernel: KernelState, s
     assert text in step[1]
 
 
-@pytest.mark.parametrize(("owner", "state", "text"), [
-    ("h2", "ok", "assigns the egress IP 192.168.1.60 on h2"), ("", "broken", "no host owns that address"),
-    ("h9", "broken", "its owner h9 is unreachable")])
+@pytest.mark.parametrize(
+    ("owner", "state", "text"),
+    [
+        ("h2", "ok", "assigns the egress IP 192.168.1.60 on h2"),
+        ("", "broken", "no host owns that address"),
+        ("h9", "broken", "its owner h9 is unreachable"),
+    ],
+)
 def test_the_egress_ip_of_a_container_is_reported(owner: str, state: str, text: str) -> None:
     reported = network()
     peers = reported["Router"]["Peers"]
     peers.append({**peers[-1], "Name": "02:00:00:00:00:09", "NickName": "h9", "Reachable": False})
-    reported["Egress"].append({
-        "Address": "192.168.1.60", "From": ["label:app=bank"], "Holder": owner, "Problems": [],
-        "Clients": [{"ContainerID": "c0ffee", "Address": "10.32.0.9", "NickName": "h1"}]})
-    step = found(egress_route(RouteLookup("eth0"), ipv4_ip_forward="0"), destination="192.0.2.1",
-                 reported=reported)["forward"]
+    reported["Egress"].append(
+        {
+            "Address": "192.168.1.60",
+            "From": ["label:app=bank"],
+            "Holder": owner,
+            "Problems": [],
+            "Clients": [{"ContainerID": "c0ffee", "Address": "10.32.0.9", "NickName": "h1"}],
+        }
+    )
+    step = found(egress_route(RouteLookup("eth0"), ipv4_ip_forward="0"), destination="192.0.2.1", reported=reported)[
+        "forward"
+    ]
     assert step[0] == state
     assert text in step[1]
 
 
 def test_a_permanent_neighbour_entry_hides_where_the_other_one_is() -> None:
     entry = PermanentNeighbour("ethwe", ip_address("10.40.0.1"), C1)
-    state, text = found(replace(KERNEL, netns=replace(NETNS, neighbours=(entry,))), destination="10.40.0.1",
-                        reported=network())["neighbour"]
+    state, text = found(
+        replace(KERNEL, netns=replace(NETNS, neighbours=(entry,))), destination="10.40.0.1", reported=network()
+    )["neighbour"]
     assert (state, "this host answers ARP" in text) == ("ok", True)  # the later step of that name
     reported = network()
-    steps_found = list(steps(TracePath(reported, replace(KERNEL, netns=replace(NETNS, neighbours=(entry,))),
-                                       *find_ends(reported, "10.32.0.9", "c2"))))
+    steps_found = list(
+        steps(
+            TracePath(
+                reported,
+                replace(KERNEL, netns=replace(NETNS, neighbours=(entry,))),
+                *find_ends(reported, "10.32.0.9", "c2"),
+            )
+        )
+    )
     assert any("`ip neigh del 10.40.0.1 dev ethwe`" in step["Text"] for step in steps_found)
 
 
@@ -354,11 +434,15 @@ def test_an_fdb_entry_with_the_wrong_vtep_is_broken() -> None:
 
 def test_isolated_and_idle_ports_are_found() -> None:
     isolated = {**PORTS, "vethwe12345678": replace(PORTS["vethwe12345678"], is_isolated=True)}
-    assert "the bridge port vethwe12345678 is isolated" in found(
-        replace(KERNEL, host=replace(HOST, ports=isolated)))["forwarding"][1]
+    assert (
+        "the bridge port vethwe12345678 is isolated"
+        in found(replace(KERNEL, host=replace(HOST, ports=isolated)))["forwarding"][1]
+    )
     blocked = {**PORTS, "vxlan-6784": replace(PORTS["vxlan-6784"], is_forwarding=False)}
-    assert "port vxlan-6784 is not forwarding" in found(
-        replace(KERNEL, host=replace(HOST, ports=blocked)))["forwarding"][1]
+    assert (
+        "port vxlan-6784 is not forwarding"
+        in found(replace(KERNEL, host=replace(HOST, ports=blocked)))["forwarding"][1]
+    )
 
 
 def dropping(hook: str, family: str = "inet", **chain: Any) -> ListedRuleset:
@@ -366,14 +450,20 @@ def dropping(hook: str, family: str = "inet", **chain: Any) -> ListedRuleset:
 
 
 FILTERS = [
-    (replace(KERNEL, netns=replace(NETNS, rules=dropping("output"))),
-     "in 10.32.0.9, a rule in chain x (inet fw) drops tcp/80 to c2"),
+    (
+        replace(KERNEL, netns=replace(NETNS, rules=dropping("output"))),
+        "in 10.32.0.9, a rule in chain x (inet fw) drops tcp/80 to c2",
+    ),
     (replace(KERNEL, netns=replace(NETNS, rules=dropping("input"))), "drops tcp/80 replies from c2:"),
     (replace(KERNEL, host=replace(HOST, rules=dropping("input"))), "drops UDP 6784 (vxlan) from h2"),
     (replace(KERNEL, host=replace(HOST, rules=dropping("output"))), "drops UDP 6784 (vxlan) to h2"),
     (replace(KERNEL, host=replace(HOST, rules=dropping("forward", "bridge"))), "drops tcp/80 between containers"),
-    (replace(KERNEL, host=replace(HOST, rules=dropping("forward"), settings={"bridge.bridge-nf-call-iptables": "1"})),
-     "drops tcp/80 between containers: `drop`, and bridge-nf-call-iptables is 1"),
+    (
+        replace(
+            KERNEL, host=replace(HOST, rules=dropping("forward"), settings={"bridge.bridge-nf-call-iptables": "1"})
+        ),
+        "drops tcp/80 between containers: `drop`, and bridge-nf-call-iptables is 1",
+    ),
 ]
 
 
@@ -400,8 +490,10 @@ SERVICES = [
 
 @pytest.mark.parametrize(("sockets", "state", "text"), SERVICES, ids=[text for *_, text in SERVICES])
 def test_a_server_must_listen_on_the_chosen_port(sockets: list[tuple[str, int]], state: str, text: str) -> None:
-    kernel = replace(KERNEL, netns=replace(NETNS, listeners=tuple(
-        Listener("tcp", ip_address(address), port) for address, port in sockets)))
+    kernel = replace(
+        KERNEL,
+        netns=replace(NETNS, listeners=tuple(Listener("tcp", ip_address(address), port) for address, port in sockets)),
+    )
     step = found(kernel, flow=Flow(is_chosen=True, is_back=True))["service"]
     assert step[0] == state
     assert text in step[1]
@@ -410,8 +502,17 @@ def test_a_server_must_listen_on_the_chosen_port(sockets: list[tuple[str, int]],
 
 def joined() -> Report:
     reported = network()
-    reported["Clusters"] = [{"Name": "east", "Ranges": ["10.48.0.0/13"], "Local": False, "State": "connected",
-                             "Hosts": 1, "ReachableHosts": 1, "Version": 1}]
+    reported["Clusters"] = [
+        {
+            "Name": "east",
+            "Ranges": ["10.48.0.0/13"],
+            "Local": False,
+            "State": "connected",
+            "Hosts": 1,
+            "ReachableHosts": 1,
+            "Version": 1,
+        }
+    ]
     return reported
 
 

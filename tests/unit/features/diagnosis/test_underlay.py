@@ -23,8 +23,9 @@ def test_duplicate_macs_are_found_in_the_reported_settings() -> None:
 def test_one_gateway_for_all_hosts_is_no_clone() -> None:
     arp_replies = {"h2": ArpReplies(H2, (C,)), "h3": ArpReplies(H3, (C,))}
     assert list(neighbour_findings("h1", arp_replies, {"h1": settings(A), "h2": settings(B)}, [])) == []
-    [found] = neighbour_findings("h1", arp_replies, {"h1": settings(A)},
-                                 ["h3"])  # but if one cannot be reached, it may be
+    [found] = neighbour_findings(
+        "h1", arp_replies, {"h1": settings(A)}, ["h3"]
+    )  # but if one cannot be reached, it may be
     assert "the same MAC" in found["Cause"]
 
 
@@ -35,11 +36,19 @@ def test_an_address_with_two_machines_is_a_conflict() -> None:
 
 
 def test_each_possible_loss_cause_has_a_command_that_removes_it() -> None:
-    found = list(loss_cause_findings("h2", LossCauses((("eth0", "ingress"),), (("eth0", "tbf"),),
-                                                      (("src 10.0.0.1/32 dst 10.0.0.2/32", "out", "block"),))))
+    found = list(
+        loss_cause_findings(
+            "h2",
+            LossCauses(
+                (("eth0", "ingress"),), (("eth0", "tbf"),), (("src 10.0.0.1/32 dst 10.0.0.2/32", "out", "block"),)
+            ),
+        )
+    )
     assert [item["Command"] for item in found] == [
-        "tc qdisc del dev eth0 clsact", "tc qdisc del dev eth0 root",
-        "ip xfrm policy delete src 10.0.0.1/32 dst 10.0.0.2/32 dir out"]
+        "tc qdisc del dev eth0 clsact",
+        "tc qdisc del dev eth0 root",
+        "ip xfrm policy delete src 10.0.0.1/32 dst 10.0.0.2/32 dir out",
+    ]
 
 
 POLICIES = """src 10.0.0.1/32 dst 10.0.0.2/32 proto udp dport 6784
@@ -59,13 +68,23 @@ src 0.0.0.0/0 dst 0.0.0.0/0
 
 def test_policies_of_others_that_cover_a_host_are_read() -> None:
     assert list(read_policies(POLICIES, [H2])) == [
-        ("src 10.0.0.1/32 dst 10.0.0.2/32 proto udp dport 6784", "out", "block")]
+        ("src 10.0.0.1/32 dst 10.0.0.2/32 proto udp dport 6784", "out", "block")
+    ]
 
 
 def test_settings_that_must_be_alike_are_compared() -> None:
-    found = list(mismatch_findings("h1", settings(), {"h2": SharedSettings(8472, "weave.local."),
-                                                      "h3": SharedSettings(6784, "other.local."),
-                                                      "h4": None, "h5": SharedSettings(6784, "")}))
+    found = list(
+        mismatch_findings(
+            "h1",
+            settings(),
+            {
+                "h2": SharedSettings(8472, "weave.local."),
+                "h3": SharedSettings(6784, "other.local."),
+                "h4": None,
+                "h5": SharedSettings(6784, ""),
+            },
+        )
+    )
     assert [item["Host"] for item in found] == ["h2", "h3"]
     assert "h2 uses UDP 8472 for VXLAN, but h1 uses UDP 6784" in found[0]["Cause"]
     assert "h3 uses the DNS domain other.local, but h1 uses weave.local" in found[1]["Cause"]

@@ -14,7 +14,9 @@ def link(host: str, other: str, state: Any = "broken", cause: str = "nothing com
 
 def test_both_directions_of_a_link_are_one_finding() -> None:
     assert in_order([link("h1", "h2", "doubt"), link("h2", "h1"), link("h1", "h3")]) == [
-        link("h2", "h1"), link("h1", "h3")]
+        link("h2", "h1"),
+        link("h1", "h3"),
+    ]
 
 
 def test_a_symptom_is_dropped_if_its_cause_is_known() -> None:
@@ -31,16 +33,17 @@ def test_one_rule_stops_the_links_to_all_hosts() -> None:
 
 def test_a_wrong_route_explains_an_unresponsive_router() -> None:
     route = finding("broken", "route", "h1", "packets for h2 go to tun0", "", "ip route get h2", other="h2")
-    assert in_order([unresponsive_router("h2", "h1"), unresponsive_router("h3", "h1"),
-                     route]) == [route, unresponsive_router("h3", "h1")]
+    assert in_order([unresponsive_router("h2", "h1"), unresponsive_router("h3", "h1"), route]) == [
+        route,
+        unresponsive_router("h3", "h1"),
+    ]
 
 
 def test_a_queue_is_the_cause_of_a_slow_link_and_a_filter_of_one_that_carries_nothing() -> None:
     queue = finding("doubt", "queue", "h2", "eth0 may limit what it sends", "remove it", "tc ...")
     tc = finding("doubt", "filter", "h2", "a tc filter may drop packets", "remove it", "tc ...")
     slow = {**link("h1", "h2", "doubt", "it carries 1 Mbit/s"), "Seen": "22 packets came one by one"}
-    assert in_order([slow, queue, link("h1", "h3")]) == [
-        link("h1", "h3"), {**queue, "Seen": "it carries 1 Mbit/s"}]
+    assert in_order([slow, queue, link("h1", "h3")]) == [link("h1", "h3"), {**queue, "Seen": "it carries 1 Mbit/s"}]
     assert in_order([link("h1", "h2"), tc]) == [{**tc, "State": "broken", "Seen": "nothing comes back"}]
     assert in_order([slow, tc]) == [slow, tc]
 
@@ -59,20 +62,33 @@ def test_identical_findings_are_merged_and_not_fixed_automatically() -> None:
 
 
 def test_only_a_network_that_was_seen_whole_is_ok() -> None:
-    verdicts = [conclude(found, hosts=["h1"], silent=silent, summary="1 host")["Verdict"] for found, silent in (
-        ([], []), ([finding("note", "link", "h1", "NAT")], []), ([link("h1", "h2", "doubt")], []), ([], ["h2"]),
-        ([link("h1", "h2")], ["h3"]))]
+    verdicts = [
+        conclude(found, hosts=["h1"], silent=silent, summary="1 host")["Verdict"]
+        for found, silent in (
+            ([], []),
+            ([finding("note", "link", "h1", "NAT")], []),
+            ([link("h1", "h2", "doubt")], []),
+            ([], ["h2"]),
+            ([link("h1", "h2")], ["h3"]),
+        )
+    ]
     assert [(verdict["State"], verdict["Text"]) for verdict in verdicts] == [
-        ("ok", "1 host"), ("ok", "1 host"), ("doubt", "1 host; 1 warning"), ("doubt", "1 of 2 hosts answered"),
-        ("broken", "1 problem")]
+        ("ok", "1 host"),
+        ("ok", "1 host"),
+        ("doubt", "1 host; 1 warning"),
+        ("doubt", "1 of 2 hosts answered"),
+        ("broken", "1 problem"),
+    ]
     assert not is_well(conclude([], hosts=["h1"], silent=["h2"], summary=""))
 
 
 def test_a_finding_is_one_line_with_place_cause_and_command() -> None:
-    found = finding("broken", "container", "h2", "ethwe is down in db", "", "ip link set ethwe up",
-                    seen="0 of 3 arrived")
+    found = finding(
+        "broken", "container", "h2", "ethwe is down in db", "", "ip link set ethwe up", seen="0 of 3 arrived"
+    )
     assert render_check(conclude([found], hosts=[], silent=[], summary="")) == (
-        "BROKEN container on h2: ethwe is down in db; `ip link set ethwe up`; seen: 0 of 3 arrived\n")
+        "BROKEN container on h2: ethwe is down in db; `ip link set ethwe up`; seen: 0 of 3 arrived\n"
+    )
 
 
 def test_a_warning_is_not_split_into_cause_and_fix_inside_parentheses() -> None:
@@ -86,8 +102,16 @@ def test_a_warning_is_not_split_into_cause_and_fix_inside_parentheses() -> None:
 def test_reports_of_older_routers_are_completed() -> None:
     found = read_finding("broken", "route", "h1", "it is wrong; remove it: `ip route del x`")
     assert (found["Cause"], found["Remedy"], found["Command"]) == (
-        "it is wrong", "remove it: `ip route del x`", "ip route del x")
-    old = {"Findings": [{"State": "broken", "Subject": "route", "Host": "h1", "Text": found["Text"]}], "Hosts": ["h1"],
-           "Silent": [], "Summary": "1 host", "Paths": []}
+        "it is wrong",
+        "remove it: `ip route del x`",
+        "ip route del x",
+    )
+    old = {
+        "Findings": [{"State": "broken", "Subject": "route", "Host": "h1", "Text": found["Text"]}],
+        "Hosts": ["h1"],
+        "Silent": [],
+        "Summary": "1 host",
+        "Paths": [],
+    }
     assert complete(old)["Findings"] == [found]
     assert complete(old)["Verdict"]["State"] == "broken"

@@ -23,26 +23,35 @@ OWN = str(choose_subnet("shop", RANGE, [], []))
 CHOSEN = {"Subnet": "10.32.0.64/28", "IPRange": "10.32.0.72/29"}
 
 
-@pytest.mark.parametrize(("network", "expected"), [
-    ({}, [{"Subnet": str(RANGE)}]),
-    ({"Internal": True}, [{"Subnet": OWN}]),
-    ({"Labels": COMPOSE}, [{"Subnet": OWN}]),
-    ({"Labels": COMPOSE, "Options": {"subnet": "common"}}, [{"Subnet": str(RANGE)}]),
-    ({"Options": {"subnet": "own"}}, [{"Subnet": OWN}]),
-    ({"Labels": COMPOSE, "IPAM": {"Driver": "default", "Config": [CHOSEN]}}, [CHOSEN]),
-    ({"IPAM": {"Driver": "default", "Config": [{"Subnet": "172.19.0.0/24"}]}}, None),
-    ({"IPAM": {"Driver": "weave", "Config": [CHOSEN]}, "Internal": True}, None),
-    ({"IPAM": {"Driver": "weave", "Config": [UNCHOSEN]}}, None),
-    ({"IPAM": {"Driver": "weave", "Config": [UNCHOSEN]}, "Internal": True}, [{"Subnet": OWN}]),
-])
+@pytest.mark.parametrize(
+    ("network", "expected"),
+    [
+        ({}, [{"Subnet": str(RANGE)}]),
+        ({"Internal": True}, [{"Subnet": OWN}]),
+        ({"Labels": COMPOSE}, [{"Subnet": OWN}]),
+        ({"Labels": COMPOSE, "Options": {"subnet": "common"}}, [{"Subnet": str(RANGE)}]),
+        ({"Options": {"subnet": "own"}}, [{"Subnet": OWN}]),
+        ({"Labels": COMPOSE, "IPAM": {"Driver": "default", "Config": [CHOSEN]}}, [CHOSEN]),
+        ({"IPAM": {"Driver": "default", "Config": [{"Subnet": "172.19.0.0/24"}]}}, None),
+        ({"IPAM": {"Driver": "weave", "Config": [CHOSEN]}, "Internal": True}, None),
+        ({"IPAM": {"Driver": "weave", "Config": [UNCHOSEN]}}, None),
+        ({"IPAM": {"Driver": "weave", "Config": [UNCHOSEN]}, "Internal": True}, [{"Subnet": OWN}]),
+    ],
+)
 async def test_a_network_gets_the_subnet_that_it_should_have(
-        network: dict[str, object], expected: list[dict[str, str]] | None, autojump_clock: MockClock) -> None:
+    network: dict[str, object], expected: list[dict[str, str]] | None, autojump_clock: MockClock
+) -> None:
     async with fake_host() as home, trio.open_nursery() as nursery:
         engine = FakeEngine()
         driver = made(home, engine)
         await nursery.start(driver.run)
-        engine.networks["n"] = {"Id": "n", "Name": "shop", "Driver": "weave",
-                                "IPAM": {"Driver": "default", "Config": [AUTOMATIC]}, **network}
+        engine.networks["n"] = {
+            "Id": "n",
+            "Name": "shop",
+            "Driver": "weave",
+            "IPAM": {"Driver": "default", "Config": [AUTOMATIC]},
+            **network,
+        }
         assert "Err" not in await call(driver, "NetworkDriver.CreateNetwork", NetworkID="n")
         await trio.sleep(5)
         created: list[Any] = engine.created
@@ -50,19 +59,29 @@ async def test_a_network_gets_the_subnet_that_it_should_have(
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("network", "kept"), [
-    ({"Driver": "weavemesh"}, "weave"),
-    ({"Driver": "weaveworks/net-plugin", "Internal": True, "IPAM": {"Driver": "weaveworks/net-plugin"}},
-     "weaveworks/net-plugin"),
-])
+@pytest.mark.parametrize(
+    ("network", "kept"),
+    [
+        ({"Driver": "weavemesh"}, "weave"),
+        (
+            {"Driver": "weaveworks/net-plugin", "Internal": True, "IPAM": {"Driver": "weaveworks/net-plugin"}},
+            "weaveworks/net-plugin",
+        ),
+    ],
+)
 async def test_a_network_keeps_the_name_of_its_driver(
-        network: dict[str, object], kept: str, autojump_clock: MockClock) -> None:
+    network: dict[str, object], kept: str, autojump_clock: MockClock
+) -> None:
     async with fake_host() as home, trio.open_nursery() as nursery:
         engine = FakeEngine()
         driver = made(home, engine)
         await nursery.start(driver.run)
-        engine.networks["n"] = {"Id": "n", "Name": "shop", "IPAM": {"Driver": "default", "Config": [AUTOMATIC]},
-                                **network}
+        engine.networks["n"] = {
+            "Id": "n",
+            "Name": "shop",
+            "IPAM": {"Driver": "default", "Config": [AUTOMATIC]},
+            **network,
+        }
         await call(driver, "NetworkDriver.CreateNetwork", NetworkID="n")
         await trio.sleep(5)
         created: list[Any] = engine.created
@@ -70,21 +89,32 @@ async def test_a_network_keeps_the_name_of_its_driver(
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("pools", "subnet", "is_refused"), [
-    ([], "172.19.0.0/16", False), ([], "192.168.32.0/20", False), ([], "10.32.0.64/28", False),
-    ([], "172.19.4.0/24", True), ([], "192.168.4.0/24", True),
-    ([{"Base": "10.200.0.0/16", "Size": 24}], "10.200.7.0/24", False),
-    ([{"Base": "10.200.0.0/16", "Size": 24}], "172.19.0.0/16", True),
-])
+@pytest.mark.parametrize(
+    ("pools", "subnet", "is_refused"),
+    [
+        ([], "172.19.0.0/16", False),
+        ([], "192.168.32.0/20", False),
+        ([], "10.32.0.64/28", False),
+        ([], "172.19.4.0/24", True),
+        ([], "192.168.4.0/24", True),
+        ([{"Base": "10.200.0.0/16", "Size": 24}], "10.200.7.0/24", False),
+        ([{"Base": "10.200.0.0/16", "Size": 24}], "172.19.0.0/16", True),
+    ],
+)
 async def test_a_foreign_subnet_that_docker_cannot_have_chosen_is_refused(
-        pools: list[object], subnet: str, is_refused: bool, autojump_clock: MockClock) -> None:
+    pools: list[object], subnet: str, is_refused: bool, autojump_clock: MockClock
+) -> None:
     async with fake_host() as home, trio.open_nursery() as nursery:
         engine = FakeEngine()
         engine.info = {"DefaultAddressPools": pools}
         driver = made(home, engine)
         await nursery.start(driver.run)
-        response = await call(driver, "NetworkDriver.CreateNetwork", NetworkID="n",
-                              IPv4Data=[{"AddressSpace": "LocalDefault", "Pool": subnet}])
+        response = await call(
+            driver,
+            "NetworkDriver.CreateNetwork",
+            NetworkID="n",
+            IPv4Data=[{"AddressSpace": "LocalDefault", "Pool": subnet}],
+        )
         assert ("is not part of weave's range" in str(response.get("Err"))) == is_refused
         nursery.cancel_scope.cancel()
 
@@ -94,18 +124,24 @@ class CallingEngine(FakeEngine):
 
     driver: DockerDriver
 
-    async def call(self, method: str, *segments: str, query: object = None, body: Any = None,
-                   deadline_s: float = 5.0) -> object:
+    async def call(
+        self, method: str, *segments: str, query: object = None, body: Any = None, deadline_s: float = 5.0
+    ) -> object:
         if segments == ("networks", "create"):
             [pool] = body["IPAM"]["Config"]
-            await call(self.driver, "NetworkDriver.CreateNetwork", NetworkID="again",
-                       IPv4Data=[{"AddressSpace": DRIVER, "Pool": pool["Subnet"]}])
+            await call(
+                self.driver,
+                "NetworkDriver.CreateNetwork",
+                NetworkID="again",
+                IPv4Data=[{"AddressSpace": DRIVER, "Pool": pool["Subnet"]}],
+            )
             self.networks = {"again": {**body, "Id": "again"}}
         return await super().call(method, *segments, query=query, body=body, deadline_s=deadline_s)
 
 
 async def test_other_hosts_receive_a_subnet_and_its_network_name_together(
-        monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
     """A host that creates the same network at this moment would take a subnet without a name for another network's."""
     published: list[tuple[str, list[str]]] = []
 
@@ -118,11 +154,17 @@ async def test_other_hosts_receive_a_subnet_and_its_network_name_together(
             engine = CallingEngine()
             engine.driver = made(home, engine)
             await nursery.start(engine.driver.run)
-            engine.networks["n"] = {"Id": "n", "Name": "shop", "Driver": "weave", "Labels": COMPOSE,
-                                    "IPAM": {"Driver": "default", "Config": [AUTOMATIC]}}
+            engine.networks["n"] = {
+                "Id": "n",
+                "Name": "shop",
+                "Driver": "weave",
+                "Labels": COMPOSE,
+                "IPAM": {"Driver": "default", "Config": [AUTOMATIC]},
+            }
             await call(engine.driver, "NetworkDriver.CreateNetwork", NetworkID="n")
             await trio.sleep(5)
             nursery.cancel_scope.cancel()
+
     monkeypatch.setattr(FakeMesh, "publish", publish)
     await scenario()
     assert published == [("shop", [OWN])]
@@ -133,8 +175,10 @@ async def test_a_network_made_by_hand_joins_the_one_of_its_name(autojump_clock: 
         engine = FakeEngine()
         driver = made(home, engine)
         await nursery.start(driver.run)
-        for identity, addresses in (("there", {"Driver": "weave", "Config": [CHOSEN]}),
-                                    ("here", {"Driver": "default", "Config": [AUTOMATIC]})):
+        for identity, addresses in (
+            ("there", {"Driver": "weave", "Config": [CHOSEN]}),
+            ("here", {"Driver": "default", "Config": [AUTOMATIC]}),
+        ):
             engine.networks[identity] = {"Id": identity, "Name": "shop", "Driver": "weave", "IPAM": addresses}
             await call(driver, "NetworkDriver.CreateNetwork", NetworkID=identity)
             await trio.sleep(5)
@@ -145,7 +189,8 @@ async def test_a_network_made_by_hand_joins_the_one_of_its_name(autojump_clock: 
 
 @pytest.mark.parametrize("owned", ["10.32.0.0/25", "10.32.0.128/25"])
 async def test_a_new_network_gets_a_subnet_that_a_reachable_host_owns(
-        owned: str, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
+    owned: str, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
     space = ip_network(owned)
     monkeypatch.setattr(DockerAddresses, "reachable_space", lambda *_: [(int(space[0]), int(space[-1]) + 1)])
     async with fake_host() as home, trio.open_nursery() as nursery:

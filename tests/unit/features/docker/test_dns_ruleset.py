@@ -7,8 +7,9 @@ from weave.netlink.packet_queue import QueuedPacket, accept_packet, queued_packe
 from weave.system.checksum import checksum
 
 # Captured in a container: `nslookup web` asks 127.0.0.11.
-PACKET = bytes.fromhex("4500003100004000401100007f0000017f00000b9c40003500000000"
-                       "00070100000100000000000003776562 0000010001")
+PACKET = bytes.fromhex(
+    "4500003100004000401100007f0000017f00000b9c4000350000000000070100000100000000000003776562 0000010001"
+)
 NFT_QUEUE = bytes.fromhex("0a00010071756575650000001c000280060001001a7f00000600020000010000060003000001 0000")
 """What `nft` sends for `queue flags bypass to 6783`."""
 

@@ -44,14 +44,22 @@ class FakeEngine:
         if self.is_silent:
             await trio.sleep_forever()
         labels = {"app": "shop", "com.docker.compose.service": "web", "odd": "a b"}
-        return JoiningContainer("c0ffee", "web", labels, "02:00:00:00:00:99", (self.address,), is_running=False,
-                                is_internal=self.is_internal)
+        return JoiningContainer(
+            "c0ffee",
+            "web",
+            labels,
+            "02:00:00:00:00:99",
+            (self.address,),
+            is_running=False,
+            is_internal=self.is_internal,
+        )
 
     async def inspect(self, *_segments: str, **_options: object) -> dict[str, object]:
         return {"Id": "c0ffee", "Name": "/web", "State": {"Pid": 0}, "NetworkSettings": {}}
 
-    async def call(self, method: str, *segments: str, query: object = None, body: object = None,
-                   deadline_s: float = 5.0) -> object:
+    async def call(
+        self, method: str, *segments: str, query: object = None, body: object = None, deadline_s: float = 5.0
+    ) -> object:
         """Answer as Docker does; a container that it starts is locked."""
         if self.is_silent or (segments[0] == "containers" and segments[1] in self.locked):
             await trio.sleep(deadline_s)
@@ -90,23 +98,37 @@ async def call(driver: DockerDriver, method: str, **request: object) -> Mapping[
     return answer
 
 
-def made(home: FakeHost, engine: object, *, is_gateway: bool = False,
-         ranges: Sequence[IPNetwork] = (RANGE,)) -> DockerDriver:
+def made(
+    home: FakeHost, engine: object, *, is_gateway: bool = False, ranges: Sequence[IPNetwork] = (RANGE,)
+) -> DockerDriver:
     """Return the driver of a host."""
     daemon = Daemon(engine)  # type: ignore[arg-type]
     networks = Networks(home.store, FakeMesh(), ME)  # type: ignore[arg-type]
-    addresses = DockerAddresses(store=home.store, addressing=home.addressing, ranges=ranges, networks=networks,
-                                daemon=daemon)
+    addresses = DockerAddresses(
+        store=home.store, addressing=home.addressing, ranges=ranges, networks=networks, daemon=daemon
+    )
     networks.on_changed.append(addresses.update_exclusions)
     return DockerDriver(
-        me=ME, daemon=daemon, addressing=home.addressing, containers=home.containers,
+        me=ME,
+        daemon=daemon,
+        addressing=home.addressing,
+        containers=home.containers,
         datapath=home.kernel,  # type: ignore[arg-type]
-        names=names_of(home, engine, networks), networks=networks, isolation=NoIsolation(),
+        names=names_of(home, engine, networks),
+        networks=networks,
+        isolation=NoIsolation(),
         addresses=addresses,  # type: ignore[arg-type]
-        provisioner=NetworkProvisioner(daemon=daemon, networks=networks, addresses=addresses, ranges=ranges,
-                                       default_subnets=home.addressing.default_subnets, used=frozenset),
+        provisioner=NetworkProvisioner(
+            daemon=daemon,
+            networks=networks,
+            addresses=addresses,
+            ranges=ranges,
+            default_subnets=home.addressing.default_subnets,
+            used=frozenset,
+        ),
         hairpin=HairpinRule(is_enabled=False),
-        gateways=lambda: [home.addressing.bridge] if is_gateway and home.addressing.bridge else [])
+        gateways=lambda: [home.addressing.bridge] if is_gateway and home.addressing.bridge else [],
+    )
 
 
 def names_of(home: FakeHost, engine: object, networks: Networks | None = None) -> DockerNames:
@@ -115,8 +137,9 @@ def names_of(home: FakeHost, engine: object, networks: Networks | None = None) -
     return DockerNames(engine, home.containers, home.naming, networks)  # type: ignore[arg-type]
 
 
-async def join(driver: DockerDriver, endpoint: str = ENDPOINT, pool: str = POOL,
-               **requested: object) -> tuple[str, object]:
+async def join(
+    driver: DockerDriver, endpoint: str = ENDPOINT, pool: str = POOL, **requested: object
+) -> tuple[str, object]:
     """Start a container as Docker does; return its address, and the answer to `Join`."""
     address = str((await call(driver, "IpamDriver.RequestAddress", PoolID=pool, **requested))["Address"])
     await call(driver, "NetworkDriver.CreateEndpoint", EndpointID=endpoint, Interface={"Address": address})
@@ -156,27 +179,49 @@ async def test_an_address_that_no_container_takes_is_freed(autojump_clock: MockC
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("method", "request_", "reason"), [
-    ("IpamDriver.RequestPool", {"Pool": "192.168.9.0/24"}, "is not part of weave's range"),
-    ("IpamDriver.RequestPool", {"V6": True}, "no IPv6 range"),
-    ("IpamDriver.RequestPool", {"Pool": POOL, "SubPool": "10.33.0.0/24"}, "is not part of the subnet"),
-    ("NetworkDriver.CreateNetwork", {"NetworkID": "n", "IPv4Data": [{"AddressSpace": "x", "Pool": "10.99.0.0/24"}]},
-     "10.99.0.0/24 is not part of weave's range"),
-    ("NetworkDriver.CreateNetwork", {"NetworkID": "n", "IPv6Data": [{"AddressSpace": "x", "Pool": "fd00::/64"}]},
-     "omit --ipv6"),
-    ("NetworkDriver.CreateNetwork", {"NetworkID": "n", "Options": {"com.docker.network.generic": {"subnet": "x"}}},
-     "should be common or own"),
-    ("NetworkDriver.CreateNetwork", {"NetworkID": "n", "Options": {"com.docker.network.generic": {"scope": "x"}}},
-     "should be global or host"),
-    ("NetworkDriver.CreateNetwork", {"NetworkID": "n", "IPv4Data": [{"AddressSpace": "weave", "Pool": POOL}],
-                                     "Options": {"com.docker.network.generic": {"scope": "host"}}},
-     "cannot share its subnet"),
-    ("NetworkDriver.CreateEndpoint", {"Options": {"com.docker.network.endpoint.ifname": "a/b"}}, "not a valid"),
-    ("NetworkDriver.CreateNetwork", {}, "has no NetworkID"),
-    ("NetworkDriver.CreateEndpoint", {"Interface": {"Address": "172.19.0.2/16"}}, "--ipam-driver weave"),
-])
+@pytest.mark.parametrize(
+    ("method", "request_", "reason"),
+    [
+        ("IpamDriver.RequestPool", {"Pool": "192.168.9.0/24"}, "is not part of weave's range"),
+        ("IpamDriver.RequestPool", {"V6": True}, "no IPv6 range"),
+        ("IpamDriver.RequestPool", {"Pool": POOL, "SubPool": "10.33.0.0/24"}, "is not part of the subnet"),
+        (
+            "NetworkDriver.CreateNetwork",
+            {"NetworkID": "n", "IPv4Data": [{"AddressSpace": "x", "Pool": "10.99.0.0/24"}]},
+            "10.99.0.0/24 is not part of weave's range",
+        ),
+        (
+            "NetworkDriver.CreateNetwork",
+            {"NetworkID": "n", "IPv6Data": [{"AddressSpace": "x", "Pool": "fd00::/64"}]},
+            "omit --ipv6",
+        ),
+        (
+            "NetworkDriver.CreateNetwork",
+            {"NetworkID": "n", "Options": {"com.docker.network.generic": {"subnet": "x"}}},
+            "should be common or own",
+        ),
+        (
+            "NetworkDriver.CreateNetwork",
+            {"NetworkID": "n", "Options": {"com.docker.network.generic": {"scope": "x"}}},
+            "should be global or host",
+        ),
+        (
+            "NetworkDriver.CreateNetwork",
+            {
+                "NetworkID": "n",
+                "IPv4Data": [{"AddressSpace": "weave", "Pool": POOL}],
+                "Options": {"com.docker.network.generic": {"scope": "host"}},
+            },
+            "cannot share its subnet",
+        ),
+        ("NetworkDriver.CreateEndpoint", {"Options": {"com.docker.network.endpoint.ifname": "a/b"}}, "not a valid"),
+        ("NetworkDriver.CreateNetwork", {}, "has no NetworkID"),
+        ("NetworkDriver.CreateEndpoint", {"Interface": {"Address": "172.19.0.2/16"}}, "--ipam-driver weave"),
+    ],
+)
 async def test_a_refusal_is_a_sentence(
-        method: str, request_: dict[str, object], reason: str, autojump_clock: MockClock) -> None:
+    method: str, request_: dict[str, object], reason: str, autojump_clock: MockClock
+) -> None:
     async with fake_host() as home:
         response = await call(made(home, FakeEngine()), method, **request_)
         assert reason in str(response["Err"])
@@ -198,19 +243,27 @@ async def test_a_method_that_the_driver_lacks_is_not_found(autojump_clock: MockC
         assert statuses == [200, 404]
 
 
-@pytest.mark.parametrize(("is_gateway", "is_internal", "ports", "expected"), [
-    (True, False, [], True), (False, False, [], False), (True, True, [], False), (True, False, [{"Port": 80}], False),
-])
+@pytest.mark.parametrize(
+    ("is_gateway", "is_internal", "ports", "expected"),
+    [(True, False, [], True), (False, False, [], False), (True, True, [], False), (True, False, [{"Port": 80}], False)],
+)
 async def test_the_bridge_is_the_gateway_where_it_provides_egress(
-        is_gateway: bool, is_internal: bool, ports: list[object], expected: bool, autojump_clock: MockClock) -> None:
+    is_gateway: bool, is_internal: bool, ports: list[object], expected: bool, autojump_clock: MockClock
+) -> None:
     async with fake_host() as home, trio.open_nursery() as nursery:
         bridge = await home.addressing.bridge_address()
         engine = FakeEngine(is_internal=is_internal)
         driver = made(home, engine, is_gateway=is_gateway)
         await nursery.start(driver.run)
         engine.address = str((await call(driver, "IpamDriver.RequestAddress", PoolID=POOL))["Address"])
-        joined = await call(driver, "NetworkDriver.Join", NetworkID="n", EndpointID=ENDPOINT, SandboxKey="/s",
-                            Options={"com.docker.network.portmap": ports})
+        joined = await call(
+            driver,
+            "NetworkDriver.Join",
+            NetworkID="n",
+            EndpointID=ENDPOINT,
+            SandboxKey="/s",
+            Options={"com.docker.network.portmap": ports},
+        )
         gateway = {"Gateway": str(bridge.ip), "DisableGatewayService": True}
         assert {key: joined[key] for key in gateway if key in joined} == (gateway if expected else {})
         nursery.cancel_scope.cancel()
@@ -219,6 +272,10 @@ async def test_the_bridge_is_the_gateway_where_it_provides_egress(
 async def test_a_network_may_have_ipv6_addresses_alone(autojump_clock: MockClock) -> None:
     async with fake_host() as home:
         driver = made(home, FakeEngine(), ranges=[ip_network("fd00:32::/64")])
-        response = await call(driver, "NetworkDriver.CreateEndpoint", EndpointID=ENDPOINT,
-                              Interface={"Address": "", "AddressIPv6": "fd00:32::5/64", "MacAddress": ""})
+        response = await call(
+            driver,
+            "NetworkDriver.CreateEndpoint",
+            EndpointID=ENDPOINT,
+            Interface={"Address": "", "AddressIPv6": "fd00:32::5/64", "MacAddress": ""},
+        )
         assert "Err" not in response

@@ -19,8 +19,10 @@ class Daemon:
         self.requested.append(path)
         is_known = path == "/_ping" or path.startswith(f"/v{self.version}/")
         body = b'{"Id": "n1"}' if is_known else b'{"message": "client version is too old"}'
-        await stream.send_all(b"HTTP/1.1 %s\r\nApi-Version: %s\r\nContent-Length: %d\r\n\r\n%s" % (
-            b"200 OK" if is_known else b"400 Bad Request", self.version.encode(), len(body), body))
+        await stream.send_all(
+            b"HTTP/1.1 %s\r\nApi-Version: %s\r\nContent-Length: %d\r\n\r\n%s"
+            % (b"200 OK" if is_known else b"400 Bad Request", self.version.encode(), len(body), body)
+        )
 
 
 async def test_paths_have_the_version_of_the_daemon_also_after_its_upgrade(tmp_path: Path) -> None:
@@ -35,5 +37,4 @@ async def test_paths_have_the_version_of_the_daemon_also_after_its_upgrade(tmp_p
         daemon.version = "1.52"
         assert await engine.call("GET", "networks", "n1") == {"Id": "n1"}
         nursery.cancel_scope.cancel()
-    assert daemon.requested == ["/_ping", "/v1.41/networks/n1", "/v1.41/networks/n1", "/_ping",
-                                "/v1.52/networks/n1"]
+    assert daemon.requested == ["/_ping", "/v1.41/networks/n1", "/v1.41/networks/n1", "/_ping", "/v1.52/networks/n1"]

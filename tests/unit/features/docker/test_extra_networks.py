@@ -69,12 +69,21 @@ async def start(directory: Path, label: str | None) -> FakeExtras:
 async def test_label_selects_networks_once(directory: Path) -> None:
     made = (await start(directory, "lan@cam0, san")).made
     assert [(record.place.container, record.extra.interface, record.extra.network) for record in made] == [
-        (CONTAINER, "cam0", "lan"), (CONTAINER, "net2", "san")]
+        (CONTAINER, "cam0", "lan"),
+        (CONTAINER, "net2", "san"),
+    ]
     assert (await start(directory, None)).made == []
 
 
-@pytest.mark.parametrize(("label", "fragment"), [("wan", "network wan is not defined"), ("shop/lan", "shop/lan"),
-                                                 ("lan@a/b", "interface name"), ("[{", "not valid JSON")])
+@pytest.mark.parametrize(
+    ("label", "fragment"),
+    [
+        ("wan", "network wan is not defined"),
+        ("shop/lan", "shop/lan"),
+        ("lan@a/b", "interface name"),
+        ("[{", "not valid JSON"),
+    ],
+)
 async def test_mistake_is_logged(directory: Path, label: str, fragment: str, caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.WARNING):
         assert (await start(directory, label)).made == []

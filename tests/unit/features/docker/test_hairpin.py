@@ -13,7 +13,9 @@ def test_the_rule_is_needed_only_without_the_userland_proxy() -> None:
     assert not is_proxy_off("-P OUTPUT ACCEPT\n")
 
 
-@pytest.mark.parametrize(("rules", "position"), [
-    ([], 1), ([RETURN], 1), ([DROP], 2), ([DROP, RETURN], 2), ([f"-A DOCKER-USER {RULE}", RETURN], None)])
+@pytest.mark.parametrize(
+    ("rules", "position"),
+    [([], 1), ([RETURN], 1), ([DROP], 2), ([DROP, RETURN], 2), ([f"-A DOCKER-USER {RULE}", RETURN], None)],
+)
 def test_the_rule_follows_the_rules_of_the_operator(rules: list[str], position: int | None) -> None:
     assert rule_position("\n".join(["-N DOCKER-USER", *rules])) == position

@@ -20,12 +20,18 @@ from weave.system.reconciler import running_reconcilers
 OTHER = "f" * 64
 
 
-def listed(name: str, *, endpoint: str = "", fixed: str = "", state: str = "exited",
-           networks: int = 1) -> dict[str, object]:
+def listed(
+    name: str, *, endpoint: str = "", fixed: str = "", state: str = "exited", networks: int = 1
+) -> dict[str, object]:
     """Return a container as Docker lists it."""
     attached = {"EndpointID": endpoint, "IPAMConfig": {"IPv4Address": fixed} if fixed else None}
-    return {"Id": f"id-of-{name}", "Names": [f"/{name}", f"/x/{name}"], "State": state, "Labels": {"app": name},
-            "NetworkSettings": {"Networks": {f"net{number}": attached for number in range(networks)}}}
+    return {
+        "Id": f"id-of-{name}",
+        "Names": [f"/{name}", f"/x/{name}"],
+        "State": state,
+        "Labels": {"app": name},
+        "NetworkSettings": {"Networks": {f"net{number}": attached for number in range(networks)}},
+    }
 
 
 @asynccontextmanager
@@ -46,7 +52,8 @@ async def leave(driver: DockerDriver, endpoint: str = ENDPOINT) -> None:
 
 
 async def test_a_container_that_starts_again_gets_its_last_address_and_a_new_one_does_not(
-        autojump_clock: MockClock) -> None:
+    autojump_clock: MockClock,
+) -> None:
     async with running_driver() as (home, engine, driver):
         engine.containers = [listed("web"), listed("new", state="created")]
         await driver._addresses.remember("web", [[next(iter(home.addressing.ipam.owned().values()))[0] + 4]])
@@ -70,7 +77,8 @@ async def test_a_static_ip_stays_reserved_for_its_container(autojump_clock: Mock
 
 
 async def test_what_the_creator_of_a_network_keeps_goes_to_no_container_and_is_kept_on_each_host(
-        autojump_clock: MockClock) -> None:
+    autojump_clock: MockClock,
+) -> None:
     async with running_driver() as (home, engine, driver):
         config = {"Subnet": "10.32.0.128/29", "AuxiliaryAddresses": {"printer": "10.32.0.134"}}
         engine.networks["n"] = {"Id": "n", "Name": "kept", "IPAM": {"Driver": "weave", "Config": [config]}}
@@ -79,15 +87,20 @@ async def test_what_the_creator_of_a_network_keeps_goes_to_no_container_and_is_k
             response = await call(driver, "IpamDriver.RequestAddress", PoolID=pool, Address=address)
             assert response == {"Address": f"{address}/29"}
         assert set(home.service.owned()) == {"weave:expose"}
-        await call(driver, "NetworkDriver.CreateNetwork", NetworkID="n",
-                   IPv4Data=[{"AddressSpace": "weave", "Pool": "10.32.0.128/29"}])
+        await call(
+            driver,
+            "NetworkDriver.CreateNetwork",
+            NetworkID="n",
+            IPv4Data=[{"AddressSpace": "weave", "Pool": "10.32.0.128/29"}],
+        )
         assert (await join(driver, pool=str(pool)))[0] == "10.32.0.132/29"
         assert (await join(driver, OTHER, pool=str(pool), Address="10.32.0.129"))[0] == "10.32.0.129/29"
         assert len(home.service.owned()) == 3
 
 
 async def test_a_resync_keeps_the_reserved_addresses_of_a_network_that_docker_is_creating(
-        autojump_clock: MockClock) -> None:
+    autojump_clock: MockClock,
+) -> None:
     async with running_driver() as (_, _, driver):
         pool = (await call(driver, "IpamDriver.RequestPool", Pool="10.32.0.128/29"))["PoolID"]
         await call(driver, "IpamDriver.RequestAddress", PoolID=pool, Address="10.32.0.134")
@@ -102,7 +115,8 @@ async def test_addresses_come_from_the_part_of_the_subnet_that_docker_was_given(
 
 
 async def test_a_container_in_several_networks_gets_an_address_without_the_common_subnet(
-        autojump_clock: MockClock) -> None:
+    autojump_clock: MockClock,
+) -> None:
     async with running_driver() as (home, engine, driver):
         engine.containers = [listed("app", networks=2, state="created")]
         engine.locked = {"app"}
@@ -112,7 +126,8 @@ async def test_a_container_in_several_networks_gets_an_address_without_the_commo
 
 
 async def test_a_container_that_starts_before_docker_answers_gets_its_id_and_last_address_later(
-        autojump_clock: MockClock) -> None:
+    autojump_clock: MockClock,
+) -> None:
     async with running_driver() as (home, engine, driver):
         engine.is_silent = True
         address, joined = await join(driver)
@@ -140,7 +155,8 @@ async def test_a_router_without_an_ipam_range_keeps_resyncing(autojump_clock: Mo
 
 
 async def test_containers_that_start_at_boot_are_deferred_and_then_get_their_previous_addresses(
-        autojump_clock: MockClock) -> None:
+    autojump_clock: MockClock,
+) -> None:
     async with running_driver() as (_, engine, driver):
         addresses = driver._addresses
         for name, address in (("web", "10.32.0.5/24"), ("db", "10.32.0.6/24")):

@@ -17,8 +17,13 @@ class Engine:
     """Docker with one container that does not run."""
 
     def __init__(self, policy: str, error: str, network: str) -> None:
-        self.container = {"Id": "c1", "Name": "/web", "HostConfig": {"RestartPolicy": {"Name": policy}},
-                          "State": {"Error": error}, "NetworkSettings": {"Networks": {network: {}}}}
+        self.container = {
+            "Id": "c1",
+            "Name": "/web",
+            "HostConfig": {"RestartPolicy": {"Name": policy}},
+            "State": {"Error": error},
+            "NetworkSettings": {"Networks": {network: {}}},
+        }
         self.started = 0
 
     async def inspect(self, *_segments: str) -> dict[str, Any]:
@@ -34,18 +39,22 @@ class Engine:
         return [self.container]
 
 
-@pytest.mark.parametrize(("policy", "error", "network", "is_started"), [
-    ("always", NOT_FOUND, "mesh", True),
-    ("unless-stopped", 'plugin "weaveworks/net-plugin:latest" not found', "mesh", True),
-    ("always", 'Post "http://p/Join": dial unix /run/docker/plugins/weave.sock: connect: refused', "mesh", True),
-    ("always", f"IpamDriver.RequestAddress: weave: {DEFERRED}", "mesh", True),
-    ("no", NOT_FOUND, "mesh", False),
-    ("always", "", "mesh", False),
-    ("always", 'plugin "weaver" not found', "mesh", False),
-    ("always", NOT_FOUND, "bridge", False),
-])
+@pytest.mark.parametrize(
+    ("policy", "error", "network", "is_started"),
+    [
+        ("always", NOT_FOUND, "mesh", True),
+        ("unless-stopped", 'plugin "weaveworks/net-plugin:latest" not found', "mesh", True),
+        ("always", 'Post "http://p/Join": dial unix /run/docker/plugins/weave.sock: connect: refused', "mesh", True),
+        ("always", f"IpamDriver.RequestAddress: weave: {DEFERRED}", "mesh", True),
+        ("no", NOT_FOUND, "mesh", False),
+        ("always", "", "mesh", False),
+        ("always", 'plugin "weaver" not found', "mesh", False),
+        ("always", NOT_FOUND, "bridge", False),
+    ],
+)
 async def test_only_what_lacked_a_router_is_started(
-        policy: str, error: str, network: str, is_started: bool, autojump_clock: MockClock) -> None:
+    policy: str, error: str, network: str, is_started: bool, autojump_clock: MockClock
+) -> None:
     engine = Engine(policy, error, network)
 
     await start_failed(Daemon(engine))  # type: ignore[arg-type]

@@ -22,8 +22,16 @@ class Engine:
     """Docker with one container."""
 
     def __init__(self, name: str, *aliases: str) -> None:
-        self.container: dict[str, Any] = {"Id": ID, "Name": f"/{name}", "NetworkSettings": {"Networks": {
-            "mesh": {"EndpointID": "e1", "Aliases": [ID[:12], *aliases]}, "other": {"EndpointID": "e2"}}}}
+        self.container: dict[str, Any] = {
+            "Id": ID,
+            "Name": f"/{name}",
+            "NetworkSettings": {
+                "Networks": {
+                    "mesh": {"EndpointID": "e1", "Aliases": [ID[:12], *aliases]},
+                    "other": {"EndpointID": "e2"},
+                }
+            },
+        }
 
     async def inspect(self, *_segments: str) -> dict[str, Any]:
         return self.container
@@ -42,7 +50,10 @@ async def test_names_are_registered_in_our_domain_as_far_as_dns_has_them(autojum
     async with fake_host() as home:
         names = names_of(home, Engine("web"))
         assert names.registrable(["Web", "db.example.org", "api.weave.local", "-bad-", "web"]) == (
-            "api.weave.local.", "db.example.org.weave.local.", "web.weave.local.")
+            "api.weave.local.",
+            "db.example.org.weave.local.",
+            "web.weave.local.",
+        )
 
 
 async def test_a_new_name_takes_the_place_of_the_former_one(autojump_clock: MockClock) -> None:
@@ -81,8 +92,9 @@ async def test_events_are_read_as_they_come(tmp_path: Path) -> None:
     assert received == [ContainerEvent("rename", ID), ContainerEvent("rename", ID)]
 
 
-@pytest.mark.parametrize("line", [
-    b"", b"{", b"[]", b"null", b"{}", b'{"Action": "start"}', b'{"Actor": []}', b"[" * 9999])
+@pytest.mark.parametrize(
+    "line", [b"", b"{", b"[]", b"null", b"{}", b'{"Action": "start"}', b'{"Actor": []}', b"[" * 9999]
+)
 def test_an_event_without_a_container_is_a_failure(line: bytes) -> None:
     with pytest.raises(EnvironmentFailure, match="an event"):
         read_event(line)

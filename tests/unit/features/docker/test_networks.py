@@ -26,8 +26,12 @@ async def test_an_address_is_in_the_network_whose_subnet_has_it_on_any_host(auto
     networks = made(MemoryStore())
     await networks.put("a", DockerNetwork("front", (FRONT,)))
     networks.entries_changed([entry(OTHERS[0], "back", BACK)])
-    assert [networks.network_of(ip_address(text)) for text in ("10.40.1.9", "10.40.2.9", "10.32.0.9", "fd00::1")] \
-        == ["front", "back", "", ""]
+    assert [networks.network_of(ip_address(text)) for text in ("10.40.1.9", "10.40.2.9", "10.32.0.9", "fd00::1")] == [
+        "front",
+        "back",
+        "",
+        "",
+    ]
     assert networks.subnets("back") == (BACK,)
     assert networks.isolated_subnets() == {FRONT, BACK}
 
@@ -63,15 +67,15 @@ async def test_the_subnet_of_most_hosts_counts_and_a_disagreement_is_known(autoj
 
 
 async def test_a_network_in_the_common_subnet_that_has_one_of_its_own_elsewhere_is_reported(
-        autojump_clock: MockClock) -> None:
+    autojump_clock: MockClock,
+) -> None:
     networks = made(MemoryStore())
     await networks.put("a", DockerNetwork("mesh", ()))
     networks.entries_changed([entry(OTHERS[0], "mesh"), entry(OTHERS[1], "shop", BACK)])
     assert not networks.subnet_conflicts()
     await networks.put("b", DockerNetwork("shop", ()))
     [warning] = networks.subnet_conflicts()
-    assert f"network shop cannot reach other hosts: its subnet is the common subnet on this host, but {BACK}" \
-        in warning
+    assert f"network shop cannot reach other hosts: its subnet is the common subnet on this host, but {BACK}" in warning
 
 
 def test_senseless_entries_of_others_are_counted() -> None:
@@ -98,4 +102,5 @@ async def test_networks_are_listed_with_their_hosts(autojump_clock: MockClock) -
     networks.entries_changed([entry(OTHERS[0], "shop", FRONT)])
     assert networks.reports() == [
         {"Name": "app", "Subnets": [str(BACK)], "Scope": "host", "Hosts": ["h1"]},
-        {"Name": "shop", "Subnets": [str(FRONT)], "Scope": "global", "Hosts": [OTHERS[0], "h1"]}]
+        {"Name": "shop", "Subnets": [str(FRONT)], "Scope": "global", "Hosts": [OTHERS[0], "h1"]},
+    ]

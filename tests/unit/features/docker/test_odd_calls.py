@@ -1,6 +1,6 @@
 """No call of Docker's plugin protocol and no answer of its daemon ends the router: each is refused or does its work.
 
-    odd requests ──► plugin ──► driver ──► engine ──► a daemon that gives odd answers
+odd requests ──► plugin ──► driver ──► engine ──► a daemon that gives odd answers
 """
 
 import json
@@ -22,13 +22,25 @@ NETWORK, ENDPOINT, CONTAINER = "a" * 64, "e" * 64, "c" * 64
 SUBNET = {"Subnet": "172.18.0.0/16", "Gateway": "172.18.0.1"}
 INTERFACE = {"Address": "10.32.0.9/24", "AddressIPv6": "", "MacAddress": "02:00:00:00:00:09"}
 REQUESTS: Mapping[str, dict[str, object]] = {
-    "NetworkDriver.CreateNetwork": {"NetworkID": NETWORK, "Options": {"com.docker.network.generic": {"a": "b"}},
-                                    "IPv4Data": [{"AddressSpace": "default", "Pool": "172.18.0.0/16"}], "IPv6Data": []},
+    "NetworkDriver.CreateNetwork": {
+        "NetworkID": NETWORK,
+        "Options": {"com.docker.network.generic": {"a": "b"}},
+        "IPv4Data": [{"AddressSpace": "default", "Pool": "172.18.0.0/16"}],
+        "IPv6Data": [],
+    },
     "NetworkDriver.DeleteNetwork": {"NetworkID": NETWORK},
-    "NetworkDriver.CreateEndpoint": {"NetworkID": NETWORK, "EndpointID": ENDPOINT, "Interface": INTERFACE,
-                                     "Options": {"com.docker.network.portmap": []}},
-    "NetworkDriver.Join": {"NetworkID": NETWORK, "EndpointID": ENDPOINT, "SandboxKey": "/run/docker/netns/x",
-                           "Options": {"com.docker.network.portmap": []}},
+    "NetworkDriver.CreateEndpoint": {
+        "NetworkID": NETWORK,
+        "EndpointID": ENDPOINT,
+        "Interface": INTERFACE,
+        "Options": {"com.docker.network.portmap": []},
+    },
+    "NetworkDriver.Join": {
+        "NetworkID": NETWORK,
+        "EndpointID": ENDPOINT,
+        "SandboxKey": "/run/docker/netns/x",
+        "Options": {"com.docker.network.portmap": []},
+    },
     "NetworkDriver.Leave": {"NetworkID": NETWORK, "EndpointID": ENDPOINT},
     "NetworkDriver.DeleteEndpoint": {"NetworkID": NETWORK, "EndpointID": ENDPOINT},
     "IpamDriver.RequestPool": {"AddressSpace": "weave", "Pool": str(RANGE), "SubPool": "", "Options": {}, "V6": False},
@@ -36,19 +48,50 @@ REQUESTS: Mapping[str, dict[str, object]] = {
     "IpamDriver.ReleaseAddress": {"PoolID": str(RANGE), "Address": "10.32.0.9"},
     "IpamDriver.ReleasePool": {"PoolID": str(RANGE)},
 }
-NETWORK_ANSWER = {"Id": NETWORK, "Name": "mesh", "Internal": False, "IPAM": {"Driver": "default", "Config": [SUBNET]},
-                  "EnableIPv6": False, "Options": {}, "Labels": {}, "Containers": {CONTAINER: {
-                      "Name": "web", "EndpointID": ENDPOINT, "MacAddress": "02:00:00:00:00:09",
-                      "IPv4Address": "10.32.0.9/24", "IPv6Address": ""}}}
+NETWORK_ANSWER = {
+    "Id": NETWORK,
+    "Name": "mesh",
+    "Internal": False,
+    "IPAM": {"Driver": "default", "Config": [SUBNET]},
+    "EnableIPv6": False,
+    "Options": {},
+    "Labels": {},
+    "Containers": {
+        CONTAINER: {
+            "Name": "web",
+            "EndpointID": ENDPOINT,
+            "MacAddress": "02:00:00:00:00:09",
+            "IPv4Address": "10.32.0.9/24",
+            "IPv6Address": "",
+        }
+    },
+}
 LIST_ANSWER = [{"Id": CONTAINER, "Names": ["/web"], "Labels": {"app": "shop"}, "State": "created"}]
-CONTAINER_ANSWER = {"Id": CONTAINER, "Name": "/web", "State": {"Pid": 1 << 30}, "Config": {"Labels": {}},
-                    "NetworkSettings": {"Networks": {"mesh": {"EndpointID": ENDPOINT, "Aliases": ["web", "shop"]}}}}
+CONTAINER_ANSWER = {
+    "Id": CONTAINER,
+    "Name": "/web",
+    "State": {"Pid": 1 << 30},
+    "Config": {"Labels": {}},
+    "NetworkSettings": {"Networks": {"mesh": {"EndpointID": ENDPOINT, "Aliases": ["web", "shop"]}}},
+}
 JOBS_END_S = 100.0
 """What follows a call has ended after this time."""
 ODD = (None, True, -1, 1e300, "", "x", "10.32.0.300/99", "é" * 300, "\ud800", [], [None], [[]], {}, {"": None})
 FEW_ODD = (None, 7, "x", [None])
-ODD_BODIES = (b"", b"{", b"null", b"7", b"[]", b'"x"', b"NaN", b"\xff\xfe{}", b"[" * 20000,
-              b'{"a":' + b"9" * 5000 + b"}", b'{"NetworkID": "\\ud800"}', b" " * 70000)
+ODD_BODIES = (
+    b"",
+    b"{",
+    b"null",
+    b"7",
+    b"[]",
+    b'"x"',
+    b"NaN",
+    b"\xff\xfe{}",
+    b"[" * 20000,
+    b'{"a":' + b"9" * 5000 + b"}",
+    b'{"NetworkID": "\\ud800"}',
+    b" " * 70000,
+)
 
 
 def variants(value: object, odd_things: Sequence[object] = ODD) -> Iterator[object]:
@@ -72,8 +115,13 @@ class Daemon:
 
     async def serve(self, stream: trio.SocketStream) -> None:
         path = (await stream.receive_some()).split()[1].decode().partition("?")[0]
-        answer = (self.listed if path.endswith("/containers/json") else self.network if "/networks" in path
-                  else self.container)
+        answer = (
+            self.listed
+            if path.endswith("/containers/json")
+            else self.network
+            if "/networks" in path
+            else self.container
+        )
         body = answer if isinstance(answer, bytes) else json.dumps(answer).encode()
         head = b"HTTP/1.1 200 OK\r\nApi-Version: 1.43\r\nContent-Length: %d\r\n\r\n" % len(body)
         await stream.send_all(head + body)
@@ -125,14 +173,18 @@ async def test_odd_requests_are_answered(tmp_path: Path, method: str, mock_clock
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("method", "answer"), [
-    ("NetworkDriver.CreateNetwork", "network"),
-    ("NetworkDriver.Join", "network"),
-    ("NetworkDriver.Join", "listed"),
-    ("NetworkDriver.Join", "container"),
-])
-async def test_odd_answers_of_the_daemon_end_nothing(tmp_path: Path, method: str, answer: str,
-                                                     mock_clock: trio.testing.MockClock) -> None:
+@pytest.mark.parametrize(
+    ("method", "answer"),
+    [
+        ("NetworkDriver.CreateNetwork", "network"),
+        ("NetworkDriver.Join", "network"),
+        ("NetworkDriver.Join", "listed"),
+        ("NetworkDriver.Join", "container"),
+    ],
+)
+async def test_odd_answers_of_the_daemon_end_nothing(
+    tmp_path: Path, method: str, answer: str, mock_clock: trio.testing.MockClock
+) -> None:
     async with running_driver(tmp_path, mock_clock) as (driver, daemon):
         for odd in (*ODD_BODIES, *variants(getattr(daemon, answer), FEW_ODD)):
             setattr(daemon, answer, odd)

@@ -34,8 +34,10 @@ class FakeEngine:
 
 class FakeContainers:
     def attachments(self) -> list[ContainerAttachment]:
-        return [ContainerAttachment(CONTAINER, name, "", (parse_interface(address),), 1450)
-                for name, address in (("ethwe0", "10.40.1.5/24"), ("ethwea0", "10.40.2.5/24"))]
+        return [
+            ContainerAttachment(CONTAINER, name, "", (parse_interface(address),), 1450)
+            for name, address in (("ethwe0", "10.40.1.5/24"), ("ethwea0", "10.40.2.5/24"))
+        ]
 
 
 async def start(label: str) -> list[tuple[ServiceSpec, list[AddressRequest]]]:

@@ -9,10 +9,20 @@ from weave.features.docker.driver.subnets import block_prefix, choose_subnet
 RANGE = ip_network("10.32.0.0/12")
 
 
-@pytest.mark.parametrize(("range_", "length"), [
-    ("10.32.0.0/12", 22), ("10.2.0.0/16", 24), ("10.2.0.0/20", 24), ("10.2.0.0/24", 28), ("10.2.0.0/26", None),
-    ("fd00:32::/48", 64), ("fd00:32::/64", 80), ("fd00:32::/112", 120), ("fd00:32::/120", None),
-])
+@pytest.mark.parametrize(
+    ("range_", "length"),
+    [
+        ("10.32.0.0/12", 22),
+        ("10.2.0.0/16", 24),
+        ("10.2.0.0/20", 24),
+        ("10.2.0.0/24", 28),
+        ("10.2.0.0/26", None),
+        ("fd00:32::/48", 64),
+        ("fd00:32::/64", 80),
+        ("fd00:32::/112", 120),
+        ("fd00:32::/120", None),
+    ],
+)
 def test_the_size_follows_from_the_range(range_: str, length: int | None) -> None:
     assert block_prefix(ip_network(range_)) == length
 

@@ -6,9 +6,12 @@ from weave.features.egress.ruleset import Bridge, EgressState, block_clients, eg
 
 BRIDGE = Bridge("weave", "02:00:00:00:00:01", "02:00:00:00:00:ee")
 CLIENT, CLIENT6, EGRESS_IP = map(ip_address, ("10.32.0.5", "fd00::5", "192.168.1.60"))
-STATE = EgressState(gateways={CLIENT: "02:00:00:00:00:ff", CLIENT6: BRIDGE.egress_mac}, snat={CLIENT: EGRESS_IP},
-                    internal=frozenset(map(ip_network, ("10.32.0.0/12", "10.32.0.0/24"))),
-                    egress_ips={CLIENT: EGRESS_IP, CLIENT6: None})
+STATE = EgressState(
+    gateways={CLIENT: "02:00:00:00:00:ff", CLIENT6: BRIDGE.egress_mac},
+    snat={CLIENT: EGRESS_IP},
+    internal=frozenset(map(ip_network, ("10.32.0.0/12", "10.32.0.0/24"))),
+    egress_ips={CLIENT: EGRESS_IP, CLIENT6: None},
+)
 
 
 def digests(state: EgressState, bridge: Bridge) -> list[str]:
@@ -33,4 +36,5 @@ def test_elements_give_each_client_its_gateway_and_egress_ip() -> None:
 def test_a_new_client_is_added_to_the_existing_table() -> None:
     assert block_clients([CLIENT, CLIENT6]).splitlines() == [
         "add element bridge weave_egress clients4 { 10.32.0.5 }",
-        "add element bridge weave_egress clients6 { fd00::5 }"]
+        "add element bridge weave_egress clients6 { fd00::5 }",
+    ]

@@ -27,8 +27,14 @@ BANK, SHOP = (egress_rule(str(FIXED), [f"label:app={name}"]) for name in ("bank"
 
 
 def container(name: str, *addresses: str, **labels: str) -> Endpoint:
-    return Endpoint("02:00:00:00:00:09", tuple(map(ip_interface, addresses)), name, "ethwe", H2,
-                    {LABEL if key == "egress" else key: value for key, value in labels.items()})
+    return Endpoint(
+        "02:00:00:00:00:09",
+        tuple(map(ip_interface, addresses)),
+        name,
+        "ethwe",
+        H2,
+        {LABEL if key == "egress" else key: value for key, value in labels.items()},
+    )
 
 
 def replica(*entries: tuple[PeerName, Versioned[EgressRule]]) -> LwwMap[IPAddress, EgressRule]:
@@ -102,15 +108,29 @@ def test_rules_survive_the_wire() -> None:
 
 
 def test_hosts_and_containers_are_internal() -> None:
-    peer = PeerView(H2, "h2", 1, "", is_self=False, reachable=True, control_port=6783, protocol_min=3, protocol_max=3,
-                    addresses=("192.168.1.2", "strange"), trusted_subnets=(), features={}, links=())
+    peer = PeerView(
+        H2,
+        "h2",
+        1,
+        "",
+        is_self=False,
+        reachable=True,
+        control_port=6783,
+        protocol_min=3,
+        protocol_max=3,
+        addresses=("192.168.1.2", "strange"),
+        trusted_subnets=(),
+        features={},
+        links=(),
+    )
     internal = internal_networks([ip_network("10.32.0.0/12")], [container("c1", "10.2.0.5/16")], [OTHER], [peer], [])
     assert internal == {*map(ip_network, ("10.32.0.0/12", "10.2.0.0/16", "192.168.1.61", "192.168.1.2"))}
 
 
 def test_the_report_shows_the_owner_and_the_clients() -> None:
-    found = clients([BANK], [container("c1", "10.32.0.5/12", app="bank"),
-                             container("c2", "10.32.0.6/12", egress=str(OTHER))])
+    found = clients(
+        [BANK], [container("c1", "10.32.0.5/12", app="bank"), container("c2", "10.32.0.6/12", egress=str(OTHER))]
+    )
     by_rule, by_label = egress_reports([BANK], found, {FIXED: H1}.get, {H1: "h1", H2: "h2"}, H1)
     old, _ = egress_reports([BANK], found, {FIXED: H1}.get, {H1: "h1", H2: "h2"}, H1, outdated={H2, H3})
     assert old["Problems"] == ["containers on h2 do not use this egress IP; upgrade weave on h2"]

@@ -53,8 +53,12 @@ class ApiServer:
                 await self._changed.wait()
             return Reply(pieces=lines)
         if request.method == "GET":
-            return Reply(value={"metadata": {"resourceVersion": str(len(self._log) + 1)},
-                                "items": [value for key, value in self.objects.items() if key[0] == plural]})
+            return Reply(
+                value={
+                    "metadata": {"resourceVersion": str(len(self._log) + 1)},
+                    "items": [value for key, value in self.objects.items() if key[0] == plural],
+                }
+            )
         reply = self._write(request, plural, namespace, name or request.json["metadata"]["name"], status)
         self.writes += reply.status == 200
         return reply

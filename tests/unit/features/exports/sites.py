@@ -41,17 +41,41 @@ class Router(Host):
         super().__init__(nickname, cluster, *cluster_peers)
         local, self.store = self.clusters.state.local, MemoryStore()
         subnet = list(local.ranges[0].subnets(new_prefix=21))[index]
-        self.ipam = Allocators.for_ranges({subnet: subnet}, me=self.me, init=Consensus(1), store=self.store,
-                                          publish=lambda *_: None, send=lambda *_: None, is_copied=False,
-                                          before_request=lambda: None)
+        self.ipam = Allocators.for_ranges(
+            {subnet: subnet},
+            me=self.me,
+            init=Consensus(1),
+            store=self.store,
+            publish=lambda *_: None,
+            send=lambda *_: None,
+            is_copied=False,
+            before_request=lambda: None,
+        )
         self.attached, self.services, self.pools = set(), {}, {}
-        self.addresses = ClusterSetIps(self.mesh, self.me, self.store,
-                                       Addressing(self.ipam, None, [subnet], RemoteEndpoints(list)),
-                                       self.ipam.others_use)
-        self.exports = Exports(ExportHost(
-            self.me, local, local.ranges, self.inter, self.store, self.catalogue, self.clusters.members,
-            lambda: self.clusters.state.joined, self.linked.reachable, lambda: self.attached, lambda: self.services,
-            self.pools.__setitem__), self.addresses)
+        self.addresses = ClusterSetIps(
+            self.mesh,
+            self.me,
+            self.store,
+            Addressing(self.ipam, None, [subnet], RemoteEndpoints(list)),
+            self.ipam.others_use,
+        )
+        self.exports = Exports(
+            ExportHost(
+                self.me,
+                local,
+                local.ranges,
+                self.inter,
+                self.store,
+                self.catalogue,
+                self.clusters.members,
+                lambda: self.clusters.state.joined,
+                self.linked.reachable,
+                lambda: self.attached,
+                lambda: self.services,
+                self.pools.__setitem__,
+            ),
+            self.addresses,
+        )
         self.clusters.channels[EXPORTS_CHANNEL] = self.exports.table.receive
         self.clusters.on_members_changed = self.exports.hosts_changed
         self.parts = Parts([self.clusters.part, self.exports.part])
@@ -64,8 +88,12 @@ class Router(Host):
         with self.scope:
             async with trio.open_nursery() as nursery:
                 await self.exports.publisher.recover()
-                for task in (self.ipam.run, *self.clusters.base_part.tasks, self.mesh.run,
-                             *(task for part in self.parts.parts for task in part.tasks)):
+                for task in (
+                    self.ipam.run,
+                    *self.clusters.base_part.tasks,
+                    self.mesh.run,
+                    *(task for part in self.parts.parts for task in part.tasks),
+                ):
                     await nursery.start(task)
                 self.ipam.assume_standalone()
                 task_status.started()
@@ -77,8 +105,12 @@ class Router(Host):
 
     def backends(self, key="shop/web", port=80):
         """Return the backends that get new connections to a port of an imported service."""
-        return {f"{target.address}:{target.port}" for frontend, pool in self.pools.get(key, {}).items()
-                if frontend.port == port for target in pool.backends}
+        return {
+            f"{target.address}:{target.port}"
+            for frontend, pool in self.pools.get(key, {}).items()
+            if frontend.port == port
+            for target in pool.backends
+        }
 
 
 class InProcessClient(RouterClient):
@@ -109,8 +141,9 @@ class Site(Router):
         nodes = Informer(read_node)
         await nodes.apply([Upsert("n1", {"metadata": {"name": "n1"}}), Synced()])
         async with asking(self.api) as (_, client):
-            self.agent = ServiceExports(self.clusters.state.local.name, "n1", client, random.Random(1),
-                                        InProcessClient(self.exports), nodes)
+            self.agent = ServiceExports(
+                self.clusters.state.local.name, "n1", client, random.Random(1), InProcessClient(self.exports), nodes
+            )
             await self.agent.run()
 
     def serve(self, *endpoints, name="web", ports=(HTTP,), **spec):
@@ -118,23 +151,45 @@ class Site(Router):
         items = [{"nodeName": "n1", **({"addresses": [each]} if isinstance(each, str) else each)} for each in endpoints]
         self.attached |= {ip_address(each["addresses"][0]) for each in items}
         meta = {"name": name, "namespace": "shop"}
-        self.api.put("services", {"metadata": {**meta, "labels": {"own": "1"}, "annotations": {"own": "1"}},
-                                  "spec": {"clusterIP": "10.96.0.9", "ports": list(ports), **spec}})
-        self.api.put("endpointslices", {"metadata": {**meta, "labels": {"kubernetes.io/service-name": name}},
-                                        "ports": [{**port, "port": port["port"] + 8000} for port in ports],
-                                        "endpoints": items})
+        self.api.put(
+            "services",
+            {
+                "metadata": {**meta, "labels": {"own": "1"}, "annotations": {"own": "1"}},
+                "spec": {"clusterIP": "10.96.0.9", "ports": list(ports), **spec},
+            },
+        )
+        self.api.put(
+            "endpointslices",
+            {
+                "metadata": {**meta, "labels": {"kubernetes.io/service-name": name}},
+                "ports": [{**port, "port": port["port"] + 8000} for port in ports],
+                "endpoints": items,
+            },
+        )
 
     def export(self, name="web", **spec):
         """Create a ServiceExport that is newer than all earlier ones."""
         minutes, seconds = divmod(next(_seconds) % 3600, 60)
-        self.api.put("serviceexports", {"spec": spec, "metadata": {
-            "name": name, "namespace": "shop", "generation": 1,
-            "creationTimestamp": f"2026-01-01T00:{minutes:02}:{seconds:02}Z"}})
+        self.api.put(
+            "serviceexports",
+            {
+                "spec": spec,
+                "metadata": {
+                    "name": name,
+                    "namespace": "shop",
+                    "generation": 1,
+                    "creationTimestamp": f"2026-01-01T00:{minutes:02}:{seconds:02}Z",
+                },
+            },
+        )
 
     def imported(self, name="web"):
         """Return the spec of the ServiceImport once it is ready; otherwise an empty map."""
-        return self.api.get("serviceimports", name)["spec"] if self.conditions("serviceimports", name) == {
-            "Ready": "True/Ready"} else {}
+        return (
+            self.api.get("serviceimports", name)["spec"]
+            if self.conditions("serviceimports", name) == {"Ready": "True/Ready"}
+            else {}
+        )
 
     def conditions(self, plural="serviceexports", name="web"):
         status = (self.api.get(plural, name) or {}).get("status") or {}

@@ -33,8 +33,12 @@ def exporters(site):
 
 
 async def test_an_export_is_imported_in_every_cluster_with_the_settings_of_the_service_and_a_local_ip():
-    settings = {"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 10}},
-                "internalTrafficPolicy": "Cluster", "trafficDistribution": "PreferClose"}
+    settings = {
+        "sessionAffinity": "ClientIP",
+        "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 10}},
+        "internalTrafficPolicy": "Cluster",
+        "trafficDistribution": "PreferClose",
+    }
     async with two_sites() as (west, east):
         west.serve(W1, {"addresses": [W2], "conditions": {"ready": False}}, ports=[HTTP, UDP], **settings)
         west.serve(W2, name="private")
@@ -44,8 +48,13 @@ async def test_an_export_is_imported_in_every_cluster_with_the_settings_of_the_s
         for site, range_ in ((west, "10.32.0.0/13"), (east, "10.40.0.0/13")):
             [ip] = site.imported()["ips"]
             assert ip_address(ip) in ip_network(range_)
-            assert site.imported() == {"type": "ClusterSetIP", "ports": [HTTP, UDP], "ips": [ip],
-                                       "ipFamilies": ["IPv4"], **settings}
+            assert site.imported() == {
+                "type": "ClusterSetIP",
+                "ports": [HTTP, UDP],
+                "ips": [ip],
+                "ipFamilies": ["IPv4"],
+                **settings,
+            }
             assert site.resolve() == {ip}
             assert site.resolve(f"_dns._udp.{NAME}", "SRV") == {f"0 100 53 {NAME}."}
             assert site.resolve(NAME, "SRV") == {f"0 100 53 {NAME}.", f"0 100 80 {NAME}."}
@@ -77,8 +86,11 @@ async def test_an_import_exists_as_long_as_any_cluster_exports_the_service():
 async def test_a_headless_service_has_no_ip_and_resolves_to_the_ready_pods_of_all_clusters():
     async with two_sites() as (west, east):
         west.serve({"addresses": [W1], "hostname": "web-0"}, W2, clusterIP="None")
-        east.serve({"addresses": [E1], "hostname": "web-0"}, {"addresses": ["10.40.0.2"], "conditions": {
-            "ready": False}}, clusterIP="None")
+        east.serve(
+            {"addresses": [E1], "hostname": "web-0"},
+            {"addresses": ["10.40.0.2"], "conditions": {"ready": False}},
+            clusterIP="None",
+        )
         west.export()
         east.export()
         for site in (west, east):
@@ -86,10 +98,14 @@ async def test_a_headless_service_has_no_ip_and_resolves_to_the_ready_pods_of_al
             assert site.imported()["type"] == "Headless"
             assert "ips" not in site.imported()
             assert not site.ipam.owned()
-            assert [site.resolve(f"{pod}.{NAME}") for pod in ("web-0.west", "web-0.east", "10-32-0-2.west", "web-0",
-                                                              "east")] == [{W1}, {E1}, {W2}, set(), set()]
-            assert site.resolve(f"_http._tcp.{NAME}", "SRV") == site.resolve(NAME, "SRV") == {
-                f"0 100 8080 {pod}.{NAME}." for pod in ("web-0.west", "web-0.east", "10-32-0-2.west")}
+            assert [
+                site.resolve(f"{pod}.{NAME}") for pod in ("web-0.west", "web-0.east", "10-32-0-2.west", "web-0", "east")
+            ] == [{W1}, {E1}, {W2}, set(), set()]
+            assert (
+                site.resolve(f"_http._tcp.{NAME}", "SRV")
+                == site.resolve(NAME, "SRV")
+                == {f"0 100 8080 {pod}.{NAME}." for pod in ("web-0.west", "web-0.east", "10-32-0-2.west")}
+            )
 
 
 async def test_an_export_is_invalid_without_a_service_and_for_an_external_name():
@@ -104,10 +120,14 @@ async def test_an_export_is_invalid_without_a_service_and_for_an_external_name()
         assert not east.resolve()
 
 
-@pytest.mark.parametrize(("newer", "reason", "ports"), [
-    ({"ports": [HTTP, SCTP]}, "PortConflict", [HTTP, SCTP]),
-    ({"ports": [{**HTTP, "port": 81}]}, "PortConflict", [HTTP]),
-    ({"clusterIP": "None", "sessionAffinity": "ClientIP"}, "TypeConflict,SessionAffinityConflict", [HTTP])])
+@pytest.mark.parametrize(
+    ("newer", "reason", "ports"),
+    [
+        ({"ports": [HTTP, SCTP]}, "PortConflict", [HTTP, SCTP]),
+        ({"ports": [{**HTTP, "port": 81}]}, "PortConflict", [HTTP]),
+        ({"clusterIP": "None", "sessionAffinity": "ClientIP"}, "TypeConflict,SessionAffinityConflict", [HTTP]),
+    ],
+)
 async def test_the_oldest_export_wins_a_conflict_and_both_exports_report_it(newer, reason, ports):
     async with two_sites() as (west, east):
         west.serve(W1)
@@ -115,10 +135,18 @@ async def test_the_oldest_export_wins_a_conflict_and_both_exports_report_it(newe
         east.serve(E1, **newer)
         east.export()
         for site in (west, east):
-            await until(lambda site=site: site.conditions() == {**EXPORTED, "Conflict": f"True/{reason}"}
-                        and exporters(site) == ["east", "west"] and site.imported())
+            await until(
+                lambda site=site: (
+                    site.conditions() == {**EXPORTED, "Conflict": f"True/{reason}"}
+                    and exporters(site) == ["east", "west"]
+                    and site.imported()
+                )
+            )
             assert [site.imported()[key] for key in ("type", "ports", "sessionAffinity")] == [
-                "ClusterSetIP", ports, "None"]
+                "ClusterSetIP",
+                ports,
+                "None",
+            ]
         west.api.delete("serviceexports", "web")
         await until(lambda: east.conditions() == EXPORTED)
 
@@ -128,8 +156,12 @@ async def test_only_the_exported_labels_and_annotations_of_the_oldest_export_rea
         for site, word in ((west, "old"), (east, "new")):
             site.serve()
             site.export(exportedLabels={word: "label"}, exportedAnnotations={word: "annotation"})
-        await until(lambda: exporters(east) == ["east", "west"]
-                    and east.conditions().get("Conflict") == "True/LabelsConflict,AnnotationsConflict")
+        await until(
+            lambda: (
+                exporters(east) == ["east", "west"]
+                and east.conditions().get("Conflict") == "True/LabelsConflict,AnnotationsConflict"
+            )
+        )
         meta = east.api.get("serviceimports", "web")["metadata"]
         assert meta["labels"] == {"old": "label", "app.kubernetes.io/managed-by": "weave"}
         assert meta["annotations"] == {"old": "annotation"}
@@ -150,13 +182,19 @@ async def test_an_import_is_created_once_its_namespace_exists():
 
 async def test_a_rejected_or_foreign_import_is_reported_and_does_not_block_other_imports():
     async with two_sites() as (west, east):
-        foreign = [east.api.put("serviceimports", {"metadata": {"name": name, "namespace": "shop"}})
-                   for name in ("a", "other")]
+        foreign = [
+            east.api.put("serviceimports", {"metadata": {"name": name, "namespace": "shop"}}) for name in ("a", "other")
+        ]
         for name, labels in (("a", {}), ("b", {"not a label": ""}), ("web", {})):
             west.serve(name=name)
             west.export(name, exportedLabels=labels)
-        await until(lambda: east.imported() and "shop/a was not created by weave" in str(east.agent._writer.error)
-                    and "invalid label" in str(west.agent._writer.error))
+        await until(
+            lambda: (
+                east.imported()
+                and "shop/a was not created by weave" in str(east.agent._writer.error)
+                and "invalid label" in str(west.agent._writer.error)
+            )
+        )
         assert [east.api.get("serviceimports", name) for name in ("a", "other")] == foreign
 
 
@@ -166,8 +204,9 @@ async def test_an_export_over_a_limit_fails_with_the_reason():
         west.export()
         west.serve(name="large")
         west.export("large", exportedAnnotations={"text": "x" * 70_000})
-        await until(lambda: west.conditions().get("Ready") == west.conditions(name="large").get("Ready")
-                    == "False/Failed")
+        await until(
+            lambda: west.conditions().get("Ready") == west.conditions(name="large").get("Ready") == "False/Failed"
+        )
         large, web = west.exports.part.warnings()
         assert "shop/large: its ports, labels, annotations and backends on this host exceed" in large
         assert "shop/web: the ports should be a list of up to 32 items" in web

@@ -26,9 +26,25 @@ BACKEND = ip_address("10.40.0.1")
 async def sync(router, *names):
     """Send a full sync of exports, each with one backend."""
     router.attached.add(BACKEND)
-    return await router.exports.publisher.update(json.dumps({"begins": True, "ends": True, "changed": [
-        {"service": f"shop/{name}", "created": 1, "headless": False, "families": [4], "ports": [["", "tcp", 80, 0, ""]],
-         "backends": [[str(BACKEND), "", [8080]]]} for name in names]}).encode())
+    return await router.exports.publisher.update(
+        json.dumps(
+            {
+                "begins": True,
+                "ends": True,
+                "changed": [
+                    {
+                        "service": f"shop/{name}",
+                        "created": 1,
+                        "headless": False,
+                        "families": [4],
+                        "ports": [["", "tcp", 80, 0, ""]],
+                        "backends": [[str(BACKEND), "", [8080]]],
+                    }
+                    for name in names
+                ],
+            }
+        ).encode()
+    )
 
 
 def weave_service(address, *ports):
@@ -38,22 +54,36 @@ def weave_service(address, *ports):
 async def test_a_weave_service_resolves_to_a_local_ip_in_other_clusters_and_hides_its_containers():
     west = Router("w1", WEST)
     east = Router("e1", EAST, west)
-    east.services = {"db": (weave_service("10.40.0.9/13", ServicePort(5432, 6432), ServicePort(70, 70, "udp", 3)),
-                            [BACKEND]),
-                     "isolated": (weave_service("10.2.0.9/24", ServicePort(80, 80)), [ip_address("10.2.0.1")])}
+    east.services = {
+        "db": (weave_service("10.40.0.9/13", ServicePort(5432, 6432), ServicePort(70, 70, "udp", 3)), [BACKEND]),
+        "isolated": (weave_service("10.2.0.9/24", ServicePort(80, 80)), [ip_address("10.2.0.1")]),
+    }
     async with running(west, east):
         east.run_container("db", str(BACKEND))
         await until(lambda: west.backends("db.east", 5432) and west.containers())
         [ip] = (item.ip for item in west.ipam.owned()["weave:import/db.east"])
         assert west.resolve("db.east.weave.local") == west.resolve("db.weave.local") == {str(ip)}
-        assert west.pools == {"db.east": {Frontend(ip, "tcp", 5432): Pool((Target(BACKEND, 6432),), True),
-                                          Frontend(ip, "udp", 70, 72): Pool((Target(BACKEND, 70),), True)}}
+        assert west.pools == {
+            "db.east": {
+                Frontend(ip, "tcp", 5432): Pool((Target(BACKEND, 6432),), True),
+                Frontend(ip, "udp", 70, 72): Pool((Target(BACKEND, 70),), True),
+            }
+        }
         assert render_imports(west.exports.reports()).splitlines()[1].split()[:3] == [
-            "db.east", str(ip), "5432/tcp,70-72/udp"]
+            "db.east",
+            str(ip),
+            "5432/tcp,70-72/udp",
+        ]
         assert east.exports.reports() == []
         assert west.parts.imported_at(ip) == VirtualServer(
-            "db.east", ip, {("tcp", 5432): 6432, ("udp", 70): 70}, (("udp", range(70, 73)),), (BACKEND,),
-            is_pinned=True, is_imported=True)
+            "db.east",
+            ip,
+            {("tcp", 5432): 6432, ("udp", 70): 70},
+            (("udp", range(70, 73)),),
+            (BACKEND,),
+            is_pinned=True,
+            is_imported=True,
+        )
         assert west.parts.explain(None, ip) == []
         east.services = {}
         east.exports.publisher.reconciler.trigger()
@@ -61,7 +91,8 @@ async def test_a_weave_service_resolves_to_a_local_ip_in_other_clusters_and_hide
 
 
 async def test_the_hosts_of_a_cluster_share_one_ip_which_outlives_its_host_and_is_released_after_the_export(
-        monkeypatch):
+    monkeypatch,
+):
     monkeypatch.setattr(addresses, "RELEASE_DELAY_S", 0.0)
     east = Router("e1", EAST)
     leader, other = sorted((Router("w1", WEST, east), Router("w2", WEST, east, index=2)), key=lambda each: each.me)

@@ -26,4 +26,6 @@ def test_weave_check_without_arguments_probes_no_imported_service() -> None:
 def test_a_service_without_backends_is_broken() -> None:
     [step] = explain("shop/web", ["east"], {HTTP: Pool(())})
     assert (step["State"], step["Cause"]) == (
-        "broken", "the imported service shop/web has no ready backend that this host can use")
+        "broken",
+        "the imported service shop/web has no ready backend that this host can use",
+    )

@@ -25,8 +25,10 @@ def export(host, ports=(HTTP,), **fields):
 def serving(entries, hosts=HOSTS):
     """Return the hosts whose backends get new connections, by port."""
     names = {ip_address(address): host for host, address in ADDRESSES.items()}
-    return {frontend.port: " ".join(names[target.address] for target in pool.backends)
-            for frontend, pool in pools(merge("shop/web", entries, hosts), [VIP], hosts).items()}
+    return {
+        frontend.port: " ".join(names[target.address] for target in pool.backends)
+        for frontend, pool in pools(merge("shop/web", entries, hosts), [VIP], hosts).items()
+    }
 
 
 def test_a_backend_serves_only_the_ports_that_its_cluster_exports():
@@ -40,14 +42,18 @@ def test_the_cluster_name_decides_between_exports_of_the_same_age():
     assert merge("shop/web", {"w1": export("w1"), "e1": export("e1", is_headless=True)}, HOSTS).settings.is_headless
 
 
-@pytest.mark.parametrize(("properties", "hosts", "expected"), [
-    ({}, "w1 w2 e1", "w1 w2 e1"),
-    ({"TrafficDistribution": "PreferClose"}, "w1 w2 e1", "w1 w2"),
-    ({"TrafficDistribution": "PreferClose"}, "e1", "e1"),
-    ({"TrafficDistribution": "PreferSameNode"}, "w1 w2 e1", "w1"),
-    ({"TrafficDistribution": "PreferSameNode"}, "w2 e1", "w2"),
-    ({"InternalTrafficPolicy": "Local"}, "w1 w2", "w1"),
-    ({"InternalTrafficPolicy": "Local"}, "w2 e1", "")])
+@pytest.mark.parametrize(
+    ("properties", "hosts", "expected"),
+    [
+        ({}, "w1 w2 e1", "w1 w2 e1"),
+        ({"TrafficDistribution": "PreferClose"}, "w1 w2 e1", "w1 w2"),
+        ({"TrafficDistribution": "PreferClose"}, "e1", "e1"),
+        ({"TrafficDistribution": "PreferSameNode"}, "w1 w2 e1", "w1"),
+        ({"TrafficDistribution": "PreferSameNode"}, "w2 e1", "w2"),
+        ({"InternalTrafficPolicy": "Local"}, "w1 w2", "w1"),
+        ({"InternalTrafficPolicy": "Local"}, "w2 e1", ""),
+    ],
+)
 def test_traffic_settings_select_the_backends(properties, hosts, expected):
     assert serving({host: export(host, properties=properties) for host in hosts.split()}) == {80: expected}
 
@@ -77,8 +83,14 @@ def test_a_cluster_cannot_export_addresses_or_weave_services_of_another_cluster(
 
 def test_the_ports_and_backends_of_an_import_are_bounded(monkeypatch):
     monkeypatch.setattr(state, "MAX_IMPORTED_BACKENDS", 1)
-    service = merge("shop/web", {host: export(host, tuple(Port("", "tcp", first + n) for n in range(32)))
-                                 for host, first in (("w1", 100), ("e1", 200))}, HOSTS)
+    service = merge(
+        "shop/web",
+        {
+            host: export(host, tuple(Port("", "tcp", first + n) for n in range(32)))
+            for host, first in (("w1", 100), ("e1", 200))
+        },
+        HOSTS,
+    )
     assert (len(service.settings.ports), len(service.backends)) == (32, 1)
 
 
@@ -89,12 +101,24 @@ def test_an_export_survives_the_wire():
     assert EXPORTS.decode("shop/web", EXPORTS.encode(VALID)) == VALID
 
 
-@pytest.mark.parametrize("change", [
-    {"created": -1}, {"families": [5]}, {"families": []}, {"ports": [["http", "icmp", 80, 0, ""]]},
-    {"ports": [["a.b", "tcp", 80, 0, ""]]}, {"ports": [["", "tcp", 80, 79, ""]]}, {"labels": {"a": "b" * 2000}},
-    {"annotations": dict.fromkeys(map(str, range(33)), "")}, {"backends": [["224.0.0.1", "", [80]]]},
-    {"backends": [["10.40.0.1", "a.b", [80]]]}, {"backends": [["10.40.0.1", "", []]]},
-    {"backends": [["10.40.0.1", "", [80]]] * 513}], ids=lambda change: next(iter(change)))
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"created": -1},
+        {"families": [5]},
+        {"families": []},
+        {"ports": [["http", "icmp", 80, 0, ""]]},
+        {"ports": [["a.b", "tcp", 80, 0, ""]]},
+        {"ports": [["", "tcp", 80, 79, ""]]},
+        {"labels": {"a": "b" * 2000}},
+        {"annotations": dict.fromkeys(map(str, range(33)), "")},
+        {"backends": [["224.0.0.1", "", [80]]]},
+        {"backends": [["10.40.0.1", "a.b", [80]]]},
+        {"backends": [["10.40.0.1", "", []]]},
+        {"backends": [["10.40.0.1", "", [80]]] * 513},
+    ],
+    ids=lambda change: next(iter(change)),
+)
 def test_an_invalid_export_is_refused(change):
     with pytest.raises(WireError):
         read_export({**unpack(EXPORTS.encode(VALID)), **change})

@@ -25,6 +25,7 @@ def test_the_shipped_bytecode_was_compiled_from_the_current_source() -> None:
 
 def refuse(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
     """Make every bpf system call fail."""
+
     def call(*_: object) -> int:
         raise OSError(code, os.strerror(code))
 
@@ -32,10 +33,13 @@ def refuse(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
     monkeypatch.setattr("weave.system.bpf.is_supported_machine", lambda: True)
 
 
-@pytest.mark.parametrize(("code", "reason"), [
-    (errno.EINVAL, "needs Linux 6.6"), (errno.EPERM, "needs CAP_SYS_ADMIN"), (errno.ENOSYS, "bpf system call")])
+@pytest.mark.parametrize(
+    ("code", "reason"),
+    [(errno.EINVAL, "needs Linux 6.6"), (errno.EPERM, "needs CAP_SYS_ADMIN"), (errno.ENOSYS, "bpf system call")],
+)
 def test_the_router_starts_without_the_cache_if_the_kernel_refuses_it(
-        monkeypatch: pytest.MonkeyPatch, code: int, reason: str) -> None:
+    monkeypatch: pytest.MonkeyPatch, code: int, reason: str
+) -> None:
     refuse(monkeypatch, code)
     cache = FlowCache(pytest.fail, 6784, enabled=True)
     assert cache.part.tasks == ()
@@ -45,7 +49,8 @@ def test_the_router_starts_without_the_cache_if_the_kernel_refuses_it(
 
 
 async def test_the_programs_are_loaded_for_the_first_busy_port_and_a_failure_turns_the_cache_off(
-        monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: trio.abc.Clock, tmp_path: Path) -> None:
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: trio.abc.Clock, tmp_path: Path
+) -> None:
     def count(packets: int) -> None:
         (tmp_path / "dev").write_text(f"\n\n{PORTS.containers[WEB].attachment.host_interface}:" + f" {packets}" * 16)
 

@@ -32,31 +32,46 @@ def flow(port: int, source: int, destination: int) -> Flow:
 
 
 PORTS = BridgePorts(
-    {port: VethRecord.of(port, Attachment("c", "eth0", mac(port).hex(":"), (ip_interface(f"10.32.0.{port}/12"),), 1450,
-                                          f"vethwe{port}")) for port in (WEB, DB)},
-    {4: VXLAN, 6: VXLAN6}, {mac(FAR): VTEP, mac(FAR6): ip_address("fd00::2").packed, mac(BEHIND_SLEEVE): SLEEVE},
-    {address(number): mac(number) for number in (FAR, FAR6, BEHIND_SLEEVE)})
+    {
+        port: VethRecord.of(
+            port,
+            Attachment("c", "eth0", mac(port).hex(":"), (ip_interface(f"10.32.0.{port}/12"),), 1450, f"vethwe{port}"),
+        )
+        for port in (WEB, DB)
+    },
+    {4: VXLAN, 6: VXLAN6},
+    {mac(FAR): VTEP, mac(FAR6): ip_address("fd00::2").packed, mac(BEHIND_SLEEVE): SLEEVE},
+    {address(number): mac(number) for number in (FAR, FAR6, BEHIND_SLEEVE)},
+)
 
 
-@pytest.mark.parametrize(("proposed", "target"), [
-    (flow(WEB, WEB, DB), Target(DB, False, None)),
-    (flow(WEB, WEB, FAR), Target(VXLAN, True, VTEP)),
-    (flow(VXLAN, FAR, WEB), Target(WEB, False, VTEP)),
-    (flow(WEB, WEB, FAR6), Target(VXLAN6, True, None))])
+@pytest.mark.parametrize(
+    ("proposed", "target"),
+    [
+        (flow(WEB, WEB, DB), Target(DB, False, None)),
+        (flow(WEB, WEB, FAR), Target(VXLAN, True, VTEP)),
+        (flow(VXLAN, FAR, WEB), Target(WEB, False, VTEP)),
+        (flow(WEB, WEB, FAR6), Target(VXLAN6, True, None)),
+    ],
+)
 def test_a_flow_between_known_endpoints_is_admitted(proposed: Flow, target: Target) -> None:
     assert state.target_of(proposed, target.port, PORTS, NO_QDISCS) == target
 
 
-@pytest.mark.parametrize(("proposed", "egress"), [
-    pytest.param(flow(WEB, WEB, DB), VXLAN, id="flooded to the tunnel"),
-    pytest.param(flow(WEB, WEB, FAR), DB, id="flooded to another container"),
-    pytest.param(flow(WEB, WEB, UNKNOWN), VXLAN, id="unknown MAC"),
-    pytest.param(flow(WEB, WEB, FAR)._replace(destination=address(UNKNOWN)), VXLAN, id="to an external address"),
-    pytest.param(flow(VXLAN, FAR, WEB)._replace(source=address(UNKNOWN)), WEB, id="from an external address"),
-    pytest.param(flow(WEB, WEB, DB)._replace(source=address(UNKNOWN)), DB, id="routed by the container"),
-    pytest.param(flow(WEB, WEB, BEHIND_SLEEVE), VXLAN6, id="sleeve"),
-    pytest.param(flow(WEB, WEB, WEB), WEB, id="hairpin"),
-    pytest.param(flow(VXLAN, FAR, FAR6), VXLAN6, id="transit")])
+@pytest.mark.parametrize(
+    ("proposed", "egress"),
+    [
+        pytest.param(flow(WEB, WEB, DB), VXLAN, id="flooded to the tunnel"),
+        pytest.param(flow(WEB, WEB, FAR), DB, id="flooded to another container"),
+        pytest.param(flow(WEB, WEB, UNKNOWN), VXLAN, id="unknown MAC"),
+        pytest.param(flow(WEB, WEB, FAR)._replace(destination=address(UNKNOWN)), VXLAN, id="to an external address"),
+        pytest.param(flow(VXLAN, FAR, WEB)._replace(source=address(UNKNOWN)), WEB, id="from an external address"),
+        pytest.param(flow(WEB, WEB, DB)._replace(source=address(UNKNOWN)), DB, id="routed by the container"),
+        pytest.param(flow(WEB, WEB, BEHIND_SLEEVE), VXLAN6, id="sleeve"),
+        pytest.param(flow(WEB, WEB, WEB), WEB, id="hairpin"),
+        pytest.param(flow(VXLAN, FAR, FAR6), VXLAN6, id="transit"),
+    ],
+)
 def test_other_flows_are_not_admitted(proposed: Flow, egress: int) -> None:
     assert state.target_of(proposed, egress, PORTS, NO_QDISCS) is None
 

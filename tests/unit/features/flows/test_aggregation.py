@@ -16,13 +16,22 @@ WEB, DB, HOST, OUTSIDE = "10.32.0.1", "10.32.0.2", "10.32.0.9", "198.51.100.7"
 
 
 def key(client: str, server: str, protocol: int = TCP, port: int = 80) -> bytes:
-    return (ip_address(client).packed + ip_address(server).packed + bytes([protocol, 0, 0, 0])
-            + port.to_bytes(2) + bytes(2))
+    return (
+        ip_address(client).packed + ip_address(server).packed + bytes([protocol, 0, 0, 0]) + port.to_bytes(2) + bytes(2)
+    )
 
 
 def endpoint(container: str, address: str, *, is_local: bool = True) -> EndpointReport:
-    return {"MAC": "", "Addresses": [f"{address}/12"], "ContainerID": container, "Interface": "eth0", "Peer": "",
-            "NickName": "h1", "Local": is_local, "Labels": {}}
+    return {
+        "MAC": "",
+        "Addresses": [f"{address}/12"],
+        "ContainerID": container,
+        "Interface": "eth0",
+        "Peer": "",
+        "NickName": "h1",
+        "Local": is_local,
+        "Labels": {},
+    }
 
 
 def publish(ends: EndpointNames, endpoints: list[EndpointReport]) -> int:
@@ -46,8 +55,10 @@ def store(ends: EndpointNames) -> FlowStore:
 
 
 def seen(store: FlowStore, now: float = 100.0, since_s: float = 3600) -> list[tuple[str, str, int, int | None]]:
-    return [(flow["From"]["Name"], flow["To"]["Name"], flow["Connections"], flow["Bytes"])
-            for flow in store.reports(now, since_s, "h1")]
+    return [
+        (flow["From"]["Name"], flow["To"]["Name"], flow["Connections"], flow["Bytes"])
+        for flow in store.reports(now, since_s, "h1")
+    ]
 
 
 def test_only_the_increase_since_the_last_reading_is_added(store: FlowStore) -> None:
@@ -76,9 +87,11 @@ def test_a_udp_flow_is_one_connection_however_many_packets_began_it(store: FlowS
     assert seen(store) == [("web", "b" * 12, 1, 0)]
 
 
-@pytest.mark.parametrize(("client", "counts"), [
-    (WEB, False), ("10.32.7.7", False), (HOST, True), (OUTSIDE, True)],
-    ids=["container", "unknown container", "host", "outside"])
+@pytest.mark.parametrize(
+    ("client", "counts"),
+    [(WEB, False), ("10.32.7.7", False), (HOST, True), (OUTSIDE, True)],
+    ids=["container", "unknown container", "host", "outside"],
+)
 def test_the_server_counts_only_clients_that_no_other_host_counts(store: FlowStore, client: str, counts: bool) -> None:
     store.update({"served4": {key(client, DB): 2}}, 0)
     assert [row[2:] for row in seen(store)] == ([(2, None)] if counts else [])
@@ -163,10 +176,18 @@ def test_saved_store_resumes_counting(store: FlowStore, ends: EndpointNames) -> 
     assert seen(restored) == [("web", "b" * 12, 4, 900), (OUTSIDE, "b" * 12, 1, None)]
 
 
-@pytest.mark.parametrize("text", [
-    "", "[]", "{}", '{"format": 2}', '{"format": 1, "seen": {}, "ends": [], "flows": [["00", 0, 0, 0, 0, []]]}',
-    '{"format": 1, "seen": {"opened4": {"x": 1}}, "ends": [], "flows": []}',
-    '{"format": 1, "seen": 1, "ends": [["a"]], "flows": []}'])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        "[]",
+        "{}",
+        '{"format": 2}',
+        '{"format": 1, "seen": {}, "ends": [], "flows": [["00", 0, 0, 0, 0, []]]}',
+        '{"format": 1, "seen": {"opened4": {"x": 1}}, "ends": [], "flows": []}',
+        '{"format": 1, "seen": 1, "ends": [["a"]], "flows": []}',
+    ],
+)
 def test_a_file_that_makes_no_sense_is_refused(ends: EndpointNames, text: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         decode_store(text, ends)

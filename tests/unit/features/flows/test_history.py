@@ -73,8 +73,9 @@ def test_history_file_round_trips(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "other\n", f"{FORMAT}\n[]\n", f"{FORMAT}\n{{", f"{FORMAT}\n{'[' * 99999}"])
-def test_a_file_that_makes_no_sense_is_reported_and_replaced(text: str, tmp_path: Path,
-                                                             caplog: pytest.LogCaptureFixture) -> None:
+def test_a_file_that_makes_no_sense_is_reported_and_replaced(
+    text: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     path = history_path(tmp_path / "weave.db")
     path.write_text(text)
     memory = HistoryFile(path, "h1")
@@ -105,8 +106,9 @@ def test_a_host_without_new_connections_writes_nothing(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_disk_that_is_nearly_full_is_left_to_the_state_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
-                                                              caplog: pytest.LogCaptureFixture) -> None:
+def test_a_disk_that_is_nearly_full_is_left_to_the_state_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     monkeypatch.setattr(files, "MIN_FREE_BYTES", 1 << 70)
     memory = HistoryFile(tmp_path / "flows", "h1")
     with caplog.at_level(logging.WARNING):

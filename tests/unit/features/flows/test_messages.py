@@ -49,15 +49,15 @@ def test_query_round_trips() -> None:
     assert decode_query(encode_query(query)) == query
 
 
-@pytest.mark.parametrize("body", [
-    {}, {"s": 0}, {"s": 5, "p": "x"}, {"s": 5, "f": 7}])
+@pytest.mark.parametrize("body", [{}, {"s": 0}, {"s": 5, "p": "x"}, {"s": 5, "f": 7}])
 def test_a_malformed_query_is_refused(body: dict[str, object]) -> None:
     with pytest.raises(WireError):
         decode_query(body)
 
 
-@pytest.mark.parametrize("change", [
-    {"f": [[0, 9, "tcp", 80, 1, 1, 1]]}, {"f": [[0]]}, {"e": [["a\n", "", "", ""]]}, {"n": -1}, {"w": None}])
+@pytest.mark.parametrize(
+    "change", [{"f": [[0, 9, "tcp", 80, 1, 1, 1]]}, {"f": [[0]]}, {"e": [["a\n", "", "", ""]]}, {"n": -1}, {"w": None}]
+)
 def test_an_answer_that_makes_no_sense_is_refused(change: dict[str, object]) -> None:
     with pytest.raises(WireError):
         decode_flows({**encode_flows(FLOWS, ""), **change}, "h1")

@@ -20,8 +20,11 @@ KEY6 = ip_address("fd00::1").packed + ip_address("fd00::2").packed + bytes([TCP,
 
 def element(key: bytes, packets: int, octets: int) -> bytes:
     """Return an element as the kernel reports it."""
-    counter = nested(NFTA_EXPR_DATA, attribute(NFTA_COUNTER_BYTES, octets.to_bytes(8)),
-                     attribute(NFTA_COUNTER_PACKETS, packets.to_bytes(8)))
+    counter = nested(
+        NFTA_EXPR_DATA,
+        attribute(NFTA_COUNTER_BYTES, octets.to_bytes(8)),
+        attribute(NFTA_COUNTER_PACKETS, packets.to_bytes(8)),
+    )
     return nested(1, nested(NFTA_SET_ELEM_KEY, attribute(NFTA_DATA_VALUE, key)), nested(NFTA_SET_ELEM_EXPR, counter))
 
 
@@ -49,4 +52,5 @@ def test_only_a_crowded_set_gives_up_idle_elements() -> None:
     busy = {**many, KEY: 2}
     assert idle_elements({"opened4": {KEY: 1}}, {"opened4": {KEY: 1}}) == {}
     assert idle_elements({"opened4": busy}, {"opened4": {KEY: 1, **dict(list(many.items())[:2])}}) == {
-        "opened4": list(many)[:2]}
+        "opened4": list(many)[:2]
+    }

@@ -36,8 +36,10 @@ class Plugin:
 
     async def add(self, call: CniCall) -> Result:
         self._note("ADD", call)
-        return Result((Interface(call.interface, "02:00:00:00:00:01", sandbox=call.netns),),
-                      (ResultAddress(parse_interface("192.0.2.5/24"), None, 0),))
+        return Result(
+            (Interface(call.interface, "02:00:00:00:00:01", sandbox=call.netns),),
+            (ResultAddress(parse_interface("192.0.2.5/24"), None, 0),),
+        )
 
     async def delete(self, call: CniCall) -> None:
         self._note("DEL", call)
@@ -101,7 +103,8 @@ async def test_interfaces_are_made_in_order_and_removed_in_reverse(tmp_path: Pat
 
 
 async def test_a_failure_rolls_back_earlier_attachments_and_names_the_network(
-        tmp_path: Path, autojump_clock: MockClock) -> None:
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
     host = Host(tmp_path)
     host.plugin.fails = {"ADD net2", "DEL net2"}
     with pytest.raises(CniError, match="net2 in network lan: the cable is broken"):
@@ -113,7 +116,8 @@ async def test_a_failure_rolls_back_earlier_attachments_and_names_the_network(
 
 
 async def test_removal_works_after_a_restart_and_is_repeated_after_a_failure(
-        tmp_path: Path, autojump_clock: MockClock) -> None:
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
     host = Host(tmp_path)
     await host.extras.add(host.place, desired("net1", "net2"))
     again = host.started()
@@ -132,7 +136,8 @@ async def test_removal_works_after_a_restart_and_is_repeated_after_a_failure(
 
 
 async def test_a_container_that_started_again_gets_its_interface_again(
-        tmp_path: Path, autojump_clock: MockClock) -> None:
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
     host = Host(tmp_path)
     await host.extras.add(host.place, desired("net1"))
     host.netns.unlink()
@@ -175,10 +180,12 @@ async def test_interfaces_end_some_time_after_their_namespace(tmp_path: Path, au
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("path", "fragment"), [("/nowhere/netns", "no network namespace"),
-                                                ("/proc/self/ns/net", "the host's own")])
+@pytest.mark.parametrize(
+    ("path", "fragment"), [("/nowhere/netns", "no network namespace"), ("/proc/self/ns/net", "the host's own")]
+)
 async def test_only_a_container_gets_interfaces(
-        tmp_path: Path, path: str, fragment: str, autojump_clock: MockClock) -> None:
+    tmp_path: Path, path: str, fragment: str, autojump_clock: MockClock
+) -> None:
     host = Host(tmp_path)
     with pytest.raises(CniError, match=fragment):
         await host.extras.add(Place("c1", path), desired("net1"))
@@ -205,11 +212,15 @@ cat >/dev/null
 """
 
 
-@pytest.mark.parametrize(("body", "fragment"), [
-    ("echo rubbish", "printed something other than a JSON object"),
-    ("""echo '{"code": 7, "msg": "no such master"}'; exit 1""", "program: no such master"),
-    ("exit 3", "exited with status 3"), (None, "install it there"),
-])
+@pytest.mark.parametrize(
+    ("body", "fragment"),
+    [
+        ("echo rubbish", "printed something other than a JSON object"),
+        ("""echo '{"code": 7, "msg": "no such master"}'; exit 1""", "program: no such master"),
+        ("exit 3", "exited with status 3"),
+        (None, "install it there"),
+    ],
+)
 async def test_a_bad_program_is_named_and_forgotten(tmp_path: Path, body: str | None, fragment: str) -> None:
     log, program = tmp_path / "log", tmp_path / "program"
     if body is not None:
@@ -240,7 +251,9 @@ async def test_attach_fails_if_the_plugin_ignores_the_mac(tmp_path: Path) -> Non
     assert host.plugin.calls == ["ADD net1", "DEL net1"]
 
 
-@pytest.mark.parametrize(("mac", "args"), [
-    ("02:00:00:00:70:0A", "IgnoreUnknown=1;K8S_POD_NAME=a;MAC=02:00:00:00:70:0a"), ("x;IP=1", "K8S_POD_NAME=a")])
+@pytest.mark.parametrize(
+    ("mac", "args"),
+    [("02:00:00:00:70:0A", "IgnoreUnknown=1;K8S_POD_NAME=a;MAC=02:00:00:00:70:0a"), ("x;IP=1", "K8S_POD_NAME=a")],
+)
 def test_a_valid_mac_is_passed_in_cni_args(mac: str, args: str) -> None:
     assert desired("net1", capabilities={"mac": mac})[0].cni_args("K8S_POD_NAME=a") == args

@@ -14,8 +14,10 @@ from weave.cni.result import Result
 from weave.features.networks.pod_plugin import PodPlugin
 from weave.features.networks.pods import PodInterfaces
 
-NETWORKS = [{"interface": name, "configuration": {"cniVersion": "1.0.0", "name": "lan", "type": "wire"}}
-            for name in ("net1", "net2")]
+NETWORKS = [
+    {"interface": name, "configuration": {"cniVersion": "1.0.0", "name": "lan", "type": "wire"}}
+    for name in ("net1", "net2")
+]
 
 
 class Node(Host):
@@ -33,9 +35,14 @@ class Node(Host):
         await self.pods.update(json.dumps({"changed": [pod], "used": True, "begins": True, "ends": True}).encode())
 
     def call(self, verb: str, **conf: object) -> CniCall:
-        environment = {"CNI_COMMAND": verb, "CNI_CONTAINERID": "c1", "CNI_NETNS": str(self.netns), "CNI_IFNAME": "eth0",
-                       "CNI_PATH": "/opt/cni/bin",
-                       "CNI_ARGS": "K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web;K8S_POD_UID=1-2"}
+        environment = {
+            "CNI_COMMAND": verb,
+            "CNI_CONTAINERID": "c1",
+            "CNI_NETNS": str(self.netns),
+            "CNI_IFNAME": "eth0",
+            "CNI_PATH": "/opt/cni/bin",
+            "CNI_ARGS": "K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web;K8S_POD_UID=1-2",
+        }
         configuration = {"cniVersion": "1.1.0", "name": "weave", "type": "weave-net", **conf}
         return read_call(Request(environment, json.dumps(configuration).encode()))
 
@@ -49,8 +56,17 @@ async def test_the_runtime_sees_the_first_interface_and_removes_all(tmp_path: Pa
     await node.whole.check(node.call("CHECK"))
     await node.pods.update(b'{"used": false, "begins": true, "ends": true}')
     await node.whole.delete(node.call("DEL"))
-    assert node.plugin.calls == ["ADD eth0", "ADD net1", "ADD net2", "CHECK eth0", "CHECK net1", "CHECK net2",
-                                 "DEL net2", "DEL net1", "DEL eth0"]
+    assert node.plugin.calls == [
+        "ADD eth0",
+        "ADD net1",
+        "ADD net2",
+        "CHECK eth0",
+        "CHECK net1",
+        "CHECK net2",
+        "DEL net2",
+        "DEL net1",
+        "DEL eth0",
+    ]
 
 
 async def test_our_interface_goes_too_if_another_fails(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -72,7 +88,8 @@ async def test_another_default_network_replaces_weave(tmp_path: Path, autojump_c
 
 
 async def test_annotations_configure_the_weave_interface_unless_the_runtime_overrides_them(
-        tmp_path: Path, autojump_clock: MockClock) -> None:
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
     node = Node(tmp_path)
     seen: list[CniCall] = []
 
@@ -81,10 +98,16 @@ async def test_annotations_configure_the_weave_interface_unless_the_runtime_over
         return Result()
 
     node.weave.add = add  # type: ignore[method-assign]
-    await node.select(ipam={"subnet": "10.40.0.0/24"}, runtimeConfig={"ips": ["10.40.0.9"], "mac": "x"},
-                      args={"cni": {"labels": [{"key": "a", "value": "1"}, {"key": "b", "value": "2"}]}})
-    requested = {"runtimeConfig": {"mac": "02:42:ac:11:00:02"}, "ipam": {"gateway": "10.40.0.1"},
-                 "args": {"cni": {"labels": [{"key": "b", "value": "3"}]}}}
+    await node.select(
+        ipam={"subnet": "10.40.0.0/24"},
+        runtimeConfig={"ips": ["10.40.0.9"], "mac": "x"},
+        args={"cni": {"labels": [{"key": "a", "value": "1"}, {"key": "b", "value": "2"}]}},
+    )
+    requested = {
+        "runtimeConfig": {"mac": "02:42:ac:11:00:02"},
+        "ipam": {"gateway": "10.40.0.1"},
+        "args": {"cni": {"labels": [{"key": "b", "value": "3"}]}},
+    }
     await node.whole.add(node.call("ADD", **requested))
     await node.whole.add(replace(node.call("ADD"), interface="net1"))
     assert not seen[1].conf.ipam.subnets, "a secondary interface that Multus requests keeps its own configuration"

@@ -86,7 +86,8 @@ async def test_a_problem_is_reported_when_it_stays(autojump_clock: MockClock) ->
 
 
 async def test_a_restarted_router_requests_a_resync_and_remembers_that_networks_are_in_use(
-        autojump_clock: MockClock) -> None:
+    autojump_clock: MockClock,
+) -> None:
     store = MemoryStore()
     await report(PodInterfaces(store), WEB, begins=True, ends=True)
     again = PodInterfaces(store)

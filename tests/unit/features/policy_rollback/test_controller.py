@@ -51,20 +51,24 @@ def test_a_command_that_hangs_cannot_keep_a_change() -> None:
 
 @given(contents, contents, contents, st.booleans())
 def test_previous_content_is_restored_unless_another_writer_changed_it(
-        before: bytes | None, after: bytes | None, other: bytes | None, is_known: bool) -> None:
+    before: bytes | None, after: bytes | None, other: bytes | None, is_known: bool
+) -> None:
     written = WrittenContent("/a", before, after if is_known else None)
-    result = {Restoration.NOTHING: after, Restoration.LEAVE: after, Restoration.WRITE: before,
-              Restoration.REMOVE: None}
+    result = {Restoration.NOTHING: after, Restoration.LEAVE: after, Restoration.WRITE: before, Restoration.REMOVE: None}
     assert result[restoration(written, after)] == before
     if is_known and after is not None and other not in (before, after):
         assert restoration(written, other) is Restoration.LEAVE
 
 
 @pytest.mark.slow
-@given(st.lists(st.builds(WrittenContent, st.text(), contents, contents)), st.floats(0, 1e10),
-       st.none() | st.dictionaries(st.text(), st.text()))
-def test_a_journal_is_read_as_it_was_written(written: list[WrittenContent], deadline: float,
-                                             access: dict[str, str] | None) -> None:
+@given(
+    st.lists(st.builds(WrittenContent, st.text(), contents, contents)),
+    st.floats(0, 1e10),
+    st.none() | st.dictionaries(st.text(), st.text()),
+)
+def test_a_journal_is_read_as_it_was_written(
+    written: list[WrittenContent], deadline: float, access: dict[str, str] | None
+) -> None:
     journal = Journal("a1", deadline, written, access)
     assert decode_journal(encode_journal(journal)) == journal
 
@@ -82,8 +86,9 @@ def test_a_request_is_read_as_it_was_written() -> None:
     assert len(data) < 64 * 1024
 
 
-@pytest.mark.parametrize("change", [PolicyChange({}, 300), PolicyChange({"a.yaml": b""}, 300),
-                                    PolicyChange({"/a.yaml": b""}, 0)])
+@pytest.mark.parametrize(
+    "change", [PolicyChange({}, 300), PolicyChange({"a.yaml": b""}, 300), PolicyChange({"/a.yaml": b""}, 0)]
+)
 def test_an_invalid_request_is_refused(change: PolicyChange) -> None:
     with pytest.raises(LocalError):
         decode_change(encode_change(change))
@@ -92,15 +97,23 @@ def test_an_invalid_request_is_refused(change: PolicyChange) -> None:
 
 
 def test_labels_of_other_tools_stay_on_an_object() -> None:
-    old = {"kind": "X", "metadata": {"name": "a", "uid": "1", "resourceVersion": "7", "labels": {"tool": "helm"}},
-           "spec": {"a": 1}, "status": {}}
+    old = {
+        "kind": "X",
+        "metadata": {"name": "a", "uid": "1", "resourceVersion": "7", "labels": {"tool": "helm"}},
+        "spec": {"a": 1},
+        "status": {},
+    }
     new = replacing({"kind": "X", "metadata": {"name": "a", "labels": {"b": "c"}}, "spec": {}}, old)
     assert new == {"kind": "X", "metadata": {"name": "a", "labels": {"tool": "helm", "b": "c"}}, "spec": {}}
-    assert json.loads(content_of(old)) == {"kind": "X", "metadata": {"name": "a", "labels": {"tool": "helm"}},
-                                           "spec": {"a": 1}}
+    assert json.loads(content_of(old)) == {
+        "kind": "X",
+        "metadata": {"name": "a", "labels": {"tool": "helm"}},
+        "spec": {"a": 1},
+    }
 
 
 # The service, with files
+
 
 class Host:
     """A router's watch over a directory of policies, on a clock that stands still."""
@@ -124,8 +137,9 @@ class Host:
             nursery.cancel_scope.cancel()
 
     async def begin(self) -> str:
-        name = await self.changes.begin(PolicyChange(
-            {str(self.place / "old.yaml"): NEW, str(self.place / "new.yaml"): NEW}, 300))
+        name = await self.changes.begin(
+            PolicyChange({str(self.place / "old.yaml"): NEW, str(self.place / "new.yaml"): NEW}, 300)
+        )
         assert self.files() == {"old.yaml": NEW, "new.yaml": NEW}
         return name
 
@@ -177,8 +191,9 @@ async def test_a_change_is_rolled_back_when_its_command_dies(host: Host, mock_cl
     assert host.files() == BEFORE
 
 
-async def test_a_change_is_rolled_back_at_its_deadline_although_its_command_waits(host: Host,
-                                                                                  mock_clock: MockClock) -> None:
+async def test_a_change_is_rolled_back_at_its_deadline_although_its_command_waits(
+    host: Host, mock_clock: MockClock
+) -> None:
     async with host.running():
         name = await host.begin()
         async with trio.open_nursery() as nursery:

@@ -15,8 +15,17 @@ from weave.features.policy_rollback.core import content_of
 
 POLICIES = "/apis/networking.k8s.io/v1/namespaces/shop/networkpolicies"
 NEW = {"kind": "NetworkPolicy", "metadata": {"name": "new", "namespace": "shop"}, "spec": {"podSelector": {}}}
-OLD = {"kind": "NetworkPolicy", "spec": {"podSelector": {"matchLabels": {"app": "db"}}}, "metadata": {
-    "name": "old", "namespace": "shop", "uid": "u1", "labels": {"tool": "helm"}, "annotations": {"a": "b"}}}
+OLD = {
+    "kind": "NetworkPolicy",
+    "spec": {"podSelector": {"matchLabels": {"app": "db"}}},
+    "metadata": {
+        "name": "old",
+        "namespace": "shop",
+        "uid": "u1",
+        "labels": {"tool": "helm"},
+        "annotations": {"a": "b"},
+    },
+}
 
 
 class PolicyApi:
@@ -31,8 +40,11 @@ class PolicyApi:
     def store(self, path: str, manifest: Mapping[str, Any]) -> Reply:
         self.version += 1
         spec = {**manifest["spec"], "policyTypes": ["Ingress"]}
-        self.objects[path] = {**manifest, "spec": spec, "metadata": {
-            **manifest["metadata"], "resourceVersion": str(self.version), "generation": self.version}}
+        self.objects[path] = {
+            **manifest,
+            "spec": spec,
+            "metadata": {**manifest["metadata"], "resourceVersion": str(self.version), "generation": self.version},
+        }
         return Reply(value=self.objects[path])
 
     def __call__(self, request: Request) -> Reply:

@@ -41,8 +41,9 @@ def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
 class Host:
     """A mesh service with revocations. A new object with the `previous` host's state is a restart."""
 
-    def __init__(self, nickname: str, password: str = OLD, previous: "Host | None" = None, *,
-                 has_clusters: bool = False) -> None:
+    def __init__(
+        self, nickname: str, password: str = OLD, previous: "Host | None" = None, *, has_clusters: bool = False
+    ) -> None:
         self.seed = secrets.token_bytes(32) if previous is None else previous.seed
         self.store = MemoryStore() if previous is None else previous.store
         self.name = Identity.from_seed(self.seed).name
@@ -53,8 +54,9 @@ class Host:
             self.mesh.check_peer = lambda _hello: None
         self.tunnel_psks: tuple[bytes, ...] = ()
         self.removals = 0
-        self.revocations = Revocations(self.name, [password], self.meshes, Disk(self.store),
-                                       Tunnels(self._set_psks, self._remove_unknown))
+        self.revocations = Revocations(
+            self.name, [password], self.meshes, Disk(self.store), Tunnels(self._set_psks, self._remove_unknown)
+        )
         self.mesh.on_peers_changed = lambda: Parts([self.revocations.part]).peers_changed(self.mesh.core.reachable())
 
     def _set_psks(self, psks: tuple[bytes, ...]) -> None:
@@ -97,7 +99,9 @@ async def network(*links: tuple[Host, Host]) -> AsyncIterator[None]:
     def is_complete(host: Host) -> bool:
         peers = [peer for peer in host.mesh.core.peers() if peer.reachable and peer.uid]
         return (len(peers), sum(link.established for peer in peers for link in peer.links)) == (
-            len(hosts), 2 * len(links))
+            len(hosts),
+            2 * len(links),
+        )
 
     async with running(*hosts):
         for initiator, responder in links:
@@ -190,14 +194,15 @@ async def concurrently(monkeypatch: pytest.MonkeyPatch, *calls: Callable[[], Awa
     async with trio.open_nursery() as nursery:
         for call in calls:
             nursery.start_soon(call)
-    return generated[:len(calls)]
+    return generated[: len(calls)]
 
 
 async def test_concurrent_revocations_end_with_a_password_that_neither_revoked_host_has(monkeypatch) -> None:
     a, b, c, x, y = hosts = list(map(Host, "abcxy"))
     async with network(*combinations(hosts, 2)):
-        issued = await concurrently(monkeypatch, lambda: a.revocations.revoke({x.name}),
-                                    lambda: b.revocations.revoke({y.name}))
+        issued = await concurrently(
+            monkeypatch, lambda: a.revocations.revoke({x.name}), lambda: b.revocations.revoke({y.name})
+        )
         await until(lambda: a.password == b.password == c.password not in (OLD, *issued))
         assert a.password not in (x.password, y.password)
         assert (a.known(), b.known(), c.known()) == ("abc", "abc", "abc")
@@ -265,8 +270,11 @@ async def test_a_router_that_only_another_cluster_knows_blocks_a_revocation() ->
         await nursery.start(older.run)
         older.connect([address_of(b.mesh)])
         a.meshes[1].connect([address_of(b.mesh)])
-        await until(lambda: any(peer.reachable and peer.features.get(controller.HIDDEN_PEER)
-                                for peer in a.meshes[1].core.peers()))
+        await until(
+            lambda: any(
+                peer.reachable and peer.features.get(controller.HIDDEN_PEER) for peer in a.meshes[1].core.peers()
+            )
+        )
         with pytest.raises(Conflict, match=r"older \(.*\) in the cluster of b cannot receive a new password"):
             a.revocations.plan(())
         assert nicknames(a.revocations.plan({b.name}), "Remaining") == "a"

@@ -17,8 +17,13 @@ def secret(letter: str) -> Secret:
 
 
 def record(ids: str, password: str, members: str = "ab", *revoked: PeerName) -> Record:
-    return Record(frozenset(id_.encode() * 16 for id_ in ids), secret(password),
-                  frozenset(member.encode() * 16 for member in members), frozenset(revoked), (secret("0").psk,))
+    return Record(
+        frozenset(id_.encode() * 16 for id_ in ids),
+        secret(password),
+        frozenset(member.encode() * 16 for member in members),
+        frozenset(revoked),
+        (secret("0").psk,),
+    )
 
 
 def test_a_record_survives_encoding_and_hides_its_secrets() -> None:
@@ -27,22 +32,33 @@ def test_a_record_survives_encoding_and_hides_its_secrets() -> None:
     assert [part for part in ("passwordp", "pppp", "0000", "1111") if part in repr(original)] == []
 
 
-@pytest.mark.parametrize("invalid", [
-    record("", "p"), record("1", "0"), replace(record("1", "p"), retired=()),
-    replace(record("1", "p"), retired=(b"short",)), replace(record("1", "p"), secret=Secret(" a", b"p" * 32)),
-    replace(record("1", "p"), secret=Secret("open", bytes(32))),
-], ids=["no ID", "retired password", "no retired key", "short key", "space in password", "key of an open mesh"])
+@pytest.mark.parametrize(
+    "invalid",
+    [
+        record("", "p"),
+        record("1", "0"),
+        replace(record("1", "p"), retired=()),
+        replace(record("1", "p"), retired=(b"short",)),
+        replace(record("1", "p"), secret=Secret(" a", b"p" * 32)),
+        replace(record("1", "p"), secret=Secret("open", bytes(32))),
+    ],
+    ids=["no ID", "retired password", "no retired key", "short key", "space in password", "key of an open mesh"],
+)
 def test_an_invalid_record_is_refused(invalid: Record) -> None:
     with pytest.raises(WireError):
         Record.decode(invalid.encode())
 
 
-@pytest.mark.parametrize(("received", "expected"), [
-    (record("12", "q", "a", X, Y), Order.NEWER),
-    (record("2", "q", "a", Y), Order.CONCURRENT),
-    (record("23", "q", "a", X, Y), Order.CONCURRENT),
-    (record("12", "q", "a", Y), Order.CONCURRENT),
-], ids=["successor", "independent", "more revocations without the local ID", "successor that pardons a host"])
+@pytest.mark.parametrize(
+    ("received", "expected"),
+    [
+        (record("12", "q", "a", X, Y), Order.NEWER),
+        (record("2", "q", "a", Y), Order.CONCURRENT),
+        (record("23", "q", "a", X, Y), Order.CONCURRENT),
+        (record("12", "q", "a", Y), Order.CONCURRENT),
+    ],
+    ids=["successor", "independent", "more revocations without the local ID", "successor that pardons a host"],
+)
 def test_only_a_record_that_includes_the_local_record_replaces_it(received: Record, expected: Order) -> None:
     local = record("1", "p", "ab", X)
     assert compare(received, local) is expected

@@ -14,10 +14,17 @@ RECORD = Keyring((OLD,)).revoke([X], [b"member"], NEW, b"1" * 16)
 REVOKED = Keyring((OLD,)).adopt(RECORD)
 
 
-@pytest.mark.parametrize(("configured", "used", "is_active"), [
-    ((OLD,), (NEW,), True), ((NEW,), (NEW,), True), ((OLD, MANUAL), (NEW, MANUAL), True),
-    ((MANUAL, OLD), (MANUAL, NEW), True), ((MANUAL,), (MANUAL,), False),
-], ids=["old file", "updated file", "rotation step 1", "rotation step 2", "rotation step 3"])
+@pytest.mark.parametrize(
+    ("configured", "used", "is_active"),
+    [
+        ((OLD,), (NEW,), True),
+        ((NEW,), (NEW,), True),
+        ((OLD, MANUAL), (NEW, MANUAL), True),
+        ((MANUAL, OLD), (MANUAL, NEW), True),
+        ((MANUAL,), (MANUAL,), False),
+    ],
+    ids=["old file", "updated file", "rotation step 1", "rotation step 2", "rotation step 3"],
+)
 def test_after_a_restart_only_retired_passwords_are_replaced(configured, used, is_active) -> None:
     keyring = Keyring(configured, REVOKED.record)
     assert (keyring.secrets, keyring.active is not None) == (used, is_active)
@@ -31,10 +38,16 @@ def test_an_outdated_record_does_not_replace_a_later_password() -> None:
     assert Keyring((MANUAL,)).adopt(RECORD).secrets == (MANUAL,)
 
 
-@pytest.mark.parametrize(("peer", "identity", "used", "reason"), [
-    (Y, b"member", OLD, None), (Y, b"other", NEW, None), (Y, b"other", OLD, Reason.PASSWORD_REPLACED),
-    (X, b"stolen", OLD, Reason.REVOKED), (X, b"stolen", NEW, Reason.REVOKED),
-])
+@pytest.mark.parametrize(
+    ("peer", "identity", "used", "reason"),
+    [
+        (Y, b"member", OLD, None),
+        (Y, b"other", NEW, None),
+        (Y, b"other", OLD, Reason.PASSWORD_REPLACED),
+        (X, b"stolen", OLD, Reason.REVOKED),
+        (X, b"stolen", NEW, Reason.REVOKED),
+    ],
+)
 def test_only_members_may_use_a_retired_password(peer, identity, used, reason) -> None:
     assert REVOKED.refusal(peer, identity, used.psk) is reason
 
@@ -46,8 +59,10 @@ def test_a_manual_password_change_makes_the_record_inactive() -> None:
     assert keyring.order(Keyring((MANUAL,)).revoke([Y], [], SECOND, b"2" * 16)) is Order.NEWER
 
 
-@pytest.mark.parametrize(("identity", "password_id", "used"), [
-    (b"member", None, OLD), (b"member", SECOND.id, OLD), (b"member", NEW.id, NEW), (b"other", None, NEW)])
+@pytest.mark.parametrize(
+    ("identity", "password_id", "used"),
+    [(b"member", None, OLD), (b"member", SECOND.id, OLD), (b"member", NEW.id, NEW), (b"other", None, NEW)],
+)
 def test_only_a_member_without_the_record_is_dialled_with_the_retired_key(identity, password_id, used) -> None:
     assert REVOKED.select_psk(identity, password_id) == used.psk
 
@@ -61,9 +76,24 @@ def test_a_second_revocation_supersedes_the_first() -> None:
 def test_peers_that_are_reachable_only_through_a_revoked_host_do_not_remain() -> None:
     # a - b - c, a - x - y; y also claims a link to a, which a does not confirm
     links = {"a": "bx", "b": "ac", "c": "b", "x": "ay", "y": "xa"}
-    peers = [PeerView(PeerName(name), name, 1, "", name == "a", True, 1, 3, 3, (), (), {},
-                      tuple(LinkView(PeerName(other), other, "", True, True) for other in others))
-             for name, others in links.items()]
+    peers = [
+        PeerView(
+            PeerName(name),
+            name,
+            1,
+            "",
+            name == "a",
+            True,
+            1,
+            3,
+            3,
+            (),
+            (),
+            {},
+            tuple(LinkView(PeerName(other), other, "", True, True) for other in others),
+        )
+        for name, others in links.items()
+    ]
     assert remaining_peers(PeerName("a"), peers, {PeerName("x")}) == set("abc")
 
 
@@ -76,5 +106,6 @@ def test_joining_two_networks_that_both_had_a_revocation_merges_no_records(confi
         joining = joining.adopt(other.record)
     assert SECOND in joining.secrets
     assert {joining.order(other.record), other.order(joining.record), REVOKED.order(joining.record)} == {
-        Order.NOT_NEWER}
+        Order.NOT_NEWER
+    }
     assert joining.order(other.revoke([X], [], secret("z"), b"3" * 16)) is Order.NEWER

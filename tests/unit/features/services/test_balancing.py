@@ -14,24 +14,35 @@ H1, H2, H3 = (PeerName(f"00:00:00:00:00:0{number}") for number in (1, 2, 3))
 WEB1, SICK, WEB2, NEW = (parse_address(f"10.32.0.{number}") for number in range(1, 5))
 ELSEWHERE, EXTERNAL_IP = parse_address("10.33.0.1"), parse_address("192.0.2.50")
 V4, V6, SECOND = map(parse_network, ("10.32.0.0/24", "fd00::/64", "10.33.0.0/24"))
-BACKENDS = {H1: (Backend(WEB1, State.UP), Backend(SICK, State.DOWN)), H2: (Backend(WEB2, State.UP),),
-            H3: (Backend(NEW, State.STARTING), Backend(ELSEWHERE, State.UP))}
+BACKENDS = {
+    H1: (Backend(WEB1, State.UP), Backend(SICK, State.DOWN)),
+    H2: (Backend(WEB2, State.UP),),
+    H3: (Backend(NEW, State.STARTING), Backend(ELSEWHERE, State.UP)),
+}
 ALL = Hosts(H1, frozenset({H1, H2, H3}))
-SHOP = Service(ServiceSpec("shop", (ServicePort(80, 8080, "tcp"), ServicePort(500, 500, "udp", count=100)), "web",
-                           HealthCheck("tcp", 8080)),
-               (parse_interface("10.32.0.9/24"), parse_interface("10.33.0.9/24")), (EXTERNAL_IP,))
+SHOP = Service(
+    ServiceSpec(
+        "shop", (ServicePort(80, 8080, "tcp"), ServicePort(500, 500, "udp", count=100)), "web", HealthCheck("tcp", 8080)
+    ),
+    (parse_interface("10.32.0.9/24"), parse_interface("10.33.0.9/24")),
+    (EXTERNAL_IP,),
+)
 
 
-@pytest.mark.parametrize(("me", "reachable", "recent", "prefer_local", "expected"), [
-    (H1, {H1, H2, H3}, set(), False, [WEB1, WEB2]),
-    (H1, {H1, H2, H3}, set(), True, [WEB1]),
-    (H3, {H1, H2, H3}, set(), True, [WEB1, WEB2]),
-    (H1, {H1}, {H2}, False, [WEB1]),
-    (H3, {H3}, {H2}, False, [WEB2]),
-    (H3, {H3}, set(), False, [])])
+@pytest.mark.parametrize(
+    ("me", "reachable", "recent", "prefer_local", "expected"),
+    [
+        (H1, {H1, H2, H3}, set(), False, [WEB1, WEB2]),
+        (H1, {H1, H2, H3}, set(), True, [WEB1]),
+        (H3, {H1, H2, H3}, set(), True, [WEB1, WEB2]),
+        (H1, {H1}, {H2}, False, [WEB1]),
+        (H3, {H3}, {H2}, False, [WEB2]),
+        (H3, {H3}, set(), False, []),
+    ],
+)
 def test_clients_use_the_backends_that_are_up_on_reachable_hosts(
-        me: PeerName, reachable: set[PeerName], recent: set[PeerName], prefer_local: bool,
-        expected: list[IPAddress]) -> None:
+    me: PeerName, reachable: set[PeerName], recent: set[PeerName], prefer_local: bool, expected: list[IPAddress]
+) -> None:
     hosts = Hosts(me, frozenset(reachable), frozenset(recent))
     assert candidates(BACKENDS, V4, hosts, prefer_local=prefer_local) == expected
     assert candidates(BACKENDS, V6, hosts, prefer_local=prefer_local) == []
@@ -39,8 +50,11 @@ def test_clients_use_the_backends_that_are_up_on_reachable_hosts(
 
 def test_routed_clients_prefer_local_backends_and_the_other_backends_keep_their_connections() -> None:
     pool = internal_pools(SHOP, BACKENDS, ALL, prefer_local=True)[Frontend(SHOP.addresses[0].ip, "tcp", 80)]
-    assert pool == Pool((Target(WEB1, 8080),), standby=frozenset({Target(WEB2, 8080)}),
-                        draining=frozenset({Target(SICK, 8080), Target(NEW, 8080)}))
+    assert pool == Pool(
+        (Target(WEB1, 8080),),
+        standby=frozenset({Target(WEB2, 8080)}),
+        draining=frozenset({Target(SICK, 8080), Target(NEW, 8080)}),
+    )
 
 
 def test_an_external_ip_has_the_backends_of_all_subnets_but_a_container_only_those_of_its_own() -> None:
@@ -61,7 +75,15 @@ def states(*failures: str) -> list[State]:
 
 def test_a_backend_is_up_after_one_success_and_down_after_two_failures() -> None:
     assert states("refused", "", "refused", "", "refused", "refused", "", "") == [
-        State.STARTING, State.UP, State.UP, State.UP, State.UP, State.DOWN, State.DOWN, State.UP]
+        State.STARTING,
+        State.UP,
+        State.UP,
+        State.UP,
+        State.UP,
+        State.DOWN,
+        State.DOWN,
+        State.UP,
+    ]
 
 
 def test_a_result_that_differs_is_checked_again_soon() -> None:

@@ -30,13 +30,16 @@ def service(label: str) -> Service:
     return Service(parse_label(label), (parse_interface("10.32.0.9/12"),))
 
 
-@pytest.mark.parametrize(("label", "ports", "check"), [
-    ("shop 80:8080 http:/up check-interval=9", ["80:8080/tcp"], "http:8080/up"),
-    ("shop 80 http:/up check-host=shop.example", ["80/tcp"], "tcp:80"),
-    ("shop 443 https:/up", ["443/tcp"], "tcp:443"),
-    ("shop 80-82 53/udp", ["80/tcp", "53/udp", "81/tcp", "82/tcp"], "tcp:80"),
-    ("shop 1-65535/udp", [f"{port}/udp" for port in range(1, 17)], "none"),
-])
+@pytest.mark.parametrize(
+    ("label", "ports", "check"),
+    [
+        ("shop 80:8080 http:/up check-interval=9", ["80:8080/tcp"], "http:8080/up"),
+        ("shop 80 http:/up check-host=shop.example", ["80/tcp"], "tcp:80"),
+        ("shop 443 https:/up", ["443/tcp"], "tcp:443"),
+        ("shop 80-82 53/udp", ["80/tcp", "53/udp", "81/tcp", "82/tcp"], "tcp:80"),
+        ("shop 1-65535/udp", [f"{port}/udp" for port in range(1, 17)], "none"),
+    ],
+)
 def test_older_routers_read_a_fallback_of_a_definition(label: str, ports: list[str], check: str) -> None:
     entry = Versioned(1, service(label))
     body = expect_map(unpack(encode_definition(entry)), "a service")
@@ -50,10 +53,14 @@ def test_older_routers_read_a_draining_backend_as_down() -> None:
     assert decode_backends(encode_backends([backend])) == (backend,)
 
 
-@pytest.mark.parametrize(("label", "expected"), [
-    ("shop 80-82", []), ("shop 80-99", ["the port ranges of service shop do not work on h2"]),
-    ("shop 443 https:/", ["the health check of service shop is limited on h2"]),
-])
+@pytest.mark.parametrize(
+    ("label", "expected"),
+    [
+        ("shop 80-82", []),
+        ("shop 80-99", ["the port ranges of service shop do not work on h2"]),
+        ("shop 443 https:/", ["the health check of service shop is limited on h2"]),
+    ],
+)
 def test_warnings_name_the_hosts_that_are_too_old(label: str, expected: list[str]) -> None:
     warnings = version_warnings({"shop": service(label)}, HOSTS)
     assert [text.partition(":")[0] for text in warnings] == ["services do not work on h3", *expected]
@@ -72,7 +79,8 @@ def test_a_change_names_the_options_that_were_omitted() -> None:
         "--check http:80/up",
         "sticky changed from off to on",
         "external IP changed from 192.168.1.50 to none; to restore the old value, repeat the command with "
-        "--external-ip 192.168.1.50"]
+        "--external-ip 192.168.1.50",
+    ]
 
 
 @pytest.mark.parametrize("word", ["c0ffee", "c0f", "WEB1", "10.32.0.2"])

@@ -21,8 +21,13 @@ from weave.names import PeerName
 from weave.wire import WireError, pack
 
 H1, H2, H3 = (PeerName(f"00:00:00:00:00:0{number}") for number in (1, 2, 3))
-SPEC = ServiceSpec("shop", (ServicePort(80, 8080), ServicePort(53, 53, "udp")), "label:app=web",
-                   HealthCheck("http", 8080, "/"), is_sticky=True)
+SPEC = ServiceSpec(
+    "shop",
+    (ServicePort(80, 8080), ServicePort(53, 53, "udp")),
+    "label:app=web",
+    HealthCheck("http", 8080, "/"),
+    is_sticky=True,
+)
 
 
 def shop(address: str) -> Service:
@@ -107,13 +112,20 @@ def test_other_routers_read_what_this_one_writes() -> None:
     assert down not in decode_backends(encode_backends(many)), "those that are up come first"
 
 
-@pytest.mark.parametrize("value", [
-    pack({}), pack({"v": 0}), pack([]), pack({"v": 1, "a": []}), pack({"v": 1, "a": ["10.32.0.9/12"]}),
-    pack({"v": 1, "a": ["10.32.0.9/12", "10.32.0.8/12"], "p": ["80/tcp"], "m": "web", "c": "none"}),
-    pack({"v": 1, "a": ["10.32.0.9/12"], "p": ["80/tcp"], "m": "web; rm", "c": "none"}),
-    pack({"v": 1, "a": ["127.0.0.1/8"], "p": ["80/tcp"], "m": "web", "c": "none"}),
-    pack({"v": 1, "a": ["10.32.0.9/12"], "p": ["80/tcp"], "m": "web", "c": "none", "o": ["0.0.0.0"], "w": ["any"]}),
-])
+@pytest.mark.parametrize(
+    "value",
+    [
+        pack({}),
+        pack({"v": 0}),
+        pack([]),
+        pack({"v": 1, "a": []}),
+        pack({"v": 1, "a": ["10.32.0.9/12"]}),
+        pack({"v": 1, "a": ["10.32.0.9/12", "10.32.0.8/12"], "p": ["80/tcp"], "m": "web", "c": "none"}),
+        pack({"v": 1, "a": ["10.32.0.9/12"], "p": ["80/tcp"], "m": "web; rm", "c": "none"}),
+        pack({"v": 1, "a": ["127.0.0.1/8"], "p": ["80/tcp"], "m": "web", "c": "none"}),
+        pack({"v": 1, "a": ["10.32.0.9/12"], "p": ["80/tcp"], "m": "web", "c": "none", "o": ["0.0.0.0"], "w": ["any"]}),
+    ],
+)
 def test_a_malformed_definition_is_refused(value: bytes) -> None:
     with pytest.raises(WireError):
         decode_definition("shop", value)
@@ -121,8 +133,10 @@ def test_a_malformed_definition_is_refused(value: bytes) -> None:
         decode_definition("\xff", encode_definition(Versioned(1, None)))
 
 
-@pytest.mark.parametrize("row", [
-    [b"123", 1, ""], [b"\x7f\0\0\1", 1, ""], [b"\x0a\0\0\1", 3, ""], [b"\x0a\0\0\1", 1, "\n"], [b"\x0a\0\0\1", 1]])
+@pytest.mark.parametrize(
+    "row",
+    [[b"123", 1, ""], [b"\x7f\0\0\1", 1, ""], [b"\x0a\0\0\1", 3, ""], [b"\x0a\0\0\1", 1, "\n"], [b"\x0a\0\0\1", 1]],
+)
 def test_a_malformed_container_is_refused(row: list[bytes | int | str]) -> None:
     with pytest.raises(WireError):
         decode_backends(pack({"b": [row]}))

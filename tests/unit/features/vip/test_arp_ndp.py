@@ -8,9 +8,13 @@ from weave.features.vip.arp_ndp import Packet, query, read_packet, reply
 from weave.features.vip.failover import is_confirmed
 
 CLIENT_MAC, OWNER_MAC = "02:00:00:00:00:01", "02:00:00:00:00:02"
-FAMILIES = pytest.mark.parametrize(("vip", "client", "owner"), [
-    tuple(map(ip_address, ("192.168.1.50", "192.168.1.1", "192.168.1.2"))),
-    tuple(map(ip_address, ("fd00::1:2:3", "fd00::1", "fd00::2")))])
+FAMILIES = pytest.mark.parametrize(
+    ("vip", "client", "owner"),
+    [
+        tuple(map(ip_address, ("192.168.1.50", "192.168.1.1", "192.168.1.2"))),
+        tuple(map(ip_address, ("fd00::1:2:3", "fd00::1", "fd00::2"))),
+    ],
+)
 
 
 @FAMILIES
@@ -34,9 +38,16 @@ def test_a_solicitation_goes_to_the_solicited_node_group_and_must_not_be_routed(
     assert read_packet(frame[:21] + b"\xfe" + frame[22:]) is None
 
 
-@pytest.mark.parametrize(("witnesses", "results", "expected"), [
-    ([], {}, True), ([], {"owner": True}, False), (["h2", "h3"], {"h2": False}, True), (["h2"], {}, False),
-    (["h2", "h3"], {"h2": False, "h3": True}, False), (["h2"], {"h2": False, "owner": True}, False),
-])
+@pytest.mark.parametrize(
+    ("witnesses", "results", "expected"),
+    [
+        ([], {}, True),
+        ([], {"owner": True}, False),
+        (["h2", "h3"], {"h2": False}, True),
+        (["h2"], {}, False),
+        (["h2", "h3"], {"h2": False, "h3": True}, False),
+        (["h2"], {"h2": False, "owner": True}, False),
+    ],
+)
 def test_an_owner_has_failed_only_if_the_witnesses_agree(witnesses, results, expected):
     assert is_confirmed(witnesses, results) is expected

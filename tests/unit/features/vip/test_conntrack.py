@@ -37,7 +37,8 @@ class Kernel:
 @pytest.mark.parametrize("last", [ME, H3])
 @pytest.mark.parametrize("first", [ME, None])  # None: the router of this host has just started
 async def test_entries_of_connections_that_continued_elsewhere_are_deleted_at_the_next_failover(
-        monkeypatch: pytest.MonkeyPatch, first: PeerName | None, last: PeerName) -> None:
+    monkeypatch: pytest.MonkeyPatch, first: PeerName | None, last: PeerName
+) -> None:
     kernel, connections = Kernel(monkeypatch), StaleConnections(ME)
     for owner in (first, H2, None):  # replies still pass this host while the clients switch to the new owner
         await connections.update({MOVING: owner, STAYING: H2})

@@ -32,9 +32,14 @@ class Host:
         monkeypatch.setattr(managed, "host_nftables", lambda: self.kernel)
         monkeypatch.setattr(conntrack, "_connections_to", lambda _vips: {})
         monkeypatch.setattr(dnat, "_end_stale_connections", lambda _destinations: None)
-        self.me, = mesh.core.reachable()
-        self.vips = VipController(SimpleNamespace(bridge="weave"), mesh, self.me, SimpleNamespace(on_addresses=[]),
-                                  Synced(self.me, expects_peers=False))
+        (self.me,) = mesh.core.reachable()
+        self.vips = VipController(
+            SimpleNamespace(bridge="weave"),
+            mesh,
+            self.me,
+            SimpleNamespace(on_addresses=[]),
+            Synced(self.me, expects_peers=False),
+        )
         self.dnat = DnatController([ip_network("10.32.0.0/12")], "weave", mesh, self.me, self.vips, list)
 
     async def start(self, nursery: trio.Nursery) -> None:
@@ -51,8 +56,9 @@ class Host:
         return found
 
 
-async def test_a_failed_host_changes_only_one_set(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery,
-                                                  autojump_clock: MockClock) -> None:
+async def test_a_failed_host_changes_only_one_set(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
     host = Host(monkeypatch)
     await host.start(nursery)
     host.vips.part.channels[CHANNEL]([ChannelChange(OWNER, VIP.packed, encode_claim(Claim(term=1, is_owner=True)))])
@@ -67,7 +73,8 @@ async def test_a_failed_host_changes_only_one_set(monkeypatch: pytest.MonkeyPatc
 
 
 async def test_existing_tables_stay_until_every_source_has_reported(
-        monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
     host = Host(monkeypatch)
     host.kernel.actual = Outline()
     host.dnat.expect("services")

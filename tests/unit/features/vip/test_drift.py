@@ -26,11 +26,15 @@ def test_a_deleted_vip_route_causes_a_resync_of_the_vips() -> None:
     assert is_change(reported(vips.delete_route(5, VIP)))
 
 
-@pytest.mark.parametrize("notification", [
-    route(nl.RTM_NEWROUTE, nl.RT_TABLE_MAIN, nl.RTPROT_KERNEL),
-    route(nl.RTM_DELROUTE, nl.RT_TABLE_COMPAT, nl.RTPROT_STATIC),
-    reported(policy_routing.delete_rule(4, 6790, 6791, iif="lo")),
-], ids=["link up", "deleted reply route", "deleted rule"])
+@pytest.mark.parametrize(
+    "notification",
+    [
+        route(nl.RTM_NEWROUTE, nl.RT_TABLE_MAIN, nl.RTPROT_KERNEL),
+        route(nl.RTM_DELROUTE, nl.RT_TABLE_COMPAT, nl.RTPROT_STATIC),
+        reported(policy_routing.delete_rule(4, 6790, 6791, iif="lo")),
+    ],
+    ids=["link up", "deleted reply route", "deleted rule"],
+)
 def test_a_link_flap_or_a_deletion_causes_a_resync_of_the_reply_routes(notification: KernelReply) -> None:
     assert is_routing_change(notification)
 

@@ -88,13 +88,18 @@ def test_address_moves_to_a_preferred_host_only_if_one_is_eligible():
 @pytest.mark.parametrize("seed", range(50))
 def test_two_hosts_never_keep_an_address_with_the_same_knowledge(seed):
     rng = Random(seed)
-    claims = {peer: Claim(term := rng.randrange(4), bool(term) and rng.random() < 0.8, rng.choice(["", "", "lame"]))
-              for peer in HOSTS}
+    claims = {
+        peer: Claim(term := rng.randrange(4), bool(term) and rng.random() < 0.8, rng.choice(["", "", "lame"]))
+        for peer in HOSTS
+    }
     preferred = frozenset(rng.sample(sorted(HOSTS), rng.randrange(3)))
     steps = {peer: decide(ADDRESS, peer, claims, HOSTS, preferred) for peer in HOSTS}
     assert sum(step in {Action.KEEP, Action.ACQUIRE} for step in steps.values()) <= 1
-    assert all(steps[peer] is Action.RELEASE for peer, claim in claims.items()
-               if claim.term and peer != claimant_of(ADDRESS, claims))
+    assert all(
+        steps[peer] is Action.RELEASE
+        for peer, claim in claims.items()
+        if claim.term and peer != claimant_of(ADDRESS, claims)
+    )
 
 
 @pytest.mark.parametrize("claim", [READY, Claim(7, is_owner=True), Claim(problem="it is used by 02:00:00:00:00:09")])
@@ -103,9 +108,15 @@ def test_claims_are_read_as_they_were_written(address, claim):
     assert (decode_vip(address.packed), decode_claim(encode_claim(claim))) == (address, claim)
 
 
-@pytest.mark.parametrize(("key", "value"), [
-    (b"abc", encode_claim(READY)), (ADDRESS.packed, b"\xc1"), (ADDRESS.packed, b""),
-    (ADDRESS.packed, encode_claim(replace(READY, problem="two\nlines")))])
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        (b"abc", encode_claim(READY)),
+        (ADDRESS.packed, b"\xc1"),
+        (ADDRESS.packed, b""),
+        (ADDRESS.packed, encode_claim(replace(READY, problem="two\nlines"))),
+    ],
+)
 def test_malformed_claims_are_refused(key, value):
     with pytest.raises(WireError):
         CLAIMS.decode(CLAIMS.decode_key(key), value)
@@ -121,8 +132,9 @@ def test_the_requests_for_a_shared_vip_are_united():
     one, other = sorted(HOSTS)[:2]
     first = VipRequest("service a", backend_hosts=frozenset({one}), owners=OwnerPolicy((), ("h3",)), allows_bgp=False)
     second = VipRequest("service b", backend_hosts=frozenset({other}), owners=OwnerPolicy(("h2",)))
-    assert merged([first, second]) == VipRequest("service a", frozenset(), frozenset({one, other}), frozenset(),
-                                                 OwnerPolicy(("h2",), ("h3",)), allows_bgp=True)
+    assert merged([first, second]) == VipRequest(
+        "service a", frozenset(), frozenset({one, other}), frozenset(), OwnerPolicy(("h2",), ("h3",)), allows_bgp=True
+    )
 
 
 def test_a_host_outside_the_subnet_advertises_the_vip_by_bgp():
@@ -130,4 +142,6 @@ def test_a_host_outside_the_subnet_advertises_the_vip_by_bgp():
     claims = {one: Claim(problem=BY_BGP), other: Claim(problem="no interface in its subnet")}
     report = vip_report(ADDRESS, [], claims, frozenset({one, other}), frozenset(), {})
     assert [(host["State"], host["Reason"]) for host in report["Hosts"]] == [
-        ("by BGP", ""), ("cannot", "no interface in its subnet")]
+        ("by BGP", ""),
+        ("cannot", "no interface in its subnet"),
+    ]

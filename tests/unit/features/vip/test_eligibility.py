@@ -19,34 +19,65 @@ ETH0 = Nic(2, "eth0", "02:00:00:00:00:02", ip_address("192.168.1.2"))
 
 def lan(*addresses: str) -> Lan:
     """Return a host with these addresses, each written as `DEVICE ADDRESS/LENGTH`."""
-    devices = [NetworkDevice(index, name, "", True, False, 1500, f"02:00:00:00:00:0{index}", int(name == "veth0"), 0,
-                             None, "", None, {}, {}, has_carrier=name != "down0")
-               for index, name in enumerate(NAMES, 1)]
-    return Lan(devices, [Address(NAMES.index(name) + 1, ip_interface(text), 0, is_vip=bool(expiring))
-                         for name, text, *expiring in map(str.split, addresses)], "weave")
+    devices = [
+        NetworkDevice(
+            index,
+            name,
+            "",
+            True,
+            False,
+            1500,
+            f"02:00:00:00:00:0{index}",
+            int(name == "veth0"),
+            0,
+            None,
+            "",
+            None,
+            {},
+            {},
+            has_carrier=name != "down0",
+        )
+        for index, name in enumerate(NAMES, 1)
+    ]
+    return Lan(
+        devices,
+        [
+            Address(NAMES.index(name) + 1, ip_interface(text), 0, is_vip=bool(expiring))
+            for name, text, *expiring in map(str.split, addresses)
+        ],
+        "weave",
+    )
 
 
-@pytest.mark.parametrize(("addresses", "expected"), [
-    (["eth0 192.168.1.2/24"], ETH0),
-    (["down0 192.168.1.3/24"], "down0 has no carrier"),
-    (["down0 192.168.1.3/24", "eth0 192.168.1.2/24"], ETH0),
-    (["eth0 10.0.0.2/24"], NO_INTERFACE),
-    (["weave 192.168.1.2/24"], "the address is in a container subnet"),
-    (["eth0 192.168.1.2/24", "wlan0 192.168.1.50/24"], "the address is a permanent address of wlan0"),
-    (["eth0 192.168.1.50/32 expiring"], NO_INTERFACE),
-    (["kube-ipvs0 192.168.1.50/32"], NO_INTERFACE),
-    (["kube-ipvs0 192.168.1.50/32", "eth0 192.168.1.2/24"], ETH0),
-])
+@pytest.mark.parametrize(
+    ("addresses", "expected"),
+    [
+        (["eth0 192.168.1.2/24"], ETH0),
+        (["down0 192.168.1.3/24"], "down0 has no carrier"),
+        (["down0 192.168.1.3/24", "eth0 192.168.1.2/24"], ETH0),
+        (["eth0 10.0.0.2/24"], NO_INTERFACE),
+        (["weave 192.168.1.2/24"], "the address is in a container subnet"),
+        (["eth0 192.168.1.2/24", "wlan0 192.168.1.50/24"], "the address is a permanent address of wlan0"),
+        (["eth0 192.168.1.50/32 expiring"], NO_INTERFACE),
+        (["kube-ipvs0 192.168.1.50/32"], NO_INTERFACE),
+        (["kube-ipvs0 192.168.1.50/32", "eth0 192.168.1.2/24"], ETH0),
+    ],
+)
 def test_a_vip_belongs_to_the_nic_in_its_subnet(addresses, expected):
     assert lan(*addresses).find_nic(VIP) == expected
 
 
-@pytest.mark.parametrize(("own", "address", "expected"), [
-    ("192.168.1.2/24", "192.168.1.0", "the network address of 192.168.1.0/24"),
-    ("192.168.1.2/24", "192.168.1.255", "the broadcast address of 192.168.1.0/24"),
-    ("192.168.1.2/16", "192.168.1.255", ""), ("192.168.1.2/31", "192.168.1.3", ""),
-    ("fd00::2/64", "fd00::", "the subnet-router anycast address of fd00::/64"), ("fd00::2/120", "fd00::ff", ""),
-])
+@pytest.mark.parametrize(
+    ("own", "address", "expected"),
+    [
+        ("192.168.1.2/24", "192.168.1.0", "the network address of 192.168.1.0/24"),
+        ("192.168.1.2/24", "192.168.1.255", "the broadcast address of 192.168.1.0/24"),
+        ("192.168.1.2/16", "192.168.1.255", ""),
+        ("192.168.1.2/31", "192.168.1.3", ""),
+        ("fd00::2/64", "fd00::", "the subnet-router anycast address of fd00::/64"),
+        ("fd00::2/120", "fd00::ff", ""),
+    ],
+)
 def test_network_and_broadcast_addresses_are_reserved(own, address, expected):
     host = lan(f"eth0 {own}")
     assert host.reserved_role(ip_address(address)) == expected
@@ -57,13 +88,16 @@ def test_a_host_knows_the_macs_of_all_its_interfaces_except_bridge_ports():
     assert [mac[-1] for mac in lan("wlan0 192.168.1.3/24").macs] == ["3", "1", "2", "4", "5"]
 
 
-@pytest.mark.parametrize(("vip", "host", "subnets", "expected"), [
-    (VIP, HOST, DEFAULTS, ""),
-    (VIP, replace(HOST, exposed=frozenset({6})), (), "run `weave expose`"),
-    (VIP, replace(HOST, forwarding=frozenset()), (), "set net.ipv4.ip_forward=1"),
-    (VIP6, replace(HOST, forwarding=frozenset()), (), "first set accept_ra=2"),
-    (VIP, HOST, (ip_network("10.33.0.0/24"), DEFAULTS[1]), "run `weave expose net:10.33.0.0/24`"),
-])
+@pytest.mark.parametrize(
+    ("vip", "host", "subnets", "expected"),
+    [
+        (VIP, HOST, DEFAULTS, ""),
+        (VIP, replace(HOST, exposed=frozenset({6})), (), "run `weave expose`"),
+        (VIP, replace(HOST, forwarding=frozenset()), (), "set net.ipv4.ip_forward=1"),
+        (VIP6, replace(HOST, forwarding=frozenset()), (), "first set accept_ra=2"),
+        (VIP, HOST, (ip_network("10.33.0.0/24"), DEFAULTS[1]), "run `weave expose net:10.33.0.0/24`"),
+    ],
+)
 def test_an_eligible_host_forwards_to_the_subnet_of_the_service(vip, host, subnets, expected):
     problem = host_problem(vip, VipRequest("", subnets=frozenset(subnets)), host, DEFAULTS)
     assert (expected in problem, bool(problem)) == (True, bool(expected))

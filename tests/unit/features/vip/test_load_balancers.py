@@ -18,9 +18,21 @@ from weave.names import PeerName
 
 H1, H2 = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 VIP = ip_address("192.168.1.50")
-WEB = {"service": "shop/web", "addresses": [str(VIP)], "nodes": ["n1", "n2"], "ports": [
-    {"port": 80, "protocol": "tcp", "backends": [{"node": "n1", "port": 8080, "addresses": ["10.32.0.5", "10.32.0.6"]},
-                                                 {"node": "n2", "port": 8081, "addresses": ["10.40.0.1"]}]}]}
+WEB = {
+    "service": "shop/web",
+    "addresses": [str(VIP)],
+    "nodes": ["n1", "n2"],
+    "ports": [
+        {
+            "port": 80,
+            "protocol": "tcp",
+            "backends": [
+                {"node": "n1", "port": 8080, "addresses": ["10.32.0.5", "10.32.0.6"]},
+                {"node": "n2", "port": 8081, "addresses": ["10.40.0.1"]},
+            ],
+        }
+    ],
+}
 
 
 class FakeVips:
@@ -40,11 +52,22 @@ class FakeVips:
         return frozenset(self.requests)
 
     def reports(self) -> list[VipReport]:
-        return [{"Address": address, "For": [], "Holder": "", "Hosts": [
-            {"NickName": "n1", "State": state, "Reason": reason},
-            {"NickName": "n2", "State": "unreachable", "Reason": ""}]}
-            for address, state, reason in (("192.168.1.50", "holds", ""), ("192.168.1.51", "cannot", "used by aa:bb"),
-                                           ("192.168.1.52", "cannot", NO_CLAIM))]
+        return [
+            {
+                "Address": address,
+                "For": [],
+                "Holder": "",
+                "Hosts": [
+                    {"NickName": "n1", "State": state, "Reason": reason},
+                    {"NickName": "n2", "State": "unreachable", "Reason": ""},
+                ],
+            }
+            for address, state, reason in (
+                ("192.168.1.50", "holds", ""),
+                ("192.168.1.51", "cannot", "used by aa:bb"),
+                ("192.168.1.52", "cannot", NO_CLAIM),
+            )
+        ]
 
     def failed_peers(self) -> frozenset[PeerName]:
         return self.replaced
@@ -59,8 +82,7 @@ class FakeVips:
 class Host:
     def __init__(self, store: MemoryStore | None = None) -> None:
         self.store, self.vips, self.nodes = store or MemoryStore(), FakeVips(), {H1: "n1", H2: "n2"}
-        self.balancers = LoadBalancers(
-            self.store, self.vips, self.vips, "n1", lambda: self.nodes)  # type: ignore[arg-type]
+        self.balancers = LoadBalancers(self.store, self.vips, self.vips, "n1", lambda: self.nodes)  # type: ignore[arg-type]
         self.reach(H1, H2)
 
     def reach(self, *peers: PeerName) -> None:
@@ -73,15 +95,19 @@ class Host:
 
     def backends(self) -> dict[int, list[str]]:
         """Return where connections to each port go."""
-        return {front.port: [f"{address}:{port}" for address, port in pool.backends]
-                for front, pool in self.vips.pools.items()}
+        return {
+            front.port: [f"{address}:{port}" for address, port in pool.backends]
+            for front, pool in self.vips.pools.items()
+        }
 
 
 async def test_the_vip_is_requested_and_the_pool_has_the_pods_of_all_nodes() -> None:
     host = Host()
     assert await host.send(WEB, begins=True, ends=True) == {
-        "complete": True, "held": ["192.168.1.50"],
-        "vacant": {"192.168.1.51": "n1: used by aa:bb; n2: unreachable"}}
+        "complete": True,
+        "held": ["192.168.1.50"],
+        "vacant": {"192.168.1.51": "n1: used by aa:bb; n2: unreachable"},
+    }
     [request] = host.vips.requests.values()
     assert host.vips.requests == {VIP: VipRequest("service shop/web", backend_hosts=request.backend_hosts)}
     assert len(request.backend_hosts) == 2
@@ -123,8 +149,11 @@ async def test_pods_of_a_host_that_cannot_be_reached_get_connections_only_withou
 
 async def test_source_ranges_and_host_network_pods_take_the_same_path_as_other_services() -> None:
     host = Host()
-    port = {"port": 80, "protocol": "tcp",
-            "backends": [{"node": "n2", "port": 80, "addresses": ["192.168.1.12"], "host": True}]}
+    port = {
+        "port": 80,
+        "protocol": "tcp",
+        "backends": [{"node": "n2", "port": 80, "addresses": ["192.168.1.12"], "host": True}],
+    }
     await host.send({**WEB, "ports": [], "extended_ports": [port], "sources": ["192.0.2.0/24", "2001:db8::/32"]})
     [pool] = host.vips.pools.values()
     assert ([*map(str, pool.allowed)], [*map(str, pool.masqueraded)]) == (["192.0.2.0/24"], ["192.168.1.12"])
@@ -148,9 +177,15 @@ async def test_restarted_router_keeps_serving_and_requests_a_resync() -> None:
     assert list(after.vips.requests) == [VIP]
 
 
-@pytest.mark.parametrize(("change", "why"), [
-    ({"addresses": ["lan"]}, "'lan' is not an IP address"), ({"ports": [{"port": 0, "protocol": "tcp"}]}, "a port"),
-    ({"ports": [{"port": 80, "protocol": "icmp"}]}, "one of tcp, udp"), ({"ports": "all"}, "should be a list")])
+@pytest.mark.parametrize(
+    ("change", "why"),
+    [
+        ({"addresses": ["lan"]}, "'lan' is not an IP address"),
+        ({"ports": [{"port": 0, "protocol": "tcp"}]}, "a port"),
+        ({"ports": [{"port": 80, "protocol": "icmp"}]}, "one of tcp, udp"),
+        ({"ports": "all"}, "should be a list"),
+    ],
+)
 async def test_invalid_document_is_refused_and_changes_nothing(change: dict[str, object], why: str) -> None:
     host = Host()
     with pytest.raises(LocalError, match=why):

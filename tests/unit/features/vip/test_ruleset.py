@@ -16,8 +16,9 @@ MEMBERS = {Frontend(VIP, "tcp", 80): [WEB1, WEB2], Frontend(OTHER_VIP, "tcp", 80
 def test_the_next_hop_of_a_connection_is_not_replaced_for_each_packet():
     """The kernel keeps each deleted element for a second, so thousands of them would slow down and break a transfer."""
     _, redirect = return_path_tables(ReturnPath({}, (), RANGES, "weave", MAC))
-    rules = [line for line in redirect.structure.splitlines()
-             if "update @next_hops" in line and "delete @next_hops" in line]  # an update alone only renews the timeout
+    rules = [
+        line for line in redirect.structure.splitlines() if "update @next_hops" in line and "delete @next_hops" in line
+    ]  # an update alone only renews the timeout
     assert len(rules) == len(RANGES)
     for rule in rules:
         condition, _, writing = rule.partition(" delete @next_hops")

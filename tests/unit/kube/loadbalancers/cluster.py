@@ -55,15 +55,19 @@ class ServiceCluster:
         return decode(self.record["data"][KEY]) if self.record else None
 
     def messages(self, name, reason):
-        return [event["message"] for event in self.events.values()
-                if event["involvedObject"]["name"] == name and event["reason"] == reason]
+        return [
+            event["message"]
+            for event in self.events.values()
+            if event["involvedObject"]["name"] == name and event["reason"] == reason
+        ]
 
     async def __call__(self, request):
         if request.path == SERVICES:
             if "watch" in request.query:
                 return await self._watch(int(request.query["resourceVersion"]))
-            return Reply(value={"metadata": {"resourceVersion": str(self.version)},
-                                "items": list(self.services.values())})
+            return Reply(
+                value={"metadata": {"resourceVersion": str(self.version)}, "items": list(self.services.values())}
+            )
         if request.path.startswith(RECORDS):
             return self._record(request)
         if request.path == EVENTS:
@@ -103,8 +107,9 @@ class ServiceCluster:
         if request.method == "POST" and self.record is not None:
             return Reply(409, {})
         if request.method == "PUT" and (
-                self.record is None
-                or request.json["metadata"]["resourceVersion"] != self.record["metadata"]["resourceVersion"]):
+            self.record is None
+            or request.json["metadata"]["resourceVersion"] != self.record["metadata"]["resourceVersion"]
+        ):
             return Reply(409, {})
         self.version += 1
         self.record = request.json

@@ -97,8 +97,10 @@ async def test_stale_cache_does_not_release_an_allocated_ip(cluster):
     def another_is_faster():
         new = service("new", present=["192.168.1.50"])
         cluster.services["new"] = new  # no event
-        cluster.record = {"metadata": {"resourceVersion": "7"}, "data": {
-            KEY: encode({"shop/new": Assignment("uid-new", addresses("192.168.1.50"))})}}
+        cluster.record = {
+            "metadata": {"resourceVersion": "7"},
+            "data": {KEY: encode({"shop/new": Assignment("uid-new", addresses("192.168.1.50"))})},
+        }
 
     cluster.before_write = another_is_faster
 
@@ -112,8 +114,7 @@ async def test_record_that_is_lost_is_made_again_from_the_services(cluster):
     cluster.record = {"metadata": {"resourceVersion": "1"}, "data": {KEY: "no JSON"}}
 
     async with playing(cluster, "n1"):
-        await until(lambda: cluster.assigned == {
-            "shop/web": Assignment("uid-web", addresses("192.168.1.52"))})
+        await until(lambda: cluster.assigned == {"shop/web": Assignment("uid-web", addresses("192.168.1.52"))})
     assert cluster.addresses("web") == ["192.168.1.52"]
 
 
@@ -161,8 +162,13 @@ def node_views(**ready):
 
 def test_first_ready_nodes_assign_addresses_one_after_the_other():
     all_of = node_views(a=False, b=True, c=True, d=True, e=True)
-    assert [allocator_delay(name, all_of) for name in "abcde"] == [None, 0, limits.ALLOCATOR_DELAY_S,
-                                                                   2 * limits.ALLOCATOR_DELAY_S, None]
+    assert [allocator_delay(name, all_of) for name in "abcde"] == [
+        None,
+        0,
+        limits.ALLOCATOR_DELAY_S,
+        2 * limits.ALLOCATOR_DELAY_S,
+        None,
+    ]
 
 
 def test_without_a_ready_node_the_first_ones_try():

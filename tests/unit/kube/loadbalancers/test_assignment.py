@@ -23,8 +23,10 @@ def with_pools(*services, record=None):
 
 def given_to(decision):
     """Return the addresses of each service as text, without its namespace."""
-    return {key.removeprefix("shop/"): [str(address) for address in entry.addresses]
-            for key, entry in decision.record.items()}
+    return {
+        key.removeprefix("shop/"): [str(address) for address in entry.addresses]
+        for key, entry in decision.record.items()
+    }
 
 
 def wants(address, **others):
@@ -106,10 +108,18 @@ def test_exhausted_range_is_reported():
 
 
 def test_services_with_the_same_key_share_an_address_on_different_ports():
-    decision = decide(service("a", annotations=SHARED), service("b", annotations=SHARED, ports=(443,)),
-                      service("c", annotations=SHARED, ports=(443, 444)), service("d"))
-    assert given_to(decision) == {"a": ["192.168.1.50"], "b": ["192.168.1.50"], "c": ["192.168.1.51"],
-                                  "d": ["192.168.1.52"]}
+    decision = decide(
+        service("a", annotations=SHARED),
+        service("b", annotations=SHARED, ports=(443,)),
+        service("c", annotations=SHARED, ports=(443, 444)),
+        service("d"),
+    )
+    assert given_to(decision) == {
+        "a": ["192.168.1.50"],
+        "b": ["192.168.1.50"],
+        "c": ["192.168.1.51"],
+        "d": ["192.168.1.52"],
+    }
 
 
 def test_sharing_needs_the_same_key_other_ports_and_the_same_pods_if_traffic_is_local():
@@ -120,8 +130,9 @@ def test_sharing_needs_the_same_key_other_ports_and_the_same_pods_if_traffic_is_
         (service("b", **wants("192.168.1.50", **SHARED), ports=(443,)), "only services with the same selector"),
     ):
         assert why in decide(first, other, record=decide(first).record).problems["shop/b"]
-    same = service("b", **wants("192.168.1.50", **SHARED), ports=(443,), externalTrafficPolicy="Local",
-                   selector={"app": "a"})
+    same = service(
+        "b", **wants("192.168.1.50", **SHARED), ports=(443,), externalTrafficPolicy="Local", selector={"app": "a"}
+    )
     assert given_to(decide(first, same)) == {"a": ["192.168.1.50"], "b": ["192.168.1.50"]}
 
 
@@ -147,10 +158,14 @@ def test_address_of_another_load_balancer_is_not_assigned():
 
 
 def test_service_gets_an_address_only_from_the_pool_that_it_names():
-    decision = with_pools(service("a", annotations=SHARED), service("b", annotations=INTERNAL | SHARED, ports=(53,)),
-                          service("c", annotations=INTERNAL), service("d", **wants("192.168.1.52", **INTERNAL)),
-                          service("e", annotations={"metallb.io/address-pool": "typo"}),
-                          service("f", annotations={"metallb.io/address-pool": "default"}))
+    decision = with_pools(
+        service("a", annotations=SHARED),
+        service("b", annotations=INTERNAL | SHARED, ports=(53,)),
+        service("c", annotations=INTERNAL),
+        service("d", **wants("192.168.1.52", **INTERNAL)),
+        service("e", annotations={"metallb.io/address-pool": "typo"}),
+        service("f", annotations={"metallb.io/address-pool": "default"}),
+    )
     assert given_to(decision) == {"a": ["192.168.1.50"], "b": ["10.0.0.1"], "f": ["192.168.1.51"]}
     assert "extend the pool internal in EXTERNAL_POOLS" in decision.problems["shop/c"]
     assert "not in the pool internal (10.0.0.1)" in decision.problems["shop/d"]
@@ -171,9 +186,14 @@ def test_service_moves_to_its_pool_once_the_pool_exists():
 
 @pytest.mark.parametrize(("first", "second", "count"), [("", "", 2), ("*", "", 2), ("*", "x, a", 1)])
 def test_cilium_sharing_key_crosses_namespaces_only_if_both_services_allow_it(first, second, count):
-    services = {f"{namespace}/web": service(namespace, ports=(port,), annotations={
-        "lbipam.cilium.io/sharing-key": "k", "lbipam.cilium.io/sharing-cross-namespace": allowed})
-        for namespace, port, allowed in (("a", 80, first), ("b", 443, second))}
+    services = {
+        f"{namespace}/web": service(
+            namespace,
+            ports=(port,),
+            annotations={"lbipam.cilium.io/sharing-key": "k", "lbipam.cilium.io/sharing-cross-namespace": allowed},
+        )
+        for namespace, port, allowed in (("a", 80, first), ("b", 443, second))
+    }
     record = assign(read_requests(services, takes_all=True), {}, RANGE).record
     assert len({entry.addresses for entry in record.values()}) == count
 
@@ -183,7 +203,8 @@ def test_service_of_two_families_gets_an_address_of_each():
     assert given_to(decide(service("a", **both), ranges=BOTH)) == {"a": ["fd00::50", "192.168.1.50"]}
     assert "no IPv6 addresses" in decide(service("a", **both)).problems["shop/a"]
     assert given_to(decide(service("a", **both, **wants("192.168.1.52")), ranges=BOTH)) == {
-        "a": ["fd00::50", "192.168.1.52"]}
+        "a": ["fd00::50", "192.168.1.52"]
+    }
 
 
 def test_service_that_prefers_two_families_takes_one():
@@ -192,31 +213,49 @@ def test_service_that_prefers_two_families_takes_one():
     assert not decision.problems
 
 
-SERVICES = st.lists(st.builds(
-    service, st.sampled_from("abcdef"), ports=st.sets(st.sampled_from([80, 443, 53]), min_size=1),
-    created=st.sampled_from(["2026-01-01", "2026-01-02"]),
-    present=st.lists(st.sampled_from(["192.168.1.50", "fd00::51", "10.9.9.9"]), max_size=2),
-    families=st.sampled_from([("IPv4",), ("IPv6",), ("IPv4", "IPv6")]),
-    ipFamilyPolicy=st.sampled_from(["SingleStack", "PreferDualStack"]),
-    annotations=st.dictionaries(st.sampled_from(["weave.network/share-address", "weave.network/addresses"]),
-                                st.sampled_from(["192.168.1.50", "fd00::51"])),
-    externalTrafficPolicy=st.sampled_from(["Local", "Cluster"])), max_size=6)
+SERVICES = st.lists(
+    st.builds(
+        service,
+        st.sampled_from("abcdef"),
+        ports=st.sets(st.sampled_from([80, 443, 53]), min_size=1),
+        created=st.sampled_from(["2026-01-01", "2026-01-02"]),
+        present=st.lists(st.sampled_from(["192.168.1.50", "fd00::51", "10.9.9.9"]), max_size=2),
+        families=st.sampled_from([("IPv4",), ("IPv6",), ("IPv4", "IPv6")]),
+        ipFamilyPolicy=st.sampled_from(["SingleStack", "PreferDualStack"]),
+        annotations=st.dictionaries(
+            st.sampled_from(["weave.network/share-address", "weave.network/addresses"]),
+            st.sampled_from(["192.168.1.50", "fd00::51"]),
+        ),
+        externalTrafficPolicy=st.sampled_from(["Local", "Cluster"]),
+    ),
+    max_size=6,
+)
 
 
 @pytest.mark.slow
 @given(SERVICES, SERVICES)
-@example([service("a")], [service("a", present=["fd00::51"], families=("IPv6",),
-                                  annotations={"weave.network/addresses": "192.168.1.50"})])
+@example(
+    [service("a")],
+    [service("a", present=["fd00::51"], families=("IPv6",), annotations={"weave.network/addresses": "192.168.1.50"})],
+)
 def test_no_new_allocation_shares_a_port_silently_and_the_record_is_stable(before, after):
     record = {}
     for services in (before, after):
         requests = requests_of(*services)
         decision = assign(requests, record, BOTH)
-        used = [(address, port) for key, entry in decision.record.items() for address in entry.addresses
-                for port in requests[key].ports]
+        used = [
+            (address, port)
+            for key, entry in decision.record.items()
+            for address in entry.addresses
+            for port in requests[key].ports
+        ]
         for key, entry in decision.record.items():
-            contested = {address for address in entry.addresses for port in requests[key].ports
-                         if used.count((address, port)) > 1}
+            contested = {
+                address
+                for address in entry.addresses
+                for port in requests[key].ports
+                if used.count((address, port)) > 1
+            }
             assert contested <= {*requests[key].present, *(record[key].addresses if key in record else ())}
             assert not contested or "conflict over" in decision.problems[key]
         assert assign(requests, decision.record, BOTH).record == decision.record

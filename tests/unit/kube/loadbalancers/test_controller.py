@@ -27,7 +27,9 @@ def scene(tmp_path):
     pods["metadata"]["resourceVersion"] = "1"
     made.cluster.others |= {
         "/api/v1/services": [service("web", present=["192.168.1.50"]), service("db", type="ClusterIP")],
-        "/apis/discovery.k8s.io": {"versions": [{"version": "v1"}]}, SLICES: [pods]}
+        "/apis/discovery.k8s.io": {"versions": [{"version": "v1"}]},
+        SLICES: [pods],
+    }
     return made
 
 
@@ -68,7 +70,8 @@ async def test_events_report_the_announcing_node_or_why_there_is_none(scene, mon
         await until(lambda: len(events) > 1)
     assert [(event["reason"], event["message"]) for event in events] == [
         ("nodeAssigned", 'announcing from node "n1" with protocol "layer2"'),
-        ("AddressNotAnnounced", "no node announces 192.168.1.50 (n1: it is used by aa:bb)")]
+        ("AddressNotAnnounced", "no node announces 192.168.1.50 (n1: it is used by aa:bb)"),
+    ]
 
 
 async def test_router_drops_its_services_when_the_range_is_unset(scene):

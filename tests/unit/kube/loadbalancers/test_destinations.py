@@ -19,9 +19,12 @@ def endpoint(address, node="n1", **conditions):
 
 
 def a_slice(*endpoints, name="web-1", of="web", port=8080, port_name=""):
-    return {"metadata": {"namespace": "shop", "name": name, "labels": {"kubernetes.io/service-name": of}},
-            "addressType": "IPv4", "ports": [{"name": port_name, "protocol": "TCP", "port": port}],
-            "endpoints": list(endpoints)}
+    return {
+        "metadata": {"namespace": "shop", "name": name, "labels": {"kubernetes.io/service-name": of}},
+        "addressType": "IPv4",
+        "ports": [{"name": port_name, "protocol": "TCP", "port": port}],
+        "endpoints": list(endpoints),
+    }
 
 
 def document_for(*slices, **fields):
@@ -30,15 +33,23 @@ def document_for(*slices, **fields):
 
 
 def test_connections_go_to_ready_pods_on_all_nodes():
-    document = document_for(a_slice(endpoint("10.32.0.5"), endpoint("10.32.0.6", ready=False),
-                                    endpoint("10.40.0.1", "n2")),
-                    a_slice(endpoint("10.40.0.2", "n2"), port=9090))
+    document = document_for(
+        a_slice(endpoint("10.32.0.5"), endpoint("10.32.0.6", ready=False), endpoint("10.40.0.1", "n2")),
+        a_slice(endpoint("10.40.0.2", "n2"), port=9090),
+    )
     assert document["addresses"] == ["192.168.1.50"]
     assert document["nodes"] == ["n1", "n2"]
-    assert document["ports"] == [{"port": 80, "protocol": "tcp", "backends": [
-        {"node": "n1", "port": 8080, "addresses": ["10.32.0.5"]},
-        {"node": "n2", "port": 8080, "addresses": ["10.40.0.1"]},
-        {"node": "n2", "port": 9090, "addresses": ["10.40.0.2"]}]}]
+    assert document["ports"] == [
+        {
+            "port": 80,
+            "protocol": "tcp",
+            "backends": [
+                {"node": "n1", "port": 8080, "addresses": ["10.32.0.5"]},
+                {"node": "n2", "port": 8080, "addresses": ["10.40.0.1"]},
+                {"node": "n2", "port": 9090, "addresses": ["10.40.0.2"]},
+            ],
+        }
+    ]
 
 
 def test_pods_that_end_get_connections_only_while_no_other_is_ready():
@@ -50,8 +61,11 @@ def test_pods_that_end_get_connections_only_while_no_other_is_ready():
 
 
 def test_ports_are_found_by_name():
-    ports = [{"name": "http", "port": 80}, {"name": "admin", "port": 81, "protocol": "TCP"},
-             {"name": "x", "port": 9, "protocol": "SCTP"}]
+    ports = [
+        {"name": "http", "port": 80},
+        {"name": "admin", "port": 81, "protocol": "TCP"},
+        {"name": "x", "port": 9, "protocol": "SCTP"},
+    ]
     document = document_for(a_slice(endpoint("10.32.0.5"), port_name="admin"), ports=[], sessionAffinity="ClientIP")
     assert (document["ports"], document["sticky"]) == ([], True)
     value = service("web", present=["192.168.1.50"])
@@ -70,8 +84,11 @@ def test_source_ranges_and_host_network_pods_are_hidden_from_older_routers():
 
 
 def test_services_without_an_ip_from_weave_have_no_document():
-    for other in (service("web"), service("web", present=["203.0.113.9"]),
-                  service("web", present=["192.168.1.50"], loadBalancerClass="example.com/other")):
+    for other in (
+        service("web"),
+        service("web", present=["203.0.113.9"]),
+        service("web", present=["192.168.1.50"], loadBalancerClass="example.com/other"),
+    ):
         assert destination("shop/web", other, [], OFFER, PODS) is None
 
 
@@ -93,15 +110,21 @@ async def test_slices_are_indexed_by_their_service():
 
 
 def test_node_is_where_the_oldest_kubernetes_names_it():
-    [found] = read_slice({"endpoints": [{"addresses": ["10.32.0.5"],
-                                        "topology": {"kubernetes.io/hostname": "n7"}}]}).endpoints
+    [found] = read_slice(
+        {"endpoints": [{"addresses": ["10.32.0.5"], "topology": {"kubernetes.io/hostname": "n7"}}]}
+    ).endpoints
     assert (found.node, found.is_ready) == ("n7", True)
 
 
 def test_oldest_service_gets_a_port_that_two_services_use_on_a_shared_ip():
-    services = {"shop/a": service("a", present=["192.168.1.50"], ports=(80, 443), created="2"),
-                "shop/b": service("b", present=["192.168.1.50"], created="1"),
-                "shop/c": service("c", present=["192.168.1.51"], created="3")}
+    services = {
+        "shop/a": service("a", present=["192.168.1.50"], ports=(80, 443), created="2"),
+        "shop/b": service("b", present=["192.168.1.50"], created="1"),
+        "shop/c": service("c", present=["192.168.1.51"], created="3"),
+    }
     documents = destinations(services, lambda _: [], OFFER, PODS)
     assert {key: [port["port"] for port in each["ports"]] for key, each in documents.items()} == {
-        "shop/a": [443], "shop/b": [80], "shop/c": [80]}
+        "shop/a": [443],
+        "shop/b": [80],
+        "shop/c": [80],
+    }

@@ -15,18 +15,27 @@ def test_services_get_addresses_only_if_there_is_a_range():
     assert not options(LOAD_BALANCER_DEFAULT="0").external.takes_all
 
 
-@pytest.mark.parametrize(("text", "why"), [
-    ("192.168.1", "EXTERNAL_RANGE=192.168.1 is invalid; use free addresses"),
-    ("10.0.0.1-10.255.255.255", "overlaps with the pod range 10.32.0.0/12"),
-    ("10.33.0.1", "overlaps with the pod range 10.32.0.0/12")])
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("192.168.1", "EXTERNAL_RANGE=192.168.1 is invalid; use free addresses"),
+        ("10.0.0.1-10.255.255.255", "overlaps with the pod range 10.32.0.0/12"),
+        ("10.33.0.1", "overlaps with the pod range 10.32.0.0/12"),
+    ],
+)
 def test_invalid_range_is_refused_with_the_reason(text, why):
     with pytest.raises(LocalError, match=why):
         options(EXTERNAL_RANGE=text)
 
 
-@pytest.mark.parametrize("environ", [
-    {"OUTSIDE_RANGE": "192.168.1.50"}, {"OUTSIDE_RANGE": "192.168.1.50", "EXTERNAL_RANGE": ""},
-    {"OUTSIDE_RANGE": " 192.168.1.50-192.168.1.50", "EXTERNAL_RANGE": "192.168.1.50"}])
+@pytest.mark.parametrize(
+    "environ",
+    [
+        {"OUTSIDE_RANGE": "192.168.1.50"},
+        {"OUTSIDE_RANGE": "192.168.1.50", "EXTERNAL_RANGE": ""},
+        {"OUTSIDE_RANGE": " 192.168.1.50-192.168.1.50", "EXTERNAL_RANGE": "192.168.1.50"},
+    ],
+)
 def test_released_name_of_the_variable_keeps_working(environ):
     assert str(options(**environ).external.ranges) == "192.168.1.50"
 
@@ -44,14 +53,24 @@ def test_error_names_the_variable_that_was_set():
 def test_named_pools_are_separated_by_semicolons_or_lines():
     offer = options(EXTERNAL_POOLS=" Internal = 10.0.0.1, fd00::1;\r\npublic=192.0.2.0/30\r\ndmz=10.0.0.2\n").external
     assert {name: str(pool) for name, pool in offer.pools.items()} == {
-        "internal": "10.0.0.1, fd00::1", "public": "192.0.2.0-192.0.2.3", "dmz": "10.0.0.2"}
+        "internal": "10.0.0.1, fd00::1",
+        "public": "192.0.2.0-192.0.2.3",
+        "dmz": "10.0.0.2",
+    }
     assert offer.all_ranges
     assert not offer.ranges
 
 
-@pytest.mark.parametrize(("text", "why"), [
-    ("10.0.0.1", "is not a pool"), ("=10.0.0.1", "is not a pool"), ("a=x", "EXTERNAL_POOLS: a=x is invalid"),
-    ("a=10.0.0.1;a=10.0.0.2", "defines the pool a twice"), ("a=10.32.0.1", "overlaps with the pod range")])
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("10.0.0.1", "is not a pool"),
+        ("=10.0.0.1", "is not a pool"),
+        ("a=x", "EXTERNAL_POOLS: a=x is invalid"),
+        ("a=10.0.0.1;a=10.0.0.2", "defines the pool a twice"),
+        ("a=10.32.0.1", "overlaps with the pod range"),
+    ],
+)
 def test_invalid_pool_is_refused_with_the_reason(text, why):
     with pytest.raises(LocalError, match=why):
         options(EXTERNAL_POOLS=text)

@@ -20,8 +20,15 @@ DAEMON_SET = "/apis/apps/v1/namespaces/kube-system/daemonsets/weave-net"
 
 @pytest.fixture(autouse=True)
 def _fast(monkeypatch):
-    for name in ("POLL_ROUTER_S", "POLL_ROUTER_READY_S", "POLL_RECORD_S", "STUB_ZONE_S", "STUB_ZONE_PER_NODE_S",
-                 "NAMES_DEBOUNCE_S", "NAMES_RESYNC_S"):
+    for name in (
+        "POLL_ROUTER_S",
+        "POLL_ROUTER_READY_S",
+        "POLL_RECORD_S",
+        "STUB_ZONE_S",
+        "STUB_ZONE_PER_NODE_S",
+        "NAMES_DEBOUNCE_S",
+        "NAMES_RESYNC_S",
+    ):
         monkeypatch.setattr(limits, name, 0.02)
 
 
@@ -130,14 +137,26 @@ async def test_unparsable_corefile_is_left_unchanged_and_reported(scene, caplog)
 
 
 def add_pod_of_shop(scene):
-    scene.cluster.others["/api/v1/pods"] = [{
-        "metadata": {"name": "web-0", "namespace": "prod", "resourceVersion": "1",
-                     "annotations": {"weave.network/name": "shop"}},
-        "status": {"conditions": [{"type": "Ready", "status": "True"}]}}]
+    scene.cluster.others["/api/v1/pods"] = [
+        {
+            "metadata": {
+                "name": "web-0",
+                "namespace": "prod",
+                "resourceVersion": "1",
+                "annotations": {"weave.network/name": "shop"},
+            },
+            "status": {"conditions": [{"type": "Ready", "status": "True"}]},
+        }
+    ]
 
     scene.control.attached["c1"] = ContainerAttachment(
-        "c1", "eth0", "02:00:00:00:00:01", (ip_interface("10.32.0.9/12"),), 1450, labels={
-            "io.kubernetes.pod.namespace": "prod", "io.kubernetes.pod.name": "web-0"})
+        "c1",
+        "eth0",
+        "02:00:00:00:00:01",
+        (ip_interface("10.32.0.9/12"),),
+        1450,
+        labels={"io.kubernetes.pod.namespace": "prod", "io.kubernetes.pod.name": "web-0"},
+    )
 
 
 @pytest.mark.slow
@@ -175,7 +194,8 @@ async def test_services_are_synced_if_the_router_serves_the_cluster_domain(scene
     scene.cluster.others["/apis/discovery.k8s.io"] = {"versions": [{"version": "v1beta1"}]}
     scene.cluster.others["/apis/discovery.k8s.io/v1beta1/endpointslices"] = []
     scene.cluster.others["/api/v1/services"] = [
-        {"metadata": {"name": "web", "namespace": "shop", "resourceVersion": "1"}, "spec": {"clusterIP": "10.96.0.9"}}]
+        {"metadata": {"name": "web", "namespace": "shop", "resourceVersion": "1"}, "spec": {"clusterIP": "10.96.0.9"}}
+    ]
 
     async with scene.playing():
         await until(lambda: scene.control.services)

@@ -19,8 +19,17 @@ from weave.kube.names.corefile import (
 
 GUIDE = Path(__file__).parents[4] / "docs" / "kubernetes.md"
 STUB = StubZone("weave.local", (ip_network("10.32.0.0/15"),), ("169.254.253.53", "169.254.253.54"))
-FILES = {"kubeadm": KUBEADM, "k3s": K3S, "AKS": AKS, "RKE2": RKE2, "EKS": EKS, "edited": EDITED, "empty": "",
-         "CRLF": KUBEADM.replace("\n", "\r\n"), "no last line end": KUBEADM.rstrip("\n")}
+FILES = {
+    "kubeadm": KUBEADM,
+    "k3s": K3S,
+    "AKS": AKS,
+    "RKE2": RKE2,
+    "EKS": EKS,
+    "edited": EDITED,
+    "empty": "",
+    "CRLF": KUBEADM.replace("\n", "\r\n"),
+    "no last line end": KUBEADM.rstrip("\n"),
+}
 each_file = pytest.mark.parametrize("corefile", FILES.values(), ids=FILES.keys())
 
 KUBEADM_SECTION = """\
@@ -83,8 +92,11 @@ def test_port_binding_and_domain_are_those_of_the_main_block() -> None:
     assert ("bind", "10.96.0.10") in [directive.tokens for directive in domain.directives]
     [kubernetes] = [each for each in reverse.directives if each.tokens[0] == "kubernetes"]
     assert kubernetes.tokens == ("kubernetes", "prod.example", "in-addr.arpa", "ip6.arpa")
-    assert kubernetes.options == (("endpoint", "https://10.0.0.1:6443"), ("namespaces", "shop", "web"),
-                                  ("fallthrough",))
+    assert kubernetes.options == (
+        ("endpoint", "https://10.0.0.1:6443"),
+        ("namespaces", "shop", "web"),
+        ("fallthrough",),
+    )
 
 
 def test_changed_servers_replace_the_stub_zone() -> None:
@@ -146,8 +158,23 @@ def test_the_configuration_that_the_docs_give_for_eks_forwards_as_the_agent_does
     assert [block.keys for block in others] == [(".:53",)]
 
 
-PIECES = (".:53", "weave.local", "a,", ",", "{", "}", "import", "x",
-          '"', "#", "\n", "\r\n", " ", "kubernetes", "forward .")
+PIECES = (
+    ".:53",
+    "weave.local",
+    "a,",
+    ",",
+    "{",
+    "}",
+    "import",
+    "x",
+    '"',
+    "#",
+    "\n",
+    "\r\n",
+    " ",
+    "kubernetes",
+    "forward .",
+)
 
 
 @pytest.mark.slow
@@ -160,13 +187,16 @@ def test_any_text_is_refused_or_round_trips(corefile: str) -> None:
     assert without_stub_zone(changed, STUB) == corefile
 
 
-@pytest.mark.parametrize(("network", "zones"), [
-    ("10.32.0.0/16", ["32.10.in-addr.arpa"]),
-    ("10.32.0.0/15", ["32.10.in-addr.arpa", "33.10.in-addr.arpa"]),
-    ("10.0.0.0/8", ["10.in-addr.arpa"]),
-    ("192.168.4.0/23", ["4.168.192.in-addr.arpa", "5.168.192.in-addr.arpa"]),
-    ("fd00:32::/31", ["2.3.0.0.0.0.d.f.ip6.arpa", "3.3.0.0.0.0.d.f.ip6.arpa"]),
-])
+@pytest.mark.parametrize(
+    ("network", "zones"),
+    [
+        ("10.32.0.0/16", ["32.10.in-addr.arpa"]),
+        ("10.32.0.0/15", ["32.10.in-addr.arpa", "33.10.in-addr.arpa"]),
+        ("10.0.0.0/8", ["10.in-addr.arpa"]),
+        ("192.168.4.0/23", ["4.168.192.in-addr.arpa", "5.168.192.in-addr.arpa"]),
+        ("fd00:32::/31", ["2.3.0.0.0.0.d.f.ip6.arpa", "3.3.0.0.0.0.d.f.ip6.arpa"]),
+    ],
+)
 def test_reverse_zones(network: str, zones: list[str]) -> None:
     assert reverse_zones(ip_network(network)) == zones
 

@@ -6,27 +6,41 @@ READY = {"conditions": [{"type": "Ready", "status": "True"}]}
 
 
 def pod(status=READY, names=None, **spec):
-    return {"metadata": {"name": "web-0", "namespace": "prod", "annotations": {} if names is None else {
-        "weave.network/name": names}}, "spec": spec, "status": status}
+    return {
+        "metadata": {
+            "name": "web-0",
+            "namespace": "prod",
+            "annotations": {} if names is None else {"weave.network/name": names},
+        },
+        "spec": spec,
+        "status": status,
+    }
 
 
-@pytest.mark.parametrize(("value", "expected"), [
-    (pod(), ()),
-    (pod(hostname="web-0"), ("web-0.prod",)),
-    (pod(subdomain="shop"), ("shop.prod",)),
-    (pod(hostname="web-0", subdomain="shop"), ("shop.prod", "web-0.shop.prod")),
-    (pod(names="shop"), ("shop.prod",)),
-    (pod(names=" Shop, v2.api.,, "), ("shop.prod", "v2.api.prod")),
-    (pod(names="shop", subdomain="shop"), ("shop.prod",)),
-    ({}, ()), (None, ()),
-])
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        (pod(), ()),
+        (pod(hostname="web-0"), ("web-0.prod",)),
+        (pod(subdomain="shop"), ("shop.prod",)),
+        (pod(hostname="web-0", subdomain="shop"), ("shop.prod", "web-0.shop.prod")),
+        (pod(names="shop"), ("shop.prod",)),
+        (pod(names=" Shop, v2.api.,, "), ("shop.prod", "v2.api.prod")),
+        (pod(names="shop", subdomain="shop"), ("shop.prod",)),
+        ({}, ()),
+        (None, ()),
+    ],
+)
 def test_names_of_a_pod(value, expected):
     assert names_of(value) == expected
 
 
 def attachment(name="web-0", container="c0ffee"):
-    return {"container": container, "addresses": ["10.32.0.5/12"], "labels": {
-        "io.kubernetes.pod.namespace": "prod", "io.kubernetes.pod.name": name}}
+    return {
+        "container": container,
+        "addresses": ["10.32.0.5/12"],
+        "labels": {"io.kubernetes.pod.namespace": "prod", "io.kubernetes.pod.name": name},
+    }
 
 
 def test_ready_pods_on_the_weave_bridge_are_registered():
@@ -43,4 +57,5 @@ def test_names_of_others_are_left_alone():
     entry = {"ContainerID": "c0ffee:pod", "Hostname": "shop.prod.weave.local.", "Address": "10.32.0.5", "Origin": "me"}
     by_hand, elsewhere = {**entry, "ContainerID": "c0ffee"}, {**entry, "Origin": "you"}
     assert registered_names([entry, by_hand, elsewhere], "me") == {
-        PodName("c0ffee:pod", "shop.prod.weave.local.", "10.32.0.5")}
+        PodName("c0ffee:pod", "shop.prod.weave.local.", "10.32.0.5")
+    }

@@ -21,9 +21,12 @@ def service(name="web", **spec):
 
 
 def part(name="web-1", address="10.32.0.5", service="web", **endpoint):
-    return {"metadata": {"name": name, "namespace": "shop", "labels": {"kubernetes.io/service-name": service}},
-            "addressType": "IPv4", "ports": [{"name": "http", "protocol": "TCP", "port": 8080}],
-            "endpoints": [{"addresses": [address], "conditions": {"ready": True}, **endpoint}]}
+    return {
+        "metadata": {"name": name, "namespace": "shop", "labels": {"kubernetes.io/service-name": service}},
+        "addressType": "IPv4",
+        "ports": [{"name": "http", "protocol": "TCP", "port": 8080}],
+        "endpoints": [{"addresses": [address], "conditions": {"ready": True}, **endpoint}],
+    }
 
 
 async def cluster(*slices, **spec):
@@ -34,9 +37,15 @@ async def cluster(*slices, **spec):
 
 
 async def test_a_service_with_a_cluster_address_has_no_endpoints():
-    assert (await cluster(part())).desired() == {"shop/web": {
-        "namespace": "shop", "name": "web", "addresses": ["10.96.0.9"], "ports": [["http", "tcp", 80]],
-        "endpoints": []}}
+    assert (await cluster(part())).desired() == {
+        "shop/web": {
+            "namespace": "shop",
+            "name": "web",
+            "addresses": ["10.96.0.9"],
+            "ports": [["http", "tcp", 80]],
+            "endpoints": [],
+        }
+    }
 
 
 async def test_endpoints_with_a_hostname_are_sent_for_every_service():
@@ -45,8 +54,9 @@ async def test_endpoints_with_a_hostname_are_sent_for_every_service():
 
 
 async def test_endpoints_of_a_headless_service_come_from_all_its_slices():
-    made = await cluster(part(), part("web-2", "10.32.0.6"), part("web-3", "10.32.0.7", conditions={"ready": False}),
-                clusterIP="None")
+    made = await cluster(
+        part(), part("web-2", "10.32.0.6"), part("web-3", "10.32.0.7", conditions={"ready": False}), clusterIP="None"
+    )
     zone = ClusterZone("cluster.local", [])
     zone.put("shop/web", read_service(made.desired()["shop/web"]))
     assert answer(zone, "web.shop.svc") == ["A 10.32.0.5", "A 10.32.0.6"]
@@ -66,7 +76,10 @@ async def test_only_changed_services_are_sent():
 
 def test_other_types_of_services():
     assert document_of(service(type="ExternalName", externalName="a.example"), ()) == {
-        "namespace": "shop", "name": "web", "external_name": "a.example"}
+        "namespace": "shop",
+        "name": "web",
+        "external_name": "a.example",
+    }
     assert document_of(service(clusterIPs=["10.96.0.9", "fd00::9"]), ())["addresses"] == ["10.96.0.9", "fd00::9"]
 
 
@@ -75,10 +88,13 @@ async def headless(count, ports, **endpoint):
     slices = []
     for start in range(0, count, 100):
         value = part(f"web-{start:05}")
-        value["ports"] = [{"name": f"port-{number}", "protocol": "TCP", "port": 8000 + number}
-                          for number in range(ports)]
-        value["endpoints"] = [{"addresses": [f"10.32.{number >> 8}.{number & 255}"], **endpoint}
-                              for number in range(start, min(start + 100, count))]
+        value["ports"] = [
+            {"name": f"port-{number}", "protocol": "TCP", "port": 8000 + number} for number in range(ports)
+        ]
+        value["endpoints"] = [
+            {"addresses": [f"10.32.{number >> 8}.{number & 255}"], **endpoint}
+            for number in range(start, min(start + 100, count))
+        ]
         slices.append(value)
     return await cluster(*slices, clusterIP="None")
 
@@ -131,8 +147,9 @@ async def test_a_service_with_thousands_of_ports_has_all_its_names():
 
 
 async def test_what_is_no_address_is_left_out_and_the_rest_stays():
-    document = (await cluster(part(address="010.0.0.1"), part("web-2", "10.32.0.6"),
-                              clusterIP="None")).desired()["shop/web"]
+    document = (await cluster(part(address="010.0.0.1"), part("web-2", "10.32.0.6"), clusterIP="None")).desired()[
+        "shop/web"
+    ]
     assert [each["addresses"] for each in document["endpoints"]] == [["10.32.0.6"]]
 
 

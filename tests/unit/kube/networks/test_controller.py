@@ -14,15 +14,24 @@ from weave.kube.resource import CUSTOM_RESOURCE_DEFINITIONS, NETWORK_DEFINITIONS
 from weave.labels import MAX_LABELS
 
 KINDS, DEFINITIONS = CUSTOM_RESOURCE_DEFINITIONS.path(), NETWORK_DEFINITIONS.path()
-LAN = {"metadata": {"namespace": "shop", "name": "lan", "resourceVersion": "1"},
-       "spec": {"config": json.dumps({"type": "macvlan"})}}
+LAN = {
+    "metadata": {"namespace": "shop", "name": "lan", "resourceVersion": "1"},
+    "spec": {"config": json.dumps({"type": "macvlan"})},
+}
 SHOP = {"metadata": {"name": "shop", "resourceVersion": "1"}}
 NO_LABELS = {"pod": {}, "namespace": {}}
 
 
 def a_pod(name, **annotations):
-    return {"metadata": {"namespace": "shop", "name": name, "uid": f"1-{name}", "resourceVersion": "1",
-                         "annotations": annotations}}
+    return {
+        "metadata": {
+            "namespace": "shop",
+            "name": name,
+            "uid": f"1-{name}",
+            "resourceVersion": "1",
+            "annotations": annotations,
+        }
+    }
 
 
 @pytest.fixture(autouse=True)
@@ -34,8 +43,11 @@ def _fast(monkeypatch):
 @pytest.fixture
 def scene(tmp_path):
     made = Scene(tmp_path)
-    made.cluster.others |= {"/api/v1/pods": [a_pod("web", **{NETWORKS: "lan"}), a_pod("db")], DEFINITIONS: [LAN],
-                             "/api/v1/namespaces": [SHOP]}
+    made.cluster.others |= {
+        "/api/v1/pods": [a_pod("web", **{NETWORKS: "lan"}), a_pod("db")],
+        DEFINITIONS: [LAN],
+        "/api/v1/namespaces": [SHOP],
+    }
     return made
 
 
@@ -61,8 +73,9 @@ async def test_interfaces_are_written_back_to_pods_that_select_networks(scene):
             return Reply(value={})
         return scene.cluster(request)
 
-    scene.control.extras.made = [ExtraAttachment("c1", "net1", "shop/lan", "", ("192.0.2.5/24",), f"shop/{name}")
-                                 for name in ("web", "db")]
+    scene.control.extras.made = [
+        ExtraAttachment("c1", "net1", "shop/lan", "", ("192.0.2.5/24",), f"shop/{name}") for name in ("web", "db")
+    ]
     async with scene.playing(script):
         await until(lambda: patches)
     [(path, status)] = patches.items()
@@ -100,9 +113,15 @@ async def test_only_the_weave_annotations_apply_with_multus_or_when_networks_are
     async with scene.playing():
         await until(lambda: scene.control.pods.is_complete)
         assert scene.control.pods.is_used
-        assert scene.control.pods.told["shop/web"] == {"pod": "shop/web", "uid": "1-web", "labels": NO_LABELS, "own": {
-            "ipam": {"subnet": "10.40.0.0/24"},
-            "args": {"cni": {"labels": [{"key": "weave.network/egress", "value": "192.168.1.60"}]}}}}
+        assert scene.control.pods.told["shop/web"] == {
+            "pod": "shop/web",
+            "uid": "1-web",
+            "labels": NO_LABELS,
+            "own": {
+                "ipam": {"subnet": "10.40.0.0/24"},
+                "args": {"cni": {"labels": [{"key": "weave.network/egress", "value": "192.168.1.60"}]}},
+            },
+        }
 
 
 @pytest.mark.slow
@@ -126,19 +145,23 @@ async def test_label_changes_reach_the_router_and_stay_during_an_api_server_outa
     events, failed = {pods: [], namespaces: []}, []
 
     async def watch(path, version):
-        await until(lambda: events[path][version - 1:] or cluster.is_down)
+        await until(lambda: events[path][version - 1 :] or cluster.is_down)
         if cluster.is_down:
             failed.append(path)
             return Reply(503, {})
-        return Reply(pieces=tuple(events[path][version - 1:]))
+        return Reply(pieces=tuple(events[path][version - 1 :]))
 
     def script(request):
         if request.path not in events:
             return cluster(request)
         if "watch" in request.query:
             return watch(request.path, int(request.query["resourceVersion"]))
-        return Reply(value={"metadata": {"resourceVersion": str(len(events[request.path]) + 1)},
-                            "items": cluster.others[request.path]})
+        return Reply(
+            value={
+                "metadata": {"resourceVersion": str(len(events[request.path]) + 1)},
+                "items": cluster.others[request.path],
+            }
+        )
 
     def relabel(path, value, labels):
         changed = {"metadata": {**value["metadata"], "labels": labels, "resourceVersion": str(len(events[path]) + 2)}}

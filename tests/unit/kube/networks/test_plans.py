@@ -19,9 +19,14 @@ def definition(configuration):
 
 
 OBJECTS = {
-    "shop/cameras": definition(MACVLAN), "shop/storage": definition(LISTED), "shop/filed": {"spec": {}},
-    "shop/lost": {}, "shop/broken": definition('{"type": '), "shop/typeless": definition({"master": "eth0"}),
-    "infra/backup": definition(MACVLAN), "kube-system/flat": definition(MACVLAN),
+    "shop/cameras": definition(MACVLAN),
+    "shop/storage": definition(LISTED),
+    "shop/filed": {"spec": {}},
+    "shop/lost": {},
+    "shop/broken": definition('{"type": '),
+    "shop/typeless": definition({"master": "eth0"}),
+    "infra/backup": definition(MACVLAN),
+    "kube-system/flat": definition(MACVLAN),
 }
 
 NAMESPACES = {"shop": {"metadata": {}}}
@@ -29,8 +34,14 @@ NAMESPACES = {"shop": {"metadata": {}}}
 
 def pod(networks=None, default=None, **more):
     annotations = {NETWORKS: networks, DEFAULT_NETWORK: default}
-    return {"metadata": {"namespace": "shop", "name": "web", "uid": "1-2", "annotations": {
-        **{key: value for key, value in annotations.items() if value is not None}, **more}}}
+    return {
+        "metadata": {
+            "namespace": "shop",
+            "name": "web",
+            "uid": "1-2",
+            "annotations": {**{key: value for key, value in annotations.items() if value is not None}, **more},
+        }
+    }
 
 
 def document(*args, shared=(), **more):
@@ -51,27 +62,46 @@ def test_a_pod_without_the_annotation_is_just_known():
     assert static["uid"] == "abc", "the kubelet knows a static pod by this"
 
 
-@pytest.mark.parametrize(("annotation", "expected"), [
-    ("cameras", [("net1", "shop/cameras")]),
-    (" cameras , storage@san0,cameras", [("net1", "shop/cameras"), ("san0", "shop/storage"), ("net3", "shop/cameras")]),
-    ("shop/cameras@cam0", [("cam0", "shop/cameras")]),
-    ('[{"name": "cameras"}, {"name": "storage", "namespace": "shop", "interface": "san0"}]',
-     [("net1", "shop/cameras"), ("san0", "shop/storage")]),
-    ("filed", [("net1", "shop/filed")]),
-    ("[]", []),
-])
+@pytest.mark.parametrize(
+    ("annotation", "expected"),
+    [
+        ("cameras", [("net1", "shop/cameras")]),
+        (
+            " cameras , storage@san0,cameras",
+            [("net1", "shop/cameras"), ("san0", "shop/storage"), ("net3", "shop/cameras")],
+        ),
+        ("shop/cameras@cam0", [("cam0", "shop/cameras")]),
+        (
+            '[{"name": "cameras"}, {"name": "storage", "namespace": "shop", "interface": "san0"}]',
+            [("net1", "shop/cameras"), ("san0", "shop/storage")],
+        ),
+        ("filed", [("net1", "shop/filed")]),
+        ("[]", []),
+    ],
+)
 def test_each_notation_selects_networks(annotation, expected):
     assert [(item.interface, item.network) for item in interfaces(annotation)] == expected
 
 
 def test_json_passes_requested_values_to_the_plugins():
-    wish = {"name": "cameras", "ips": ["192.0.2.5/24"], "mac": "02:42:ac:11:00:02", "default-route": ["192.0.2.1"],
-            "cni-args": {"vlan": 7}, "bandwidth": {"ingressRate": 1, "ingressBurst": 2},
-            "portMappings": [{"hostPort": 80, "containerPort": 8080}], "infiniband-guid": "c2:11:22:33:44:55:66:77"}
+    wish = {
+        "name": "cameras",
+        "ips": ["192.0.2.5/24"],
+        "mac": "02:42:ac:11:00:02",
+        "default-route": ["192.0.2.1"],
+        "cni-args": {"vlan": 7},
+        "bandwidth": {"ingressRate": 1, "ingressBurst": 2},
+        "portMappings": [{"hostPort": 80, "containerPort": 8080}],
+        "infiniband-guid": "c2:11:22:33:44:55:66:77",
+    }
     [extra] = interfaces(json.dumps([wish]))
     assert extra.capabilities == {
-        "ips": wish["ips"], "mac": wish["mac"], "bandwidth": wish["bandwidth"], "portMappings": wish["portMappings"],
-        "infinibandGUID": wish["infiniband-guid"]}
+        "ips": wish["ips"],
+        "mac": wish["mac"],
+        "bandwidth": wish["bandwidth"],
+        "portMappings": wish["portMappings"],
+        "infinibandGUID": wish["infiniband-guid"],
+    }
     assert (extra.args, [str(gateway) for gateway in extra.gateways]) == ({"vlan": 7}, ["192.0.2.1"])
 
 
@@ -90,25 +120,38 @@ def test_networks_of_other_namespaces_must_be_shared():
 def test_default_network_replaces_the_weave_interface():
     main, other = interfaces("cameras", "flat")
     assert [(main.interface, main.network), (other.interface, other.network)] == [
-        ("eth0", "kube-system/flat"), ("net1", "shop/cameras")]
+        ("eth0", "kube-system/flat"),
+        ("net1", "shop/cameras"),
+    ]
     assert "one default network" in document(None, "flat,flat")["problem"]
 
 
-@pytest.mark.parametrize(("annotation", "word"), [
-    ("nothere", "no NetworkAttachmentDefinition nothere in the namespace shop"),
-    ("cameras@net2,storage", "interface name net2"), ("cameras@a,storage@a", "interface name a"),
-    ("cameras@eth0", "interface name eth0"), ("cameras@much-too-long-name", "1 to 15 characters"),
-    ("cameras@", "1 to 15 characters"), ("a/b/c", "is not a network"), ("Cameras", "is not a network"),
-    ('[{"name": "cameras"', "not valid JSON"), ('{"name": "cameras"}', "should be a list"),
-    ('[{"interface": "net1"}]', "name is missing"), ('["cameras"]', "should be an object"),
-    ('[{"name": "cameras", "interface": "much-too-long-name"}]', "1 to 15 characters"),
-    ('[{"name": "cameras", "ips": "192.0.2.5"}]', "ips should be a list"),
-    ('[{"name": "cameras", "ips": ["192.0.2.555"]}]', "192.0.2.555"),
-    ('[{"name": "cameras", "mac": "here"}]', "not a MAC"), ('[{"name": "cameras", "default-route": ["x"]}]', "gateway"),
-    (",".join(["cameras"] * 33), "the limit is 32"),
-    ("broken", "shop/broken is invalid"), ("typeless", "type is missing"),
-    ("lost", "no configuration"),
-])
+@pytest.mark.parametrize(
+    ("annotation", "word"),
+    [
+        ("nothere", "no NetworkAttachmentDefinition nothere in the namespace shop"),
+        ("cameras@net2,storage", "interface name net2"),
+        ("cameras@a,storage@a", "interface name a"),
+        ("cameras@eth0", "interface name eth0"),
+        ("cameras@much-too-long-name", "1 to 15 characters"),
+        ("cameras@", "1 to 15 characters"),
+        ("a/b/c", "is not a network"),
+        ("Cameras", "is not a network"),
+        ('[{"name": "cameras"', "not valid JSON"),
+        ('{"name": "cameras"}', "should be a list"),
+        ('[{"interface": "net1"}]', "name is missing"),
+        ('["cameras"]', "should be an object"),
+        ('[{"name": "cameras", "interface": "much-too-long-name"}]', "1 to 15 characters"),
+        ('[{"name": "cameras", "ips": "192.0.2.5"}]', "ips should be a list"),
+        ('[{"name": "cameras", "ips": ["192.0.2.555"]}]', "192.0.2.555"),
+        ('[{"name": "cameras", "mac": "here"}]', "not a MAC"),
+        ('[{"name": "cameras", "default-route": ["x"]}]', "gateway"),
+        (",".join(["cameras"] * 33), "the limit is 32"),
+        ("broken", "shop/broken is invalid"),
+        ("typeless", "type is missing"),
+        ("lost", "no configuration"),
+    ],
+)
 def test_a_mistake_is_named(annotation, word):
     problem = document(annotation)["problem"]
     assert problem.startswith(f"cannot apply the annotation {NETWORKS} of pod shop/web: ")
@@ -117,16 +160,29 @@ def test_a_mistake_is_named(annotation, word):
 
 def test_status_lists_the_interface_on_weave_first():
     labels = {"io.kubernetes.pod.namespace": "shop", "io.kubernetes.pod.name": "web"}
-    attachments = [{"interface": name, "addresses": ["10.32.0.5/12"], "mac": "02:00:00:00:00:01", "labels": labels}
-                   for name in ("cam0", "eth0")] + [{"interface": "ethwe", "addresses": [], "labels": {}}]
-    extras = [{"pod": "shop/web", "interface": "cam0", "network": "shop/cameras", "addresses": ["192.0.2.5/24"]},
-              {"pod": "", "interface": "net1", "network": "lan", "addresses": []}]
+    attachments = [
+        {"interface": name, "addresses": ["10.32.0.5/12"], "mac": "02:00:00:00:00:01", "labels": labels}
+        for name in ("cam0", "eth0")
+    ] + [{"interface": "ethwe", "addresses": [], "labels": {}}]
+    extras = [
+        {"pod": "shop/web", "interface": "cam0", "network": "shop/cameras", "addresses": ["192.0.2.5/24"]},
+        {"pod": "", "interface": "net1", "network": "lan", "addresses": []},
+    ]
     assert not network_status(attachments, extras, {"shop/web": {"interfaces": [{"interface": "net2"}]}}), "ADD goes on"
     found = network_status(attachments, extras, {"shop/web": {"interfaces": [{"interface": "cam0"}]}})
-    assert {key: json.loads(value) for key, value in found.items()} == {"shop/web": [
-        {"name": "weave", "interface": "eth0", "ips": ["10.32.0.5"], "mac": "02:00:00:00:00:01", "default": True,
-         "dns": {}},
-        {"name": "shop/cameras", "interface": "cam0", "ips": ["192.0.2.5"], "dns": {}}]}
+    assert {key: json.loads(value) for key, value in found.items()} == {
+        "shop/web": [
+            {
+                "name": "weave",
+                "interface": "eth0",
+                "ips": ["10.32.0.5"],
+                "mac": "02:00:00:00:00:01",
+                "default": True,
+                "dns": {},
+            },
+            {"name": "shop/cameras", "interface": "cam0", "ips": ["192.0.2.5"], "dns": {}},
+        ]
+    }
     assert outdated_pods({"shop/web": pod("cameras"), "shop/db": pod("cameras")}, found) == ["shop/web"]
     reported = pod("cameras", **status_patch(found["shop/web"])["metadata"]["annotations"])
     assert STATUS in reported["metadata"]["annotations"]

@@ -324,8 +324,10 @@ def test_order_of_what_is_known_does_not_matter() -> None:
 
 
 @pytest.mark.parametrize("is_configured", [False, True])
-@pytest.mark.parametrize(("reason", "dials"), [(REFUSED, range(RESTART_REFUSALS - 1, RESTART_REFUSALS + 2)),
-                                               ("no route to host", range(1, 2))])
+@pytest.mark.parametrize(
+    ("reason", "dials"),
+    [(REFUSED, range(RESTART_REFUSALS - 1, RESTART_REFUSALS + 2)), ("no route to host", range(1, 2))],
+)
 def test_a_restarting_peer_is_dialled_only_at_its_last_address(is_configured: bool, reason: str, dials: range) -> None:
     one, other = planner(), "[2001:db8::2]:6783"
     one.add_targets([address(2)] if is_configured else [], 0.0)

@@ -42,16 +42,23 @@ class End:
 
     def hello(self) -> Hello:
         return Hello(
-            identity=self.identity.public, nickname="host-" + self.identity.name[:2],
+            identity=self.identity.public,
+            nickname="host-" + self.identity.name[:2],
             uid=UIDS.get(self.identity.name, 3) if self.uid is None else self.uid,
-            protocol_min=self.versions[0], protocol_max=self.versions[1],
-            control_port=6783, trusts_remote=False, features=self.features,
+            protocol_min=self.versions[0],
+            protocol_max=self.versions[1],
+            control_port=6783,
+            trusts_remote=False,
+            features=self.features,
         )
 
     def handshake(self, *, initiator: bool) -> Handshake:
         return Handshake(
-            identity=self.identity, hello=self.hello(), psks=[psk(word) for word in self.words],
-            initiator=initiator, ephemeral=secret(f"ephemeral {initiator}"),
+            identity=self.identity,
+            hello=self.hello(),
+            psks=[psk(word) for word in self.words],
+            initiator=initiator,
+            ephemeral=secret(f"ephemeral {initiator}"),
             authorize=lambda hello, _psk: self.authorize(hello),
         )
 

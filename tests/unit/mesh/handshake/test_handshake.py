@@ -47,19 +47,43 @@ def test_what_follows_the_last_record_is_left_over() -> None:
 REFUSALS = {
     "wrong password": (End(ALICE, words=("a",)), End(BOB, words=("b",)), Reason.WRONG_PASSWORD, Reason.WRONG_PASSWORD),
     "password only there": (
-        End(ALICE, words=("",)), End(BOB), Reason.PASSWORD_MISSING_HERE, Reason.PASSWORD_MISSING_THERE),
+        End(ALICE, words=("",)),
+        End(BOB),
+        Reason.PASSWORD_MISSING_HERE,
+        Reason.PASSWORD_MISSING_THERE,
+    ),
     "password only here": (
-        End(ALICE), End(BOB, words=("",)), Reason.PASSWORD_MISSING_THERE, Reason.PASSWORD_MISSING_HERE),
+        End(ALICE),
+        End(BOB, words=("",)),
+        Reason.PASSWORD_MISSING_THERE,
+        Reason.PASSWORD_MISSING_HERE,
+    ),
     "no common version": (
-        End(ALICE, versions=(3, 3)), End(BOB, versions=(4, 6)), Reason.VERSION_MISMATCH, Reason.VERSION_MISMATCH),
+        End(ALICE, versions=(3, 3)),
+        End(BOB, versions=(4, 6)),
+        Reason.VERSION_MISMATCH,
+        Reason.VERSION_MISMATCH,
+    ),
     "no common version, reversed": (
-        End(ALICE, versions=(4, 6)), End(BOB, versions=(1, 3)), Reason.VERSION_MISMATCH, Reason.VERSION_MISMATCH),
+        End(ALICE, versions=(4, 6)),
+        End(BOB, versions=(1, 3)),
+        Reason.VERSION_MISMATCH,
+        Reason.VERSION_MISMATCH,
+    ),
     "ourselves": (End(ALICE), End(ALICE), Reason.SELF_CONNECTION, Reason.SELF_CONNECTION),
     "copied disk": (End(ALICE, uid=1), End(ALICE, uid=2), Reason.CLONED_IDENTITY, Reason.CLONED_IDENTITY),
     "unauthorized here": (
-        End(ALICE, authorize=lambda _: Reason.DUPLICATE_NAME), End(BOB), Reason.DUPLICATE_NAME, Reason.DUPLICATE_NAME),
+        End(ALICE, authorize=lambda _: Reason.DUPLICATE_NAME),
+        End(BOB),
+        Reason.DUPLICATE_NAME,
+        Reason.DUPLICATE_NAME,
+    ),
     "unauthorized there": (
-        End(ALICE), End(BOB, authorize=lambda _: Reason.DUPLICATE_NAME), Reason.DUPLICATE_NAME, Reason.DUPLICATE_NAME),
+        End(ALICE),
+        End(BOB, authorize=lambda _: Reason.DUPLICATE_NAME),
+        Reason.DUPLICATE_NAME,
+        Reason.DUPLICATE_NAME,
+    ),
 }
 
 

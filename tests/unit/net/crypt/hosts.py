@@ -84,10 +84,17 @@ class Hosts:
         self.lives[name] += 1
         kept = None if reboot else self.nodes[name]
         found = AdoptedState() if kept is None else AdoptedState(frozenset(kept.wireguard), dict(kept.esp_in_use))
-        host = Host(Party(name, STATIC[name], self.lives[name], (PASSWORD,)), self.abilities[name], self.claim(name),
-                    MTU, 1420)
-        core = CryptCore(host, wireguard_keys(STATIC[name].private), found, rng=Random(self.rng.random()),
-                         entropy=self.rng.randbytes, now=self.now)
+        host = Host(
+            Party(name, STATIC[name], self.lives[name], (PASSWORD,)), self.abilities[name], self.claim(name), MTU, 1420
+        )
+        core = CryptCore(
+            host,
+            wireguard_keys(STATIC[name].private),
+            found,
+            rng=Random(self.rng.random()),
+            entropy=self.rng.randbytes,
+            now=self.now,
+        )
         self.nodes[name] = Node(core) if kept is None else replace(kept, core=core)
 
     def want(self, *names: PeerName) -> None:

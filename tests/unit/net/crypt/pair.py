@@ -63,8 +63,15 @@ class Kernel:
 class Pair:
     """Both ends, a clock, and the mesh between them."""
 
-    def __init__(self, seed: int, *, loss: float = 0.0, doubled: float = 0.0, delay_s: float = 0.01,
-                 passwords: dict[PeerName, tuple[bytes, ...]] | None = None) -> None:
+    def __init__(
+        self,
+        seed: int,
+        *,
+        loss: float = 0.0,
+        doubled: float = 0.0,
+        delay_s: float = 0.01,
+        passwords: dict[PeerName, tuple[bytes, ...]] | None = None,
+    ) -> None:
         self.rng = Random(seed)
         self.now = 0.0
         self.loss, self.doubled, self.delay_s = loss, doubled, delay_s
@@ -86,8 +93,14 @@ class Pair:
             self.kernels[name].associations.clear()
             self.kernels[name].spi = 0
         party = Party(name, STATIC[name], self.lives[name], self.passwords[name])
-        self.ends[name] = KeyExchange(party, other(name), STATIC[other(name)].public, rng=Random(self.rng.random()),
-                                      entropy=self.rng.randbytes, now=self.now)
+        self.ends[name] = KeyExchange(
+            party,
+            other(name),
+            STATIC[other(name)].public,
+            rng=Random(self.rng.random()),
+            entropy=self.rng.randbytes,
+            now=self.now,
+        )
 
     def want(self, *names: PeerName) -> None:
         for name in names:

@@ -15,11 +15,17 @@ def settled(**abilities: KernelAbility) -> Hosts:
     return hosts
 
 
-@pytest.mark.parametrize(("a", "b", "mode"), [
-    (ABLE, ABLE, KernelTunnel.WIREGUARD), (ABLE, NO_ESP, KernelTunnel.WIREGUARD),
-    (ABLE, NO_WIREGUARD, KernelTunnel.IPSEC),
-    (NO_WIREGUARD, NO_WIREGUARD, KernelTunnel.IPSEC), (NO_WIREGUARD, NO_ESP, None), (UNABLE, ABLE, None),
-])
+@pytest.mark.parametrize(
+    ("a", "b", "mode"),
+    [
+        (ABLE, ABLE, KernelTunnel.WIREGUARD),
+        (ABLE, NO_ESP, KernelTunnel.WIREGUARD),
+        (ABLE, NO_WIREGUARD, KernelTunnel.IPSEC),
+        (NO_WIREGUARD, NO_WIREGUARD, KernelTunnel.IPSEC),
+        (NO_WIREGUARD, NO_ESP, None),
+        (UNABLE, ABLE, None),
+    ],
+)
 def test_the_best_tunnel_of_both_is_used(a: KernelAbility, b: KernelAbility, mode: KernelTunnel | None) -> None:
     assert settled(a=a, b=b).modes() == {mode}
 

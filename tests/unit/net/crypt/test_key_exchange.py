@@ -153,11 +153,17 @@ def test_both_ends_renewing_at_once_still_lose_nothing() -> None:
 
 
 @pytest.mark.slow
-@given(seed=st.integers(0, 2**32), script=st.lists(st.tuples(
-    st.sampled_from(["renew", "restart", "restore", "wait", "replay"]), st.sampled_from([LOW, HIGH])), max_size=8))
+@given(
+    seed=st.integers(0, 2**32),
+    script=st.lists(
+        st.tuples(st.sampled_from(["renew", "restart", "restore", "wait", "replay"]), st.sampled_from([LOW, HIGH])),
+        max_size=8,
+    ),
+)
 @settings(max_examples=30, deadline=None)
 def test_whatever_happens_no_key_is_used_twice_and_traffic_flows_in_the_end(
-        seed: int, script: list[tuple[str, str]]) -> None:
+    seed: int, script: list[tuple[str, str]]
+) -> None:
     pair = Pair(seed, loss=0.2, doubled=0.3)
     pair.want(LOW, HIGH)
     for what, end in script:

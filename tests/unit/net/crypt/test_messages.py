@@ -33,11 +33,18 @@ UNABLE = KernelAbility("no WireGuard here", "no ESP here", "no ESP over IPv6 her
 
 # Keys
 
+
 def test_every_purpose_has_a_key_of_its_own() -> None:
-    derived = [keys.wireguard_keys(SECRET).private, keys.exchange_psk(SECRET),
-               keys.pair_key(SECRET, b"a" * 32, b"b" * 32),
-               keys.confirm_key(SECRET), keys.probe_key(SECRET), keys.esp_key(SECRET, 256)[:32],
-               keys.esp_key(SECRET, 257)[:32], SECRET]
+    derived = [
+        keys.wireguard_keys(SECRET).private,
+        keys.exchange_psk(SECRET),
+        keys.pair_key(SECRET, b"a" * 32, b"b" * 32),
+        keys.confirm_key(SECRET),
+        keys.probe_key(SECRET),
+        keys.esp_key(SECRET, 256)[:32],
+        keys.esp_key(SECRET, 257)[:32],
+        SECRET,
+    ]
     assert len(set(derived)) == len(derived)
 
 
@@ -61,6 +68,7 @@ def test_each_peer_has_its_inner_address() -> None:
 
 # What both can
 
+
 @pytest.mark.parametrize("claim", [CLAIM, replace(CLAIM, esp=frozenset()), Claim(b"", 1, frozenset({6}), 6786)])
 def test_claim_round_trips(claim: Claim) -> None:
     read = read_features(unpack(pack({"encrypted": True, **features_of(claim)})))  # type: ignore[arg-type]
@@ -72,21 +80,33 @@ def test_a_kernel_without_any_of_it_claims_nothing() -> None:
     assert read_features({"encrypted": True}) == Claim()
 
 
-@pytest.mark.parametrize("features", [
-    {"pp": 0}, {"pp": 1, "wg": b"short"}, {"pp": 1, "esp": [5, 5, 5]}, {"pp": 1, "wgp": 70000}, {"pp": "1"},
-    {"pp": 1, "esp": [3]},
-])
+@pytest.mark.parametrize(
+    "features",
+    [
+        {"pp": 0},
+        {"pp": 1, "wg": b"short"},
+        {"pp": 1, "esp": [5, 5, 5]},
+        {"pp": 1, "wgp": 70000},
+        {"pp": "1"},
+        {"pp": 1, "esp": [3]},
+    ],
+)
 def test_invalid_features_are_rejected(features: dict[str, object]) -> None:
     with pytest.raises(WireError):
         read_features(features)
 
 
 @pytest.mark.slow
-@given(st.builds(Claim, st.sampled_from([b"", b"k" * 32]), st.just(6785), st.frozensets(st.sampled_from([4, 6])),
-                 st.just(6786)),
-       st.builds(Claim, st.sampled_from([b"", b"o" * 32]), st.just(6785), st.frozensets(st.sampled_from([4, 6])),
-                 st.just(6786)),
-       st.sampled_from([4, 6]), st.booleans())
+@given(
+    st.builds(
+        Claim, st.sampled_from([b"", b"k" * 32]), st.just(6785), st.frozensets(st.sampled_from([4, 6])), st.just(6786)
+    ),
+    st.builds(
+        Claim, st.sampled_from([b"", b"o" * 32]), st.just(6785), st.frozensets(st.sampled_from([4, 6])), st.just(6786)
+    ),
+    st.sampled_from([4, 6]),
+    st.booleans(),
+)
 def test_both_ends_come_to_the_same_candidates(local: Claim, remote: Claim, version: int, translated: bool) -> None:
     found = candidates(local, remote, version, translated=translated)
     assert found == candidates(remote, local, version, translated=translated)
@@ -100,16 +120,17 @@ def test_both_ends_come_to_the_same_candidates(local: Claim, remote: Claim, vers
 TERMS = Terms(0x1234, AddressPair(ONE, TWO), 3, 9, b"e" * 8, "")
 
 
-@pytest.mark.parametrize("terms", [
-    TERMS, Terms(), replace(TERMS, pair=AddressPair(SIX, SIX + 1)), replace(TERMS, why="x" * 200),
-])
+@pytest.mark.parametrize(
+    "terms", [TERMS, Terms(), replace(TERMS, pair=AddressPair(SIX, SIX + 1)), replace(TERMS, why="x" * 200)]
+)
 def test_terms_are_read_as_they_were_packed(terms: Terms) -> None:
     assert key_messages.unpack_terms(key_messages.pack_terms(terms)) == terms
 
 
-@pytest.mark.parametrize("change", [
-    {"spi": 5}, {"spi": 1 << 32}, {"from": b"odd"}, {"from": bytes(16)}, {"why": "\n"}, {"n": -1}, {"cur": bytes(9)},
-])
+@pytest.mark.parametrize(
+    "change",
+    [{"spi": 5}, {"spi": 1 << 32}, {"from": b"odd"}, {"from": bytes(16)}, {"why": "\n"}, {"n": -1}, {"cur": bytes(9)}],
+)
 def test_invalid_terms_are_rejected(change: dict[str, object]) -> None:
     body = {**unpack(key_messages.pack_terms(TERMS)), **change}  # type: ignore[dict-item]
     with pytest.raises(RemoteError):

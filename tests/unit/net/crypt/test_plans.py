@@ -45,9 +45,10 @@ def test_endpoint_of_an_expired_session_is_reset() -> None:
     assert [peer.endpoint for peer in plan_device(WANTED, replace(DEVICE, peers=(dead,)), NOW_S).peers] == [ENDPOINT]
 
 
-@pytest.mark.parametrize("desired", [
-    replace(SPEC, preshared_key=b"q" * 32), replace(SPEC, keepalive_s=25), replace(SPEC, inner=ip_address("fd77::8")),
-])
+@pytest.mark.parametrize(
+    "desired",
+    [replace(SPEC, preshared_key=b"q" * 32), replace(SPEC, keepalive_s=25), replace(SPEC, inner=ip_address("fd77::8"))],
+)
 def test_a_change_keeps_the_endpoint_of_a_live_peer(desired: DesiredWireGuardPeer) -> None:
     [peer] = plan_device(replace(WANTED, peers=(desired,)), DEVICE, NOW_S).peers
     assert peer.endpoint is None
@@ -71,7 +72,11 @@ def states(desired: dict[PolicyKey, int], reqid: int = REQID) -> list[PolicyStat
 def test_address_pair_has_policies_for_both_ports_and_directions() -> None:
     desired = desired_policies({PAIR: 77}, (6784, 6786))
     assert {(key.outbound, key.source, key.port, spi) for key, spi in desired.items()} == {
-        (True, ONE, 6784, 77), (True, ONE, 6786, 77), (False, TWO, 6784, 0), (False, TWO, 6786, 0)}
+        (True, ONE, 6784, 77),
+        (True, ONE, 6786, 77),
+        (False, TWO, 6784, 0),
+        (False, TWO, 6786, 0),
+    }
 
 
 def test_up_to_date_policies_need_no_change() -> None:

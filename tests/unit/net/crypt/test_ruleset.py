@@ -18,8 +18,12 @@ def elements(plain: list[IPAddress], esp: list[IPAddress]) -> dict[str, frozense
 
 
 def test_peers_are_sorted_into_sets_by_tunnel_and_family() -> None:
-    assert elements([ONE, SIX], [TWO]) == {"plain4": {str(ONE)}, "plain6": {str(SIX)}, "esp4": {str(TWO)},
-                                           "esp6": set()}
+    assert elements([ONE, SIX], [TWO]) == {
+        "plain4": {str(ONE)},
+        "plain6": {str(SIX)},
+        "esp4": {str(TWO)},
+        "esp6": set(),
+    }
 
 
 def test_esp_peer_never_gets_plain_vxlan() -> None:

@@ -1,6 +1,6 @@
 """Whole sleeves but for the loop, on sockets of the loopback; a socket pair stands for the TAP device.
 
-    bridge ⇄ Outlet, Inlet ⇄ UDP 127.0.0.x ⇄ Inlet, Outlet ⇄ bridge
+bridge ⇄ Outlet, Inlet ⇄ UDP 127.0.0.x ⇄ Inlet, Outlet ⇄ bridge
 """
 
 import hashlib
@@ -40,8 +40,9 @@ def need_library() -> None:
 class End:
     """One sleeve."""
 
-    def __init__(self, name: str, *, port: int = 0, joins: bool = True, is_native: bool = False,
-                 merges: bool = False) -> None:
+    def __init__(
+        self, name: str, *, port: int = 0, joins: bool = True, is_native: bool = False, merges: bool = False
+    ) -> None:
         if is_native:
             need_library()
         self.name = name
@@ -57,17 +58,29 @@ class End:
             sock.setblocking(False)
         self.sender = Sender(self.core, self.sockets, self._tap.fileno())
         self.receiver = Receiver(self.core, self.sockets, self.sock.fileno(), self._tap.fileno(), MTU, merges=False)
-        self.fast_path = None if not is_native else FastPath.create(
-            self.core, self.sockets, self.sender, {self.sock.fileno(): self.receiver}, tap=self._tap.fileno(), poll=-1,
-            most=MTU, merges=merges)
+        self.fast_path = (
+            None
+            if not is_native
+            else FastPath.create(
+                self.core,
+                self.sockets,
+                self.sender,
+                {self.sock.fileno(): self.receiver},
+                tap=self._tap.fileno(),
+                poll=-1,
+                most=MTU,
+                merges=merges,
+            )
+        )
         self.frames: list[bytes] = []
         """What arrived at the bridge."""
         self.cut: Address | None = None
         """A black hole for datagrams; peers without a session send only handshakes to it."""
 
     def meet(self, others: Sequence["End"], now: float) -> None:
-        self.core.set_peers([PeerConfig(other.name, Key(key_pair(other.name).public), (other.address,))
-                             for other in others], now)
+        self.core.set_peers(
+            [PeerConfig(other.name, Key(key_pair(other.name).public), (other.address,)) for other in others], now
+        )
         self.sender.macs = {other.mac: other.name for other in others}
 
     def knows(self, other: "End") -> bool:
@@ -115,9 +128,15 @@ class End:
                 datagram, controls, _, _ = self.sock.recvmsg(FRAME_MOST, 64)
             except BlockingIOError:
                 break
-            size = next((int.from_bytes(data[:2], sys.byteorder) for level, kind, data in controls
-                         if (level, kind) == (SOL_UDP, UDP_GRO)), len(datagram))
-            found += [datagram[at:at + size] for at in range(0, len(datagram), size)]
+            size = next(
+                (
+                    int.from_bytes(data[:2], sys.byteorder)
+                    for level, kind, data in controls
+                    if (level, kind) == (SOL_UDP, UDP_GRO)
+                ),
+                len(datagram),
+            )
+            found += [datagram[at : at + size] for at in range(0, len(datagram), size)]
         return found
 
     def close(self) -> None:
@@ -140,8 +159,9 @@ class Clock:
     def __init__(self) -> None:
         self.now = 100.0
 
-    def run(self, ends: Sequence[End], until: Callable[[], bool], step_s: float = 0.002,
-            poll_ms: int = POLL_MS) -> None:
+    def run(
+        self, ends: Sequence[End], until: Callable[[], bool], step_s: float = 0.002, poll_ms: int = POLL_MS
+    ) -> None:
         """Run all ends until a condition is true, with short sleeps for datagrams in flight."""
         poll = select.poll()
         for end in ends:

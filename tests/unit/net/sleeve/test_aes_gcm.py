@@ -24,10 +24,13 @@ class Ciphers:
         need_library()
         self._library = library = ctypes.CDLL(str(fast_path.LIBRARY))
         for name, result, *arguments in (
-                ("load", ctypes.c_bool), ("create", _pointer), ("destroy", None, _pointer),
-                ("set_key", ctypes.c_bool, _pointer, _bytes, ctypes.c_bool),
-                ("seal", ctypes.c_bool, _pointer, _bytes, _bytes, _number, _pointer, _number),
-                ("open", ctypes.c_bool, _pointer, _bytes, _bytes, _number, _number, _pointer)):
+            ("load", ctypes.c_bool),
+            ("create", _pointer),
+            ("destroy", None, _pointer),
+            ("set_key", ctypes.c_bool, _pointer, _bytes, ctypes.c_bool),
+            ("seal", ctypes.c_bool, _pointer, _bytes, _bytes, _number, _pointer, _number),
+            ("open", ctypes.c_bool, _pointer, _bytes, _bytes, _number, _number, _pointer),
+        ):
             function = getattr(library, f"aes_gcm_{name}")
             function.restype, function.argtypes = result, arguments
         assert library.aes_gcm_load(), "libcrypto.so.3 is missing"
@@ -62,8 +65,9 @@ def ciphers() -> Iterator[tuple[AESGCM, Ciphers]]:
 def cut(header: bytes, sealed: bytes, size: int) -> bytes:
     """Return the datagrams of a unit; only the first header matters."""
     room = size - len(header)
-    return b"".join((header if not at else b"another header..") + sealed[at:at + room]
-                    for at in range(0, len(sealed), room))
+    return b"".join(
+        (header if not at else b"another header..") + sealed[at : at + room] for at in range(0, len(sealed), room)
+    )
 
 
 @pytest.mark.slow
@@ -90,4 +94,4 @@ def test_one_changed_bit_anywhere_is_noticed(ciphers: tuple[AESGCM, Ciphers]) ->
 
 
 def _changed(data: bytes, at: int, rng: random.Random) -> bytes:
-    return data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1:]
+    return data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1 :]

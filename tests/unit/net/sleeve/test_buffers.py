@@ -19,8 +19,10 @@ Ends = tuple[socket.socket, socket.socket]
 
 @pytest.fixture(params=["GRO", "no GRO"])
 def ends(request: pytest.FixtureRequest) -> Iterator[Ends]:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as here, socket.socket(
-            socket.AF_INET, socket.SOCK_DGRAM) as there:
+    with (
+        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as here,
+        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as there,
+    ):
         for sock in (here, there):
             sock.bind(("127.0.0.1", 0))
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
@@ -62,8 +64,9 @@ def unit_from(buffers: ReceiveBuffers, sock: socket.socket, receive: Receive) ->
         held += came
         _, total, index, receiver, counter = buffers.header(0)
         assert index == 0
-        assert [buffers.header(at) for at in range(held)] == [(Kind.DATA, total, at, receiver, counter)
-                                                             for at in range(held)]
+        assert [buffers.header(at) for at in range(held)] == [
+            (Kind.DATA, total, at, receiver, counter) for at in range(held)
+        ]
         if held == total:
             length = (held - 1) * buffers.room + last - HEADER_BYTES
             return bytes(buffers.payload[:length]), buffers.sender(named)
@@ -137,9 +140,9 @@ def test_many_datagrams_come_in_one_call_each_with_its_sender(ends: Ends) -> Non
             for sock, datagram in sent:
                 sock.sendto(datagram, there.getsockname())
             assert buffers.receive_many(there.fileno(), round_) == len(sent)
-            assert [(unpack_address(buffers.sender(at)), buffers.datagram(at))
-                    for at in range(round_, round_ + len(sent))] == [
-                        (sock.getsockname(), datagram) for sock, datagram in sent]
+            assert [
+                (unpack_address(buffers.sender(at)), buffers.datagram(at)) for at in range(round_, round_ + len(sent))
+            ] == [(sock.getsockname(), datagram) for sock, datagram in sent]
         assert buffers.receive_many(there.fileno(), 0) == 0
 
 
@@ -163,9 +166,9 @@ def test_the_start_of_a_unit_moves_in_one_piece() -> None:
     buffers = ReceiveBuffers(548, 16)
     buffers.headers[:] = os.urandom(len(buffers.headers))
     buffers.payload[:5320] = os.urandom(5320)
-    headers, payload = bytes(buffers.headers[48:48 + 80]), bytes(buffers.payload[3 * 532:8 * 532])
+    headers, payload = bytes(buffers.headers[48 : 48 + 80]), bytes(buffers.payload[3 * 532 : 8 * 532])
     buffers.move(3, 5)
-    assert (buffers.headers[:80], buffers.payload[:5 * 532]) == (headers, payload)
+    assert (buffers.headers[:80], buffers.payload[: 5 * 532]) == (headers, payload)
 
 
 @pytest.mark.parametrize("address", [("192.0.2.7", 6783), ("2001:db8::7", 1)])

@@ -90,8 +90,9 @@ async def test_slow_sleeve_is_awaited(tmp_path: Path, monkeypatch: pytest.Monkey
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick")
-async def test_unresponsive_sleeve_is_killed_before_another_starts(tmp_path: Path,
-                                                                   monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unresponsive_sleeve_is_killed_before_another_starts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     scene = Scene(tmp_path, monkeypatch, first=1, slow_s=60.0)
 
     async def expire_first_start() -> None:
@@ -107,14 +108,17 @@ async def test_unresponsive_sleeve_is_killed_before_another_starts(tmp_path: Pat
         os.kill(scene.pids()[0], 0)
 
 
-@pytest.mark.parametrize(("version", "says"), [
-    (None, "does not start one (--sleeve-apart); is weave-sleeve running"),
-    (VERSION + 1, "different version than the router; restart weave-sleeve"),
-])
-async def test_standalone_sleeve_is_neither_started_nor_stopped(tmp_path: Path, version: int | None,
-                                                                says: str) -> None:
-    client = SleeveClient(SleeveConfig(tmp_path / "s", "weave-sleeve", None, 6783, 1472, Keys(b"s" * 32, ()),
-                                       is_apart=True))
+@pytest.mark.parametrize(
+    ("version", "says"),
+    [
+        (None, "does not start one (--sleeve-apart); is weave-sleeve running"),
+        (VERSION + 1, "different version than the router; restart weave-sleeve"),
+    ],
+)
+async def test_standalone_sleeve_is_neither_started_nor_stopped(tmp_path: Path, version: int | None, says: str) -> None:
+    client = SleeveClient(
+        SleeveConfig(tmp_path / "s", "weave-sleeve", None, 6783, 1472, Keys(b"s" * 32, ()), is_apart=True)
+    )
     client.configure([PeerConfig("h2", Key(b"p" * 32), ())], {})
     output = bytearray()
 

@@ -84,8 +84,9 @@ def test_a_wrong_password_makes_no_session_and_gets_no_answer() -> None:
     assert {datagram[0] for _, _, datagram in net.seen} == {Kind.INITIATION}
 
 
-@pytest.mark.parametrize("psks", [{"a": [OTHER_PSK, PSK]}, {"b": [OTHER_PSK, PSK]},
-                                  {"a": [OTHER_PSK, PSK], "b": [PSK, OTHER_PSK]}])
+@pytest.mark.parametrize(
+    "psks", [{"a": [OTHER_PSK, PSK]}, {"b": [OTHER_PSK, PSK]}, {"a": [OTHER_PSK, PSK], "b": [PSK, OTHER_PSK]}]
+)
 def test_peers_that_accept_each_others_password_meet(psks: dict[str, list[bytes]]) -> None:
     net = Net("ab", psks=psks)
     net.run(1.0)
@@ -147,8 +148,7 @@ def test_restarted_peer_is_reconnected_within_a_second() -> None:
 
 @pytest.mark.parametrize("restarted", "ab")
 @pytest.mark.parametrize("initiator", "ab")
-def test_quick_restart_is_not_mistaken_for_crossed_initiations(restarted: str,
-                                                               initiator: str) -> None:
+def test_quick_restart_is_not_mistaken_for_crossed_initiations(restarted: str, initiator: str) -> None:
     other = {"a": "b", "b": "a"}
     net = Net("ab")
     net.drop = lambda source, _, data: source == place(other[initiator]) and data[0] == Kind.INITIATION
@@ -356,6 +356,7 @@ def cut(net: Net, a: str, b: str) -> None:
 
 #    a ──┐    ┌── c         a and c cannot reach each other, both reach b
 #        └─ b ┘
+
 
 def test_frames_are_relayed_until_the_direct_path_works() -> None:
     net = Net("abc")

@@ -37,8 +37,11 @@ def pair(clock: Clock) -> Iterator[tuple[End, End]]:
 def meet(clock: Clock, *ends: End) -> None:
     for end in ends:
         end.meet([other for other in ends if other is not end], clock.now)
-    clock.run(ends, lambda: all(peer.is_established and peer.sizes.size == MTU
-                                for end in ends for peer in end.core.peers.values()), poll_ms=1)
+    clock.run(
+        ends,
+        lambda: all(peer.is_established and peer.sizes.size == MTU for end in ends for peer in end.core.peers.values()),
+        poll_ms=1,
+    )
 
 
 def exchange(clock: Clock, a: End, b: End, *frames: bytes) -> None:
@@ -58,8 +61,7 @@ def test_the_limits_in_c_are_those_of_the_sleeve() -> None:
     assert int(re.search(r"LANES = (\d+)", text)[1]) == fast_path.LANES
 
 
-def test_no_counter_is_reused_while_python_and_the_library_alternate(
-        pair: tuple[End, End], clock: Clock) -> None:
+def test_no_counter_is_reused_while_python_and_the_library_alternate(pair: tuple[End, End], clock: Clock) -> None:
     a, b = pair
     rng = random.Random(1)
     counters = []
@@ -86,18 +88,22 @@ def test_frames_arrive_despite_arbitrary_datagrams(pair: tuple[End, End], clock:
 
     def strange_header() -> bytes:
         total = rng.choice([0, 1, 1, 2, 50, 160, 161, 255])
-        return HEADER.pack(rng.choice([Kind.DATA, Kind.DATA, Kind.DATA, rng.randrange(256)]), total,
-                           rng.choice([0, 0, 1, total // 2, max(0, total - 1), 255]),
-                           rng.choice([number, number, 0, 7]), rng.choice([0, 1, 5, 1 << 40, (1 << 64) - 1]))
+        return HEADER.pack(
+            rng.choice([Kind.DATA, Kind.DATA, Kind.DATA, rng.randrange(256)]),
+            total,
+            rng.choice([0, 0, 1, total // 2, max(0, total - 1), 255]),
+            rng.choice([number, number, 0, 7]),
+            rng.choice([0, 1, 5, 1 << 40, (1 << 64) - 1]),
+        )
 
     for _ in range(rng.choice([300, 1000])):
         header = strange_header()
         datagram = header + bytes(rng.choice([size, size, size, rng.randrange(1, 60_000)]))
-        a.sockets.send(datagram[:rng.choice([size, size, size, 1, len(datagram)])], b.address)
+        a.sockets.send(datagram[: rng.choice([size, size, size, 1, len(datagram)])], b.address)
         if rng.random() < 0.02:
             length = rng.choice([17, 33, 100, size])
             joined = [strange_header().ljust(length, b"x") for _ in range(rng.randrange(1, 40))]
-            burst(a, [*joined, joined[0][:rng.randrange(1, length)]], b.address)
+            burst(a, [*joined, joined[0][: rng.randrange(1, length)]], b.address)
             b.turn(clock.now)
     for index in range(255):  # a unit that is longer than any
         a.sockets.send(HEADER.pack(Kind.DATA, 255, index, number, 9).ljust(size, b"x"), b.address)
@@ -146,7 +152,8 @@ def test_one_system_call_has_no_more_segments_than_old_kernels_take(clock: Clock
 
 @pytest.mark.parametrize("forged", [None, 0, 7, 29])
 def test_small_units_that_the_kernel_joined_are_opened_without_python(
-        pair: tuple[End, End], clock: Clock, monkeypatch: pytest.MonkeyPatch, forged: int | None) -> None:
+    pair: tuple[End, End], clock: Clock, monkeypatch: pytest.MonkeyPatch, forged: int | None
+) -> None:
     a, b = pair
     exchange(clock, a, b, a.frame(b, b"open the lane"))
     frames = [a.frame(b, b"%04d" % number) for number in range(30)]
@@ -165,7 +172,8 @@ def test_small_units_that_the_kernel_joined_are_opened_without_python(
 
 
 def test_peers_with_datagrams_of_different_sizes_do_not_disturb_each_other(
-        clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     a, b, c = ends = [End(name, is_native=True) for name in "abc"]
     meet(clock, *ends)
     a.core.peers["b"].sizes.size = min(limits.SIZES)
@@ -208,7 +216,7 @@ def test_only_relayed_units_from_a_peer_pause_the_library(clock: Clock) -> None:
             sender.sendto(datagram, b.address)
             b.turn(clock.now)
             assert b.fast_path.paused_until < clock.now
-    assert probe[len(head):] in [datagram[len(head):] for datagram in c.waiting()]
+    assert probe[len(head) :] in [datagram[len(head) :] for datagram in c.waiting()]
     a.sockets.send(unit, b.address)
     b.turn(clock.now)
     assert b.fast_path.paused_until > clock.now
@@ -238,8 +246,7 @@ def test_what_the_library_moved_counts_for_the_peer(pair: tuple[End, End], clock
     assert there.unanswered_since is None
 
 
-def test_undelivered_frames_are_counted_after_a_flood_from_unknown_hosts(
-        pair: tuple[End, End], clock: Clock) -> None:
+def test_undelivered_frames_are_counted_after_a_flood_from_unknown_hosts(pair: tuple[End, End], clock: Clock) -> None:
     a, b = pair
     exchange(clock, a, b, a.frame(b, b"open the lane"))
     for port in range(1, 4098):  # more addresses than are remembered

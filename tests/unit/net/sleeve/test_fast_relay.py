@@ -1,6 +1,6 @@
 """The C fast path on a relay: it forwards exactly the datagrams that `Relaying` would forward.
 
-    a ──→ b ──→ c       b is the relay, and has cached the route from a to c
+a ──→ b ──→ c       b is the relay, and has cached the route from a to c
 """
 
 import os
@@ -29,8 +29,10 @@ class Relay:
     def fragments(self) -> list[bytes]:
         """Return the datagrams of a frame batch from a to c."""
         header = RELAY_HEAD.pack(Kind.RELAYED, 1, self.b.core.peers["c"].short, self.b.core.peers["a"].short)
-        return [(header + HEADER.pack(Kind.DATA, FRAGMENTS, index, 1, 1) + os.urandom(MTU))[:MTU]
-                for index in range(FRAGMENTS)]
+        return [
+            (header + HEADER.pack(Kind.DATA, FRAGMENTS, index, 1, 1) + os.urandom(MTU))[:MTU]
+            for index in range(FRAGMENTS)
+        ]
 
     def turn(self) -> list[bytes]:
         """Run b's fast path; return the datagrams that c receives."""

@@ -50,10 +50,20 @@ def lose(end: End) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("sizes", [
-    [1], [A_DATAGRAM], [1400, 1410, 1420, 1430, 1440], [60_000], [65_000], [60_000] * 20, [64] * 300,
-    [64, 60_000, 64, 1500, 64_000, 1, 20_000] * 5,
-], ids=lambda sizes: f"{len(sizes)} of {max(sizes)}")
+@pytest.mark.parametrize(
+    "sizes",
+    [
+        [1],
+        [A_DATAGRAM],
+        [1400, 1410, 1420, 1430, 1440],
+        [60_000],
+        [65_000],
+        [60_000] * 20,
+        [64] * 300,
+        [64, 60_000, 64, 1500, 64_000, 1, 20_000] * 5,
+    ],
+    ids=lambda sizes: f"{len(sizes)} of {max(sizes)}",
+)
 def test_frames_of_any_size_arrive_in_order(pair: tuple[End, End], clock: Clock, sizes: list[int]) -> None:
     a, b = pair
     frames = [a.frame(b, os.urandom(size)) for size in sizes]
@@ -101,14 +111,15 @@ def test_fragments_in_disorder_and_twice_make_the_unit_once(pair: tuple[End, End
 @pytest.mark.slow
 @pytest.mark.parametrize("at", [0, 7, 41])
 def test_a_fragment_of_another_unit_within_one_is_found_out_and_the_unit_comes_again(
-        pair: tuple[End, End], clock: Clock, at: int) -> None:
+    pair: tuple[End, End], clock: Clock, at: int
+) -> None:
     a, b = pair
     payload = os.urandom(60_000)
     datagrams = sealed(a, b, payload, clock.now)
     lose(b)
     kind, total, index, receiver, counter = HEADER.unpack_from(datagrams[at])
     forged = HEADER.pack(kind, total, index, receiver, counter) + os.urandom(len(datagrams[at]) - HEADER_BYTES)
-    for datagram in [*datagrams[:at], forged, *datagrams[at + 1:]]:
+    for datagram in [*datagrams[:at], forged, *datagrams[at + 1 :]]:
         a.sockets.send(datagram, b.address)
     b.turn(clock.now)
     assert b.receiver.counters["units that do not authenticate"] == 1
@@ -137,7 +148,8 @@ def test_what_is_lost_is_asked_for_and_comes_in_order(pair: tuple[End, End], clo
 
 @pytest.mark.slow
 def test_the_newest_unit_is_delivered_once_it_is_whole_and_is_not_taken_for_lost(
-        pair: tuple[End, End], clock: Clock) -> None:
+    pair: tuple[End, End], clock: Clock
+) -> None:
     a, b = pair
     payload = os.urandom(60_000)
     datagrams = sealed(a, b, payload, clock.now)

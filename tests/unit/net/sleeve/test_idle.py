@@ -26,9 +26,14 @@ BOTH_DIRECTIONS = pytest.mark.parametrize(("source", "target"), ["ab", "ba"])
 
 
 def configure(net: Net, name: str, *, relays: str = "rs", on_demand: str = "ab") -> None:
-    net.hosts[name].core.set_peers([
-        replace(net.config(other), on_demand=name in on_demand and other in on_demand, rendezvous=other in relays)
-        for other in net.hosts if other != name], net.now)
+    net.hosts[name].core.set_peers(
+        [
+            replace(net.config(other), on_demand=name in on_demand and other in on_demand, rendezvous=other in relays)
+            for other in net.hosts
+            if other != name
+        ],
+        net.now,
+    )
 
 
 def joined(names: str = "abr", *, on_demand: str = "ab") -> Net:
@@ -243,14 +248,24 @@ def test_the_router_and_the_sleeve_exchange_the_idle_state() -> None:
     assert [peer.idle for peer in status.peers] == [True, False]
 
 
-@pytest.mark.parametrize(("frames", "stays"), [
-    ([IGMP], True), ([MLD], True), ([SOLICITATION], True), ([IGMP, MLD], True), ([b""], False), ([MLD[:60]], False),
-    ([IGMP[:23] + b"\x11" + IGMP[24:]], False), ([announcement(Mac(bytes(6)), Packed(bytes(16)))], False),
-    ([IGMP, announcement(Mac(bytes(6)), Packed(bytes(4)))], False),
-])
+@pytest.mark.parametrize(
+    ("frames", "stays"),
+    [
+        ([IGMP], True),
+        ([MLD], True),
+        ([SOLICITATION], True),
+        ([IGMP, MLD], True),
+        ([b""], False),
+        ([MLD[:60]], False),
+        ([IGMP[:23] + b"\x11" + IGMP[24:]], False),
+        ([announcement(Mac(bytes(6)), Packed(bytes(16)))], False),
+        ([IGMP, announcement(Mac(bytes(6)), Packed(bytes(4)))], False),
+    ],
+)
 def test_only_periodic_multicast_stays_in_the_cluster(frames: list[bytes], stays: bool) -> None:
-    batch = b"".join(RECORD_LENGTH.pack(limits.TAP_HEADER + len(each)) + bytes(limits.TAP_HEADER) + each
-                     for each in frames)
+    batch = b"".join(
+        RECORD_LENGTH.pack(limits.TAP_HEADER + len(each)) + bytes(limits.TAP_HEADER) + each for each in frames
+    )
     assert stays_in_cluster(memoryview(batch)) == stays
 
 
@@ -267,9 +282,18 @@ def test_frames_from_the_bridge_wake_the_link_but_multicast_queries_do_not(ends:
     (a, b, r), clock = ends, Clock()
     for end in ends:
         end.meet([other for other in ends if other is not end], clock.now)
-        end.core.set_peers([replace(peer.config, other_cluster=end is not r and name != "r", rendezvous=name == "r",
-                                    on_demand=end is not r and name != "r") for name, peer in end.core.peers.items()],
-                           clock.now)
+        end.core.set_peers(
+            [
+                replace(
+                    peer.config,
+                    other_cluster=end is not r and name != "r",
+                    rendezvous=name == "r",
+                    on_demand=end is not r and name != "r",
+                )
+                for name, peer in end.core.peers.items()
+            ],
+            clock.now,
+        )
     for _ in range(2):  # the second time, the fast path has carried frames
         clock.run(ends, lambda: a.core.peers["b"].is_idle and b.core.peers["a"].is_idle, step_s=0.25, poll_ms=0)
         r.frames.clear()

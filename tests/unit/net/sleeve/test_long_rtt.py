@@ -1,8 +1,8 @@
 """Peers with a long round trip: several handshakes are in flight before the first is answered.
 
-    a ──initiation 1──→           ──→ b    session 1 is pending
-    a ──initiation 2──→           ──→ b    session 2 is pending, too
-    a ←──           ←──response 1──── b    a has session 1, and gives up the other
+a ──initiation 1──→           ──→ b    session 1 is pending
+a ──initiation 2──→           ──→ b    session 2 is pending, too
+a ←──           ←──response 1──── b    a has session 1, and gives up the other
 """
 
 import pytest
@@ -137,7 +137,7 @@ def test_replayed_initiations_do_not_evict_an_answered_one() -> None:
     net.drop = begun_by_b
     while not net.hosts["b"].core.inboxes:
         net.run(0.1)
-    for recorded in initiations(net, "a")[:limits.MAX_INITIATIONS - 1]:
+    for recorded in initiations(net, "a")[: limits.MAX_INITIATIONS - 1]:
         net.hosts["b"].take(recorded, place("c"), net.now)
     net.run(1.0)
     assert have_one_session(net)

@@ -14,7 +14,7 @@ from weave.net.sleeve.io.merging import merged
 from weave.net.sleeve.limits import MAX_SEGMENTS, MAX_UNIT
 from weave.net.sleeve.protocol.wire import RECORD_LENGTH, TAG_BYTES, SleeveError, records
 
-MACS = bytes.fromhex("02000000000b" "02000000000a")
+MACS = bytes.fromhex("02000000000b02000000000a")
 ALONE = struct.Struct("<BBHHHH")
 UDP, TCP = 17, 6
 
@@ -26,8 +26,18 @@ def checksum(length: bytes) -> int:
     return total
 
 
-def frame(payload: bytes, *, source: str = "10.32.0.1", port: int = 1000, protocol: int = UDP, number: int = 1,
-          flags: int = 0x4000, has_checksum: bool = False, padding: bytes = b"", options: bytes = b"") -> bytes:
+def frame(
+    payload: bytes,
+    *,
+    source: str = "10.32.0.1",
+    port: int = 1000,
+    protocol: int = UDP,
+    number: int = 1,
+    flags: int = 0x4000,
+    has_checksum: bool = False,
+    padding: bytes = b"",
+    options: bytes = b"",
+) -> bytes:
     """Return a frame as the bridge hands it over: the UDP checksum is that of the pseudo header alone."""
     here = ip_address(source)
     there = ip_address("10.32.0.2" if here.version == 4 else "fd00::2")
@@ -61,8 +71,12 @@ class Native:
         self.a.meet([self.b], self.clock.now)
         self.b.meet([self.a], self.clock.now)
         ends = [self.a, self.b]
-        self.clock.run(ends, lambda: all(peer.is_established and peer.sizes.size == MTU
-                                         for end in ends for peer in end.core.peers.values()))
+        self.clock.run(
+            ends,
+            lambda: all(
+                peer.is_established and peer.sizes.size == MTU for end in ends for peer in end.core.peers.values()
+            ),
+        )
         self.written([self.a.frame(self.b, b"the first opens a lane")])
 
     def written(self, frames: list[bytes]) -> list[bytes]:
@@ -114,10 +128,16 @@ def cut(large: bytes) -> list[bytes]:
     else:
         assert struct.unpack_from(">H", ip, 4)[0] == length
     number, fragment = struct.unpack_from(">HH", ip, 4)
-    return [frame(payload[at:at + size], source=str(ip_address(ends[:len(ends) // 2])),
-                  port=struct.unpack_from(">H", udp)[0], number=number + at // size if is_v4 else 1,
-                  flags=fragment if is_v4 else 0x4000)
-            for at in range(0, len(payload), size)]
+    return [
+        frame(
+            payload[at : at + size],
+            source=str(ip_address(ends[: len(ends) // 2])),
+            port=struct.unpack_from(">H", udp)[0],
+            number=number + at // size if is_v4 else 1,
+            flags=fragment if is_v4 else 0x4000,
+        )
+        for at in range(0, len(payload), size)
+    ]
 
 
 @pytest.mark.parametrize("source", ["10.32.0.1", "fd00::1"])
@@ -129,8 +149,12 @@ def test_frames_of_one_flow_and_size_become_large_ones(written: Written, source:
     assert [small for each in large for small in cut(each)] == frames
 
 
-FRAMES = st.builds(frame, st.sampled_from([b"", b"a", b"b", b"abc", b"x" * 64, b"y" * 64, b"z" * 20_000]),
-                   source=st.sampled_from(["10.32.0.1", "10.32.0.9", "fd00::1", "fd00::9"]), port=st.integers(1, 2))
+FRAMES = st.builds(
+    frame,
+    st.sampled_from([b"", b"a", b"b", b"abc", b"x" * 64, b"y" * 64, b"z" * 20_000]),
+    source=st.sampled_from(["10.32.0.1", "10.32.0.9", "fd00::1", "fd00::9"]),
+    port=st.integers(1, 2),
+)
 
 
 @pytest.mark.slow
@@ -145,10 +169,19 @@ def without_number(each: bytes) -> bytes:
     return each if each[22:24] != b"\x08\0" else each[:28] + each[30:34] + each[36:]
 
 
-@pytest.mark.parametrize("special", [
-    {"has_checksum": True}, {"protocol": TCP}, {"flags": 0x2000}, {"flags": 0x0001}, {"padding": b"\0\0"},
-    {"options": b"\1\1\1\1"}, {"source": "fd00::1", "protocol": TCP},
-], ids=str)
+@pytest.mark.parametrize(
+    "special",
+    [
+        {"has_checksum": True},
+        {"protocol": TCP},
+        {"flags": 0x2000},
+        {"flags": 0x0001},
+        {"padding": b"\0\0"},
+        {"options": b"\1\1\1\1"},
+        {"source": "fd00::1", "protocol": TCP},
+    ],
+    ids=str,
+)
 def test_what_is_special_stays_as_it_is(written: Written, special: dict[str, object]) -> None:
     frames = [frame(b"x" * 64, **special)] * 3  # type: ignore[arg-type]
     assert written(frames) == frames
@@ -165,11 +198,11 @@ def test_a_unit_cut_short_gives_the_frames_before_the_cut(frames: list[bytes], d
     whole = unit(frames)
     out: list[bytes] = []
     try:
-        for parts in merged(whole[:data.draw(st.integers(0, len(whole) - 1))]):
+        for parts in merged(whole[: data.draw(st.integers(0, len(whole) - 1))]):
             out += cut(b"".join(parts))
     except SleeveError:
         pass
-    assert [without_number(each) for each in out] == [without_number(each) for each in frames[:len(out)]]
+    assert [without_number(each) for each in out] == [without_number(each) for each in frames[: len(out)]]
     assert len(out) < len(frames)
 
 

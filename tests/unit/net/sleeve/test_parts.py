@@ -56,6 +56,7 @@ KEY = Key(key_pair("a").public)
 
 # -- replay window -------------------------------------------------------------------------------------------------
 
+
 @pytest.mark.slow
 @given(st.lists(st.integers(0, 3 * limits.REPLAY_WINDOW), max_size=60))
 def test_the_window_lets_each_counter_in_once(counters: list[int]) -> None:
@@ -72,10 +73,11 @@ def test_the_window_lets_each_counter_in_once(counters: list[int]) -> None:
 
 # -- reassembly ----------------------------------------------------------------------------------------------------
 
+
 @pytest.mark.slow
 @given(st.binary(min_size=1, max_size=3000), st.integers(40, 700), st.randoms(use_true_random=False))
 def test_fragments_in_any_order_make_the_unit(unit: bytes, size: int, rng: random.Random) -> None:
-    pieces = [unit[at:at + size] for at in range(0, len(unit), size)]
+    pieces = [unit[at : at + size] for at in range(0, len(unit), size)]
     reorder_buffer = list(range(len(pieces)))
     rng.shuffle(reorder_buffer)
     reassembly = Reassembly(ReplayWindow())
@@ -85,8 +87,10 @@ def test_fragments_in_any_order_make_the_unit(unit: bytes, size: int, rng: rando
     assert not reassembly.partial
 
 
-@pytest.mark.parametrize(("counter", "total", "index"), [
-    (limits.MAX_AHEAD + 1, 2, 0), (0, 0, 0), (0, limits.MAX_FRAGMENTS + 1, 0), (0, 2, 2), (0, 2, 255)])
+@pytest.mark.parametrize(
+    ("counter", "total", "index"),
+    [(limits.MAX_AHEAD + 1, 2, 0), (0, 0, 0), (0, limits.MAX_FRAGMENTS + 1, 0), (0, 2, 2), (0, 2, 255)],
+)
 def test_fragments_that_cannot_be_are_dropped(counter: int, total: int, index: int) -> None:
     reassembly = Reassembly(ReplayWindow())
     assert reassembly.add(counter, total, index, b"x", 0.0) is None
@@ -114,6 +118,7 @@ def test_a_unit_longer_than_any_is_thrown_away() -> None:
 
 
 # -- recovery ------------------------------------------------------------------------------------------------------
+
 
 def recovery() -> tuple[Recovery, Reassembly, ReplayWindow]:
     window = ReplayWindow()
@@ -186,6 +191,7 @@ def test_nack_fits_the_smallest_datagram_and_a_second_requests_the_rest(total: i
 
 # -- order ---------------------------------------------------------------------------------------------------------
 
+
 def test_units_are_delivered_in_order() -> None:
     reorder_buffer = ReorderBuffer()
     reorder_buffer.hold(3, b"3", 0.0, 0.0)
@@ -209,6 +215,7 @@ def test_no_unit_waits_for_ever_nor_do_too_many() -> None:
 
 
 # -- path ----------------------------------------------------------------------------------------------------------
+
 
 def test_probes_without_an_echo_count_as_lost() -> None:
     probes = ProbeStats()
@@ -246,10 +253,18 @@ def test_sizes_go_up_by_what_got_through_and_down_by_what_vanished() -> None:
 # -- control messages and the router's messages --------------------------------------------------------------------
 
 CONTROLS: list[Control] = [
-    Probe(1472, 9, 1 << 40), Probe(0, 1 << 31, 7, is_trial=True), Probe(0, 9, 0, supports_trials=False),
-    Echo(0, 9, HERE), Echo(0, 9, None, is_trial=True), Echo(0, 9, HERE, supports_trials=False),
-    Echo(0, 9, THERE), Echo(0, 9, None),
-    Nack((MissingUnit(1, 0), MissingUnit(1 << 50, 1 << 159))), LocateRequest(KEY), Hint(KEY, THERE)]
+    Probe(1472, 9, 1 << 40),
+    Probe(0, 1 << 31, 7, is_trial=True),
+    Probe(0, 9, 0, supports_trials=False),
+    Echo(0, 9, HERE),
+    Echo(0, 9, None, is_trial=True),
+    Echo(0, 9, HERE, supports_trials=False),
+    Echo(0, 9, THERE),
+    Echo(0, 9, None),
+    Nack((MissingUnit(1, 0), MissingUnit(1 << 50, 1 << 159))),
+    LocateRequest(KEY),
+    Hint(KEY, THERE),
+]
 
 
 @pytest.mark.parametrize("message", CONTROLS)
@@ -272,11 +287,20 @@ def test_unknown_control_type_is_skipped() -> None:
 
 
 MESSAGES: list[Message] = [
-    Keys(b"s" * 32, (b"k" * 32, b"l" * 32)), Peers((PeerConfig("h2", KEY, (HERE, THERE)),), is_all=True),
-    Macs(((b"\2\0\0\0\0\1", "h2"), (b"\2\0\0\0\0\2", "")), is_fresh=False), Quit(), ProcessInfo(1, 99),
-    Status((PeerStatus("h2", True, HERE, 0.002, 0.25, 1472, 7, 8), PeerStatus("h3", False, None, None, 0.0, 1, 0, 0),
-            PeerStatus("h4", True, None, 0.01, 0.0, 1452, 9, 9, "h2", PathQuality(0.3, 0.002), PathQuality(0.0, None))),
-           {"lost": 3})]
+    Keys(b"s" * 32, (b"k" * 32, b"l" * 32)),
+    Peers((PeerConfig("h2", KEY, (HERE, THERE)),), is_all=True),
+    Macs(((b"\2\0\0\0\0\1", "h2"), (b"\2\0\0\0\0\2", "")), is_fresh=False),
+    Quit(),
+    ProcessInfo(1, 99),
+    Status(
+        (
+            PeerStatus("h2", True, HERE, 0.002, 0.25, 1472, 7, 8),
+            PeerStatus("h3", False, None, None, 0.0, 1, 0, 0),
+            PeerStatus("h4", True, None, 0.01, 0.0, 1452, 9, 9, "h2", PathQuality(0.3, 0.002), PathQuality(0.0, None)),
+        ),
+        {"lost": 3},
+    ),
+]
 
 
 @pytest.mark.parametrize("message", MESSAGES)
@@ -302,7 +326,10 @@ def test_long_lists_are_cut_into_messages() -> None:
     assert peers_messages([]) == [Peers((), is_all=True)]
     macs = {number.to_bytes(6): "h2" for number in range(9000)}
     assert [part.is_fresh for part in macs_messages(macs, is_fresh=True) if isinstance(part, Macs)] == [
-        True, False, False]
+        True,
+        False,
+        False,
+    ]
     assert macs_messages({}, is_fresh=False) == []
 
 
@@ -312,6 +339,7 @@ def test_repr_hides_the_keys() -> None:
 
 # -- keys and sessions ---------------------------------------------------------------------------------------------
 
+
 def test_the_key_of_the_sleeve_is_not_that_of_the_mesh() -> None:
     assert sleeve_psk(b"k" * 32) != b"k" * 32
     assert len({tag_key(PSK, Key(key_pair(name).public)) for name in "abc"}) == 3
@@ -319,8 +347,10 @@ def test_the_key_of_the_sleeve_is_not_that_of_the_mesh() -> None:
 
 def pair() -> tuple[SleeveSession, SleeveSession]:
     one, two = b"1" * 32, b"2" * 32
-    return (SleeveSession(local=1, remote=2, keys=(one, two), is_initiator=True, now=0.0),
-            SleeveSession(local=2, remote=1, keys=(two, one), is_initiator=False, now=0.0))
+    return (
+        SleeveSession(local=1, remote=2, keys=(one, two), is_initiator=True, now=0.0),
+        SleeveSession(local=2, remote=1, keys=(two, one), is_initiator=False, now=0.0),
+    )
 
 
 def test_units_and_control_have_nonces_of_their_own_under_one_key() -> None:
@@ -365,6 +395,7 @@ def test_a_session_ends_by_age_and_by_count() -> None:
 
 
 # -- the door ------------------------------------------------------------------------------------------------------
+
 
 def test_a_bucket_gives_its_burst_and_then_its_rate() -> None:
     bucket = Bucket(10.0, 3.0)

@@ -19,8 +19,14 @@ Loss = Callable[[float], float]
 class Road:
     """A direct path and a relayed path, measured at the interval of trials."""
 
-    def __init__(self, seed: int = 0, *, direct: Loss = lambda _: 0.0, through: Loss = lambda _: 0.0,
-                 rtts: tuple[float, float] = (0.001, 0.002)) -> None:
+    def __init__(
+        self,
+        seed: int = 0,
+        *,
+        direct: Loss = lambda _: 0.0,
+        through: Loss = lambda _: 0.0,
+        rtts: tuple[float, float] = (0.001, 0.002),
+    ) -> None:
         self.comparison = PathComparison()
         self.comparison.choose(["b"], 0.0)
         self.rng = random.Random(seed)
@@ -93,10 +99,16 @@ def test_equally_bad_relay_is_rarely_chosen(seed: int) -> None:
     assert len(Road(seed, direct=always(0.3), through=always(0.3)).run(HOUR_S).changes) <= 8, "by chance"
 
 
-@pytest.mark.parametrize(("rtts", "left"), [
-    ((0.1, 0.01), True), ((0.026, 0.01), True), ((0.024, 0.01), False), ((0.005, 0.0005), False),
-    ((0.002, 0.004), False),
-])
+@pytest.mark.parametrize(
+    ("rtts", "left"),
+    [
+        ((0.1, 0.01), True),
+        ((0.026, 0.01), True),
+        ((0.024, 0.01), False),
+        ((0.005, 0.0005), False),
+        ((0.002, 0.004), False),
+    ],
+)
 def test_much_slower_path_is_left(rtts: tuple[float, float], left: bool) -> None:
     assert bool(Road(rtts=rtts).run(300.0).changes) == left
 
@@ -143,8 +155,7 @@ def test_recovered_rtt_restores_the_direct_path() -> None:
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("swing", [0.0, 0.5, 1.0])
 @pytest.mark.parametrize("period_s", [20.0, 60.0, 240.0])
-def test_loss_near_the_threshold_causes_few_switches_an_hour(
-        period_s: float, swing: float, seed: int) -> None:
+def test_loss_near_the_threshold_causes_few_switches_an_hour(period_s: float, swing: float, seed: int) -> None:
     threshold = limits.LEAVE_LOST / limits.TRIALS_KEPT
     road = Road(seed, direct=lambda now: threshold * (1 + swing * math.sin(2 * math.pi * now / period_s)))
     assert 1 <= len(road.run(HOUR_S).changes) <= 22
@@ -152,10 +163,12 @@ def test_loss_near_the_threshold_causes_few_switches_an_hour(
 
 @pytest.mark.slow
 @settings(max_examples=30, deadline=None)
-@given(st.lists(st.sampled_from([0.0, 0.05, 0.2, 0.5, 1.0]), min_size=8, max_size=8),
-       st.sampled_from([7.0, 16.0, 45.0]), st.integers(0, 100))
-def test_holddown_grows_with_each_flap(losses: list[float], span_s: float,
-                                       seed: int) -> None:
+@given(
+    st.lists(st.sampled_from([0.0, 0.05, 0.2, 0.5, 1.0]), min_size=8, max_size=8),
+    st.sampled_from([7.0, 16.0, 45.0]),
+    st.integers(0, 100),
+)
+def test_holddown_grows_with_each_flap(losses: list[float], span_s: float, seed: int) -> None:
     road = Road(seed, direct=lambda now: losses[int(now / span_s) % len(losses)]).run(HOUR_S / 2)
     away_s = 0.0
     returned_at = -math.inf

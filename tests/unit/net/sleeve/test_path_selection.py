@@ -1,7 +1,7 @@
 """Sleeves with a choice of paths: which path they use, that both use the same, and what measuring costs.
 
-    a ──────── c        the direct path is bad
-      └── b ──┘         the one through b is good
+a ──────── c        the direct path is bad
+  └── b ──┘         the one through b is good
 """
 
 import itertools
@@ -197,13 +197,16 @@ def test_peers_that_exchange_nothing_are_not_compared() -> None:
     assert not any(datagram[0] == Kind.RELAYED for _, _, datagram in net.seen[before:])
 
 
-def test_older_peers_get_no_trials_and_are_probed_by_handshakes(
-        monkeypatch: pytest.MonkeyPatch) -> None:
+def test_older_peers_get_no_trials_and_are_probed_by_handshakes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wire, "_SUPPORTS_TRIALS", 0)
     talk = Talk()
     talk.spoil("a", "c", 1.0)
     assert talk.run(20.0, ("b", "b")) < 20.0
     talk.spoil("a", "c", 0.0)
     assert talk.run(20.0, (None, None)) < 2 * limits.DIRECT_RETRY_S
-    assert not any(host.core.peers[name].comparison.quality_of(path) for host in talk.net.hosts.values()
-                   for name in host.core.peers for path in (0, 1))
+    assert not any(
+        host.core.peers[name].comparison.quality_of(path)
+        for host in talk.net.hosts.values()
+        for name in host.core.peers
+        for path in (0, 1)
+    )

@@ -1,6 +1,6 @@
 """Frames through a third host and real sockets: what comes joined, what comes singly, and what does not belong there.
 
-    a ──→ b ──→ c       a and c do not reach each other
+a ──→ b ──→ c       a and c do not reach each other
 """
 
 import os
@@ -73,16 +73,21 @@ def sealed(trio: Trio, payload: bytes, now: float) -> list[bytes]:
 
 
 def passed_on(datagrams: list[bytes]) -> list[bytes]:
-    return [RELAY_HEAD.pack(Kind.RELAYED, 0, *RELAY_HEAD.unpack_from(datagram)[2:]) + datagram[RELAY_BYTES:]
-            for datagram in datagrams]
+    return [
+        RELAY_HEAD.pack(Kind.RELAYED, 0, *RELAY_HEAD.unpack_from(datagram)[2:]) + datagram[RELAY_BYTES:]
+        for datagram in datagrams
+    ]
 
 
 # -- from end to end -----------------------------------------------------------------------------------------------
 
+
 @pytest.mark.slow
-@pytest.mark.parametrize("sizes", [
-    [1], [A_DATAGRAM], [60_000], [65_000], [60_000] * 20, [64] * 300, [64, 60_000, 64, 1500, 64_000, 1, 20_000] * 5,
-], ids=lambda sizes: f"{len(sizes)} of {max(sizes)}")
+@pytest.mark.parametrize(
+    "sizes",
+    [[1], [A_DATAGRAM], [60_000], [65_000], [60_000] * 20, [64] * 300, [64, 60_000, 64, 1500, 64_000, 1, 20_000] * 5],
+    ids=lambda sizes: f"{len(sizes)} of {max(sizes)}",
+)
 def test_frames_of_any_size_arrive_in_order_in_both_directions(trio: Trio, clock: Clock, sizes: list[int]) -> None:
     a, b, c = trio.a, trio.b, trio.c
     there, back = ([end.frame(other, os.urandom(size)) for size in sizes] for end, other in ((a, c), (c, a)))
@@ -97,13 +102,17 @@ def test_frames_of_any_size_arrive_in_order_in_both_directions(trio: Trio, clock
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("lost", [[0], [5, 6], [FRAGMENTS - 1], list(range(FRAGMENTS))],
-                         ids=["first", "two", "last", "all"])
+@pytest.mark.parametrize(
+    "lost", [[0], [5, 6], [FRAGMENTS - 1], list(range(FRAGMENTS))], ids=["first", "two", "last", "all"]
+)
 def test_what_is_lost_is_asked_for_and_comes_in_order(trio: Trio, clock: Clock, lost: list[int]) -> None:
     a, b, c = trio.a, trio.b, trio.c
     payload, rest = os.urandom(60_000), [os.urandom(64), os.urandom(A_DATAGRAM)]
-    singly(a, [datagram for number, datagram in enumerate(sealed(trio, payload, clock.now)) if number not in lost],
-           b.address)
+    singly(
+        a,
+        [datagram for number, datagram in enumerate(sealed(trio, payload, clock.now)) if number not in lost],
+        b.address,
+    )
     for each in rest:
         a.send(a.frame(c, each), clock.now)
     trio.run(clock, lambda: len(c.frames) == 3)
@@ -126,6 +135,7 @@ def test_what_is_asked_for_is_sent_again_at_once(trio: Trio, clock: Clock, size:
 
 # -- who sends -----------------------------------------------------------------------------------------------------
 
+
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [1400, 1500, 60_000, 64_000, 65_000])
 def test_fragments_leave_each_with_the_relay_header_and_none_is_too_long(trio: Trio, clock: Clock, size: int) -> None:
@@ -139,19 +149,22 @@ def test_fragments_leave_each_with_the_relay_header_and_none_is_too_long(trio: T
 def test_relay_header_reduces_every_size() -> None:
     search = SizeSearch(9000, RELAY_BYTES)
     assert search.size == limits.FIRST_SIZE - RELAY_BYTES
-    assert {size + RELAY_BYTES for size in search.candidates(0.0)} == {size for size in limits.SIZES
-                                                                      if size > limits.FIRST_SIZE}
+    assert {size + RELAY_BYTES for size in search.candidates(0.0)} == {
+        size for size in limits.SIZES if size > limits.FIRST_SIZE
+    }
     assert search.shrink(0.0)
     assert search.size == limits.SIZES[0] - RELAY_BYTES
 
 
 # -- who passes on -------------------------------------------------------------------------------------------------
 
+
 @pytest.mark.slow
 @pytest.mark.parametrize("sending", [burst, singly])
 @pytest.mark.parametrize("count", [1, 2, FRAGMENTS])
 def test_what_is_passed_on_goes_at_once_and_differs_in_the_hops_alone(
-        trio: Trio, clock: Clock, sending: Callable[[End, list[bytes], Address], None], count: int) -> None:
+    trio: Trio, clock: Clock, sending: Callable[[End, list[bytes], Address], None], count: int
+) -> None:
     datagrams = sealed(trio, os.urandom(60_000), clock.now)[-count:]
     assert len(datagrams) == count
     sending(trio.a, datagrams, trio.b.address)
@@ -175,23 +188,30 @@ def head(datagram: bytes, **fields: int | bytes) -> bytes:
 
 
 def flip(datagram: bytes, at: int) -> bytes:
-    return datagram[:at] + bytes([datagram[at] ^ 1]) + datagram[at + 1:]
+    return datagram[:at] + bytes([datagram[at] ^ 1]) + datagram[at + 1 :]
 
 
 SPOILS: list[Callable[[bytes], bytes]] = [
-    lambda datagram: head(datagram, hops=0), lambda datagram: head(datagram, hops=255),
-    lambda datagram: head(datagram, to=b"x" * 8), lambda datagram: head(datagram, origin=b"x" * 8),
+    lambda datagram: head(datagram, hops=0),
+    lambda datagram: head(datagram, hops=255),
+    lambda datagram: head(datagram, to=b"x" * 8),
+    lambda datagram: head(datagram, origin=b"x" * 8),
     lambda datagram: head(datagram, to=RELAY_HEAD.unpack_from(datagram)[3]),
     *(partial(flip, at=at) for at in (0, 2, 4, 11, 12, 15, 16, 19)),
-    *(lambda datagram, kind=kind: datagram[:RELAY_BYTES] + bytes([kind]) + datagram[RELAY_BYTES + 1:]  # type: ignore[misc]
-      for kind in (Kind.CONTROL, Kind.RELAYED)),
+    *(
+        lambda datagram, kind=kind: datagram[:RELAY_BYTES] + bytes([kind]) + datagram[RELAY_BYTES + 1 :]  # type: ignore[misc]
+        for kind in (Kind.CONTROL, Kind.RELAYED)
+    ),
 ]
 
 
 def expected(relaying: Relaying, datagrams: list[bytes], source: Address) -> list[tuple[Address, bytes]]:
     """Return the datagrams that must be forwarded when each is filtered individually."""
-    taken = [relaying.take(datagram, source) for datagram in datagrams
-             if datagram[0] == Kind.RELAYED and len(datagram) > HEADER_BYTES]
+    taken = [
+        relaying.take(datagram, source)
+        for datagram in datagrams
+        if datagram[0] == Kind.RELAYED and len(datagram) > HEADER_BYTES
+    ]
     return [(each.address, each.datagram) for each in taken if isinstance(each, SendDatagram)]
 
 
@@ -206,7 +226,8 @@ def check(trio: Trio, sender: End, datagrams: list[bytes], now: float) -> None:
     burst(sender, datagrams, b.address)
     b.receiver.pump(now)
     assert [(end.address, datagram) for end in (trio.a, trio.c) for datagram in end.waiting()] == sorted(
-        wanted, key=lambda sent: sent[0] == trio.c.address)
+        wanted, key=lambda sent: sent[0] == trio.c.address
+    )
     relayed = {reason: number for reason, number in refused.items() if reason.startswith("relayed")}
     assert relayed == counted
 
@@ -214,11 +235,16 @@ def check(trio: Trio, sender: End, datagrams: list[bytes], now: float) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("places", [[0], [7], [FRAGMENTS - 1], list(range(FRAGMENTS))], ids=["0", "7", "last", "all"])
 def test_burst_with_foreign_headers_is_filtered_like_single_datagrams(
-        trio: Trio, clock: Clock, places: list[int]) -> None:
+    trio: Trio, clock: Clock, places: list[int]
+) -> None:
     datagrams = sealed(trio, os.urandom(60_000), clock.now)
     for spoil in SPOILS:
-        check(trio, trio.a, [spoil(datagram) if place in places else datagram
-                             for place, datagram in enumerate(datagrams)], clock.now)
+        check(
+            trio,
+            trio.a,
+            [spoil(datagram) if place in places else datagram for place, datagram in enumerate(datagrams)],
+            clock.now,
+        )
 
 
 @pytest.mark.slow
@@ -228,9 +254,11 @@ def test_arbitrary_bursts_are_filtered_like_single_datagrams(trio: Trio, clock: 
     whole = sealed(trio, os.urandom(60_000), clock.now)
     for _ in range(40):
         first, share = rng.randrange(FRAGMENTS - 1), rng.choice([0.0, 0.03, 0.5])
-        datagrams = [rng.choice(SPOILS)(datagram) if rng.random() < share else datagram
-                     for datagram in whole[first:rng.randrange(first + 1, FRAGMENTS)]]
-        datagrams[-1] = datagrams[-1][:rng.randrange(RELAY_BYTES, MTU + 1)]
+        datagrams = [
+            rng.choice(SPOILS)(datagram) if rng.random() < share else datagram
+            for datagram in whole[first : rng.randrange(first + 1, FRAGMENTS)]
+        ]
+        datagrams[-1] = datagrams[-1][: rng.randrange(RELAY_BYTES, MTU + 1)]
         check(trio, rng.choice([trio.a, trio.a, trio.c]), datagrams, clock.now)
 
 
@@ -257,7 +285,7 @@ def test_burst_from_an_unknown_host_is_dropped_and_counted_in_full(trio: Trio, c
 def test_bursts_of_any_size_are_filtered_like_single_datagrams(trio: Trio, clock: Clock, size: int) -> None:
     whole = sealed(trio, os.urandom(60_000), clock.now)[0].ljust(size, b"x")
     for last in (1, 16, 17, 20, 21, 36, 37, size):
-        check(trio, trio.a, [whole[:size]] * (limits.SPILLS - 1) + [whole[:min(last, size)]], clock.now)
+        check(trio, trio.a, [whole[:size]] * (limits.SPILLS - 1) + [whole[: min(last, size)]], clock.now)
 
 
 def test_datagrams_of_another_size_are_coalesced_once_that_size_dominates(trio: Trio, clock: Clock) -> None:
@@ -267,6 +295,7 @@ def test_datagrams_of_another_size_are_coalesced_once_that_size_dominates(trio: 
 
 
 # -- who receives --------------------------------------------------------------------------------------------------
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("cut", [1, 20, FRAGMENTS - 1])
@@ -314,7 +343,8 @@ def test_parts_in_disorder_and_twice_make_each_unit_once(trio: Trio, clock: Cloc
 @pytest.mark.parametrize("at", [0, 7, FRAGMENTS - 1])
 @pytest.mark.parametrize("cut", [None, 20])
 def test_a_forged_fragment_is_found_out_and_the_unit_comes_again(
-        trio: Trio, clock: Clock, at: int, cut: int | None) -> None:
+    trio: Trio, clock: Clock, at: int, cut: int | None
+) -> None:
     a, b, c, payload = trio.a, trio.b, trio.c, os.urandom(60_000)
     datagrams = passed_on(sealed(trio, payload, clock.now))
     kept = RELAY_BYTES + HEADER_BYTES
@@ -333,12 +363,13 @@ def test_a_forged_fragment_is_found_out_and_the_unit_comes_again(
 @pytest.mark.parametrize("at", [0, 7, FRAGMENTS - 1])
 @pytest.mark.parametrize("fields", [(2, 3, 4), (Kind.DATA, 0, 0), (Kind.DATA, 255, 3), (Kind.DATA, FRAGMENTS, 41)])
 def test_what_lies_between_the_fragments_of_a_unit_costs_no_other(
-        trio: Trio, clock: Clock, at: int, fields: tuple[int, int, int]) -> None:
+    trio: Trio, clock: Clock, at: int, fields: tuple[int, int, int]
+) -> None:
     a, b, c, payload = trio.a, trio.b, trio.c, os.urandom(60_000)
     datagrams = passed_on(sealed(trio, payload, clock.now))
     _, _, _, receiver, counter = HEADER.unpack_from(datagrams[at], RELAY_BYTES)
     foreign = HEADER.pack(*fields, receiver, counter + 5)
-    datagrams[at] = datagrams[at][:RELAY_BYTES] + foreign + datagrams[at][RELAY_BYTES + HEADER_BYTES:]
+    datagrams[at] = datagrams[at][:RELAY_BYTES] + foreign + datagrams[at][RELAY_BYTES + HEADER_BYTES :]
     burst(b, datagrams, c.address)
     c.turn(clock.now)
     a.send(a.frame(c, b"the next"), clock.now)
@@ -367,8 +398,9 @@ def test_garbage_costs_nothing_but_a_count(trio: Trio, clock: Clock) -> None:
     for size in (1, 15, 16, 17, 32, 100, MTU - RELAY_BYTES, MTU, 9000):
         for kind in range(8):
             singly(b, [prefix + bytes([kind]) + os.urandom(size - 1)], c.address)
-            singly(b, [prefix + (HEADER.pack(kind, 3, 0, receiver.session.remote, 5) + os.urandom(9000))[:size]],
-                   c.address)
+            singly(
+                b, [prefix + (HEADER.pack(kind, 3, 0, receiver.session.remote, 5) + os.urandom(9000))[:size]], c.address
+            )
         c.turn(clock.now)
     a.send(a.frame(c, b"still here"), clock.now)
     trio.run(clock, lambda: a.frame(c, b"still here") in c.frames)

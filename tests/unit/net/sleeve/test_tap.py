@@ -16,8 +16,7 @@ def cleared_cache() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("device", ["a directory", "no device", "another device", "nothing"])
-def test_a_file_of_that_name_makes_no_tap_devices(device: str, tmp_path: Path,
-                                                  monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_file_of_that_name_makes_no_tap_devices(device: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "a directory").mkdir()
     (tmp_path / "no device").touch()
     (tmp_path / "another device").symlink_to("/dev/null")

@@ -1,8 +1,8 @@
 """Sleeves wired together under a virtual clock; everything is derived from fixed seeds, so every run is the same.
 
-     a ──┐
-     b ──┼── net: delays, drops, doubles, reorders as the test says
-     c ──┘
+a ──┐
+b ──┼── net: delays, drops, doubles, reorders as the test says
+c ──┘
 """
 
 import hashlib
@@ -30,7 +30,7 @@ def fragments_of(length: int, size: int) -> int:
 def split(header_of: Sequence[bytes], sealed: bytes | memoryview, size: int) -> list[bytes]:
     """Return the datagrams of a unit."""
     room = size - HEADER_BYTES
-    return [header + bytes(sealed[index * room:(index + 1) * room]) for index, header in enumerate(header_of)]
+    return [header + bytes(sealed[index * room : (index + 1) * room]) for index, header in enumerate(header_of)]
 
 
 def key_pair(name: str) -> KeyPair:
@@ -63,8 +63,9 @@ class Host:
         counter, total = session.next_unit(), fragments_of(len(plain) + 16, there.sizes.size)
         sealed = session.seal_unit(counter, total, plain)
         room = there.sizes.size - HEADER_BYTES
-        datagrams = [session.header(counter, total, index) + sealed[index * room:(index + 1) * room]
-                     for index in range(total)]
+        datagrams = [
+            session.header(counter, total, index) + sealed[index * room : (index + 1) * room] for index in range(total)
+        ]
         self.kept[session.remote, counter] = datagrams
         if there.note_sent(now):
             self.core.schedule(there, now)

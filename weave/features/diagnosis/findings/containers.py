@@ -11,8 +11,15 @@ from weave.api.trace import BROKEN, WARNING
 from weave.features.diagnosis.facts import ContainerFacts, Listener, SpoofedSource
 
 
-def container_findings(host: str, containers: Iterable[ContainerFacts], owners: Mapping[str, str], *, mtu: int,
-                       is_guarded: bool, source: IPAddress | None = None) -> Iterator[FindingReport]:
+def container_findings(
+    host: str,
+    containers: Iterable[ContainerFacts],
+    owners: Mapping[str, str],
+    *,
+    mtu: int,
+    is_guarded: bool,
+    source: IPAddress | None = None,
+) -> Iterator[FindingReport]:
     """Yield the findings about containers. `owners` maps each assigned address to its container.
 
     `is_guarded`: the source guard drops packets whose source MAC or address is not assigned to the container.
@@ -31,15 +38,21 @@ def container_findings(host: str, containers: Iterable[ContainerFacts], owners: 
 def owners_of(report: Report) -> dict[str, str]:
     """Map each assigned IP to its container. The IPs stay strings, because parsing thousands of IPs is slow."""
     names = dns_names(report)
-    return {text.partition("/")[0]: f"{display_name(row['ContainerID'], names)} on {row['NickName']}"
-            for row in report["Endpoints"] for text in row["Addresses"]}
+    return {
+        text.partition("/")[0]: f"{display_name(row['ContainerID'], names)} on {row['NickName']}"
+        for row in report["Endpoints"]
+        for text in row["Addresses"]
+    }
 
 
 def dns_names(report: Report, peer: str = "") -> dict[str, str]:
     """Map the id of each container to its first DNS name, without the domain. With `peer`, only its containers."""
     records = [] if report["DNS"] is None else report["DNS"]["Entries"]
-    return {row["ContainerID"]: row["Hostname"].partition(".")[0] for row in reversed(records)
-            if peer in ("", row["Origin"])}
+    return {
+        row["ContainerID"]: row["Hostname"].partition(".")[0]
+        for row in reversed(records)
+        if peer in ("", row["Origin"])
+    }
 
 
 def display_name(container: str, names: Mapping[str, str]) -> str:
@@ -47,22 +60,32 @@ def display_name(container: str, names: Mapping[str, str]) -> str:
     return names.get(container) or container.rpartition(".")[2][:SHORT_CHARACTERS]
 
 
-def spoofing_findings(host: str, sources: Iterable[SpoofedSource], titles: Mapping[str, str],
-                      owners: Mapping[str, str]) -> Iterator[FindingReport]:
+def spoofing_findings(
+    host: str, sources: Iterable[SpoofedSource], titles: Mapping[str, str], owners: Mapping[str, str]
+) -> Iterator[FindingReport]:
     """Yield a finding for each spoofed source. `titles` maps each bridge port to its container's name."""
     for item in sources:
         title = titles.get(item.port, "a container")
         if item.mac:
-            yield finding(BROKEN, "container", host, f"{title} sends from the MAC {item.mac}, which weave did not "
-                          "assign to it, so the source guard drops these packets", "if the container runs a bridge, "
-                          "macvlan or VM, masquerade that traffic, or start this host's router with --no-source-guard")
+            yield finding(
+                BROKEN,
+                "container",
+                host,
+                f"{title} sends from the MAC {item.mac}, which weave did not "
+                "assign to it, so the source guard drops these packets",
+                "if the container runs a bridge, "
+                "macvlan or VM, masquerade that traffic, or start this host's router with --no-source-guard",
+            )
             continue
         owner = owners.get(str(item.address))
         status = f"is assigned to {owner}" if owner else "weave did not assign to it"
-        yield finding(BROKEN, "container", host,
-                      f"{title} sends from {item.address}, which {status}, so the source guard drops these packets",
-                      f"assign the address to {title} with `weave attach`, or masquerade the traffic that {title} "
-                      "forwards")
+        yield finding(
+            BROKEN,
+            "container",
+            host,
+            f"{title} sends from {item.address}, which {status}, so the source guard drops these packets",
+            f"assign the address to {title} with `weave attach`, or masquerade the traffic that {title} forwards",
+        )
 
 
 def _interface(host: str, item: ContainerFacts, mtu: int, *, is_guarded: bool) -> Iterator[FindingReport]:
@@ -74,43 +97,79 @@ def _interface(host: str, item: ContainerFacts, mtu: int, *, is_guarded: bool) -
         yield wrong(f"{name} is down in {item.title}", f"ip link set {name} up")
         return
     if not inside.has_arp:
-        yield wrong(f"{name} of {item.title} has ARP disabled (NOARP), so it cannot reach other containers",
-                    f"ip link set {name} arp on")
+        yield wrong(
+            f"{name} of {item.title} has ARP disabled (NOARP), so it cannot reach other containers",
+            f"ip link set {name} arp on",
+        )
     if inside.mac != item.mac and is_guarded:
-        yield wrong(f"{name} of {item.title} has the MAC {inside.mac} instead of {item.mac}, so the source guard drops "
-                    "its packets", f"ip link set {name} address {item.mac}")
+        yield wrong(
+            f"{name} of {item.title} has the MAC {inside.mac} instead of {item.mac}, so the source guard drops "
+            "its packets",
+            f"ip link set {name} address {item.mac}",
+        )
     if inside.mtu > mtu:
-        yield wrong(f"{name} of {item.title} has MTU {inside.mtu}, but the weave network has MTU {mtu}, so larger "
-                    "packets are lost", f"ip link set {name} mtu {mtu}")
+        yield wrong(
+            f"{name} of {item.title} has MTU {inside.mtu}, but the weave network has MTU {mtu}, so larger "
+            "packets are lost",
+            f"ip link set {name} mtu {mtu}",
+        )
     elif 0 < port_mtu < inside.mtu:
-        yield finding(BROKEN, "container", host, f"the host-side veth {port} of {item.title} has MTU {port_mtu} "
-                      f"instead of {inside.mtu}, so large packets are lost", "", f"ip link set {port} mtu {inside.mtu}",
-                      safe=True)
+        yield finding(
+            BROKEN,
+            "container",
+            host,
+            f"the host-side veth {port} of {item.title} has MTU {port_mtu} "
+            f"instead of {inside.mtu}, so large packets are lost",
+            "",
+            f"ip link set {port} mtu {inside.mtu}",
+            safe=True,
+        )
     for address in (lost for lost in item.addresses if lost.ip not in {found.ip for found in inside.addresses}):
         if address.version == 6 and not inside.has_ipv6:
-            yield wrong(f"IPv6 is disabled on {name} in {item.title}, so it lost its address {address.ip}",
-                        f"sh -c 'sysctl -w net.ipv6.conf.{name}.disable_ipv6=0; ip address add {address} dev {name}'")
+            yield wrong(
+                f"IPv6 is disabled on {name} in {item.title}, so it lost its address {address.ip}",
+                f"sh -c 'sysctl -w net.ipv6.conf.{name}.disable_ipv6=0; ip address add {address} dev {name}'",
+            )
         else:
-            yield wrong(f"{name} in {item.title} is missing the address {address.ip}",
-                        f"ip address add {address} dev {name}")
+            yield wrong(
+                f"{name} in {item.title} is missing the address {address.ip}", f"ip address add {address} dev {name}"
+            )
 
 
 def _unassigned(host: str, item: ContainerFacts, address: IPInterface, owner: str) -> FindingReport:
     """Return the finding for a container that uses an address not assigned to it. `owner` is the assignee, if any."""
     subnet = next((assigned.network for assigned in item.addresses if address.ip in assigned.network), None)
     if item.inside.is_temporary and address.version == 6 and subnet is not None:
-        return finding(BROKEN, "container", host, f"{item.title} sends from the temporary (privacy) IPv6 address "
-                       f"{address.ip}, so the source guard drops its packets", "disable temporary addresses",
-                       item.inside_command(f"sysctl -w net.ipv6.conf.{item.interface}.use_tempaddr=0"), safe=True)
+        return finding(
+            BROKEN,
+            "container",
+            host,
+            f"{item.title} sends from the temporary (privacy) IPv6 address "
+            f"{address.ip}, so the source guard drops its packets",
+            "disable temporary addresses",
+            item.inside_command(f"sysctl -w net.ipv6.conf.{item.interface}.use_tempaddr=0"),
+            safe=True,
+        )
     cidr = f"{address.ip}/{(subnet or address.network).prefixlen}"
     if owner:
-        return finding(BROKEN, "container", host, f"{item.title} uses {address.ip}, which is assigned to {owner}, so "
-                       "the source guard drops packets from this address",
-                       f"detach {cidr} from {owner}, then assign it to {item.title}",
-                       f"weave attach {cidr} {quote(item.ident)}")
-    return finding(WARNING, "container", host, f"{item.title} has the address {address.ip}, which weave did not assign "
-                   "to it, so the source guard drops packets from this address",
-                   "remove the address, or assign it to the container", f"weave attach {cidr} {quote(item.ident)}")
+        return finding(
+            BROKEN,
+            "container",
+            host,
+            f"{item.title} uses {address.ip}, which is assigned to {owner}, so "
+            "the source guard drops packets from this address",
+            f"detach {cidr} from {owner}, then assign it to {item.title}",
+            f"weave attach {cidr} {quote(item.ident)}",
+        )
+    return finding(
+        WARNING,
+        "container",
+        host,
+        f"{item.title} has the address {address.ip}, which weave did not assign "
+        "to it, so the source guard drops packets from this address",
+        "remove the address, or assign it to the container",
+        f"weave attach {cidr} {quote(item.ident)}",
+    )
 
 
 def stuck_finding(host: str, container: str, listener: Listener) -> FindingReport:
@@ -119,6 +178,11 @@ def stuck_finding(host: str, container: str, listener: Listener) -> FindingRepor
     if listener.protocol == "tcp":
         symptom = f"is not accepting connections ({listener.waiting} are queued)"
         unread = "connections were not accepted"
-    return finding(BROKEN, "service", host, f"the process that listens on {listener.protocol}/{listener.port} in "
-                   f"{container} {symptom}", "restart the process, or find out why it is blocked",
-                   seen=f"{listener.waiting} {unread} for one second")
+    return finding(
+        BROKEN,
+        "service",
+        host,
+        f"the process that listens on {listener.protocol}/{listener.port} in {container} {symptom}",
+        "restart the process, or find out why it is blocked",
+        seen=f"{listener.waiting} {unread} for one second",
+    )

@@ -38,31 +38,55 @@ def host_findings(report: Report, facts: HostFacts, *, vxlan_port: int, is_gatew
     """
     host = report["Router"]["NickName"]
     flows = [*_between_hosts(report, facts, vxlan_port), *_of_containers(report, facts, is_gateway)]
-    ports = [item for port in facts.network.ports.values()
-             for item in port_findings(port, facts.containers.get(port.name, "a container"))]
-    for item in (*_settings(facts, is_gateway=is_gateway), *drops(facts.network.rules, flows),
-                 *_routes(report, facts), *_underlay_mtu(report, facts), *ports, *process_problems(facts)):
+    ports = [
+        item
+        for port in facts.network.ports.values()
+        for item in port_findings(port, facts.containers.get(port.name, "a container"))
+    ]
+    for item in (
+        *_settings(facts, is_gateway=is_gateway),
+        *drops(facts.network.rules, flows),
+        *_routes(report, facts),
+        *_underlay_mtu(report, facts),
+        *ports,
+        *process_problems(facts),
+    ):
         yield {**item, "Host": host}
 
 
 def forwarding_findings(network: HostNetwork, version: int) -> list[FindingReport]:
     """Return a finding if IP forwarding is disabled: on the whole host, on the bridge, or on the uplink."""
-    return [problem(BROKEN, "settings", f"net.{name} is 0, so this host does not forward between containers and "
-                    "external networks", "", f"sysctl -w net.{name}=1", safe=True)
-            for name, value in network.settings.items()
-            if value == "0" and name.startswith(f"ipv{version}.") and "forward" in name][:1]
+    return [
+        problem(
+            BROKEN,
+            "settings",
+            f"net.{name} is 0, so this host does not forward between containers and external networks",
+            "",
+            f"sysctl -w net.{name}=1",
+            safe=True,
+        )
+        for name, value in network.settings.items()
+        if value == "0" and name.startswith(f"ipv{version}.") and "forward" in name
+    ][:1]
 
 
 def _settings(facts: HostFacts, *, is_gateway: bool) -> Iterator[FindingReport]:
     yield from forwarding_findings(facts.network, 4) if is_gateway else ()
     count, limit = (int(facts.network.settings.get(f"netfilter.nf_conntrack_{name}", 0)) for name in ("count", "max"))
     if limit and count >= MAX_USAGE * limit:
-        yield problem(BROKEN, "settings", f"the conntrack table has {count} of at most {limit} entries, and the kernel "
-                      "drops new connections when it is full", "",
-                      f"sysctl -w net.netfilter.nf_conntrack_max={2 * limit}", safe=True)
+        yield problem(
+            BROKEN,
+            "settings",
+            f"the conntrack table has {count} of at most {limit} entries, and the kernel "
+            "drops new connections when it is full",
+            "",
+            f"sysctl -w net.netfilter.nf_conntrack_max={2 * limit}",
+            safe=True,
+        )
 
 
 # -- packets ----------------------------------------------------------------------------------------------------------
+
 
 def _between_hosts(report: Report, facts: HostFacts, vxlan_port: int) -> Iterator[RequiredFlow]:
     """Yield the host-to-host flows that this host's firewall must accept."""
@@ -74,9 +98,13 @@ def _between_hosts(report: Report, facts: HostFacts, vxlan_port: int) -> Iterato
             continue
         device = facts.routes.get(remote, RouteLookup()).device
         yield from tunnel_flows(link, remote, device, port, vxlan_port)
-        yield RequiredFlow(TracedPacket("tcp", port, remote, remote), received(remote.version, device),
-                           f"mesh connections from {link['NickName']} (TCP {port})", is_critical=not is_connected,
-                           other=link["NickName"])
+        yield RequiredFlow(
+            TracedPacket("tcp", port, remote, remote),
+            received(remote.version, device),
+            f"mesh connections from {link['NickName']} (TCP {port})",
+            is_critical=not is_connected,
+            other=link["NickName"],
+        )
 
 
 def _of_containers(report: Report, facts: HostFacts, is_gateway: bool) -> Iterator[RequiredFlow]:
@@ -86,19 +114,35 @@ def _of_containers(report: Report, facts: HostFacts, is_gateway: bool) -> Iterat
         address = ip_interface(text)
         near, far = address.network[1], address.network[2]
         between = TracedPacket("tcp", 80, near, far)
-        yield RequiredFlow(between, (HookPoint(("bridge",), "prerouting"), HookPoint(("bridge",), "forward")),
-                           "packets between containers")
+        yield RequiredFlow(
+            between,
+            (HookPoint(("bridge",), "prerouting"), HookPoint(("bridge",), "forward")),
+            "packets between containers",
+        )
         if facts.network.is_on(BRIDGE_NF_CALL[address.version]):
-            yield RequiredFlow(between, forwarded(address.version, bridge, bridge), "packets between containers",
-                               f", and {BRIDGE_NF_CALL[address.version].partition('.')[2]} is 1", iif=bridge,
-                               oif=bridge)
+            yield RequiredFlow(
+                between,
+                forwarded(address.version, bridge, bridge),
+                "packets between containers",
+                f", and {BRIDGE_NF_CALL[address.version].partition('.')[2]} is 1",
+                iif=bridge,
+                oif=bridge,
+            )
         if is_gateway:
-            yield RequiredFlow(TracedPacket("tcp", 80, near, EXTERNAL[address.version], is_masqueraded=True),
-                               forwarded(address.version, bridge, "")[:1], "outbound container traffic", iif=bridge)
+            yield RequiredFlow(
+                TracedPacket("tcp", 80, near, EXTERNAL[address.version], is_masqueraded=True),
+                forwarded(address.version, bridge, "")[:1],
+                "outbound container traffic",
+                iif=bridge,
+            )
         if report["DNS"] is not None:
             query = TracedPacket("udp", 53, far, address.ip)
-            yield RequiredFlow(query, (HookPoint(("bridge",), "input"), *received(address.version, bridge)),
-                               "DNS queries from containers (udp/53)", iif=bridge)
+            yield RequiredFlow(
+                query,
+                (HookPoint(("bridge",), "input"), *received(address.version, bridge)),
+                "DNS queries from containers (udp/53)",
+                iif=bridge,
+            )
 
 
 def _routes(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
@@ -116,9 +160,15 @@ def _routes(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
             if route is not None and route.device not in reported:
                 reported.add(route.device)
                 what = f"container addresses such as {address}"
-                yield problem(BROKEN, "route", f"this host routes {what} via {route.device} instead of via the bridge "
-                              f"{bridge}" if route.device else f"a route of this host rejects {what} ({route.error})",
-                              "remove the conflicting route. To show the route, run", f"ip route get {address}")
+                yield problem(
+                    BROKEN,
+                    "route",
+                    f"this host routes {what} via {route.device} instead of via the bridge {bridge}"
+                    if route.device
+                    else f"a route of this host rejects {what} ({route.error})",
+                    "remove the conflicting route. To show the route, run",
+                    f"ip route get {address}",
+                )
 
 
 def _other_source(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
@@ -130,16 +180,25 @@ def _other_source(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
             continue
         source = facts.routes.get(remote, RouteLookup()).source
         if source not in (None, own) and facts.routes.get(own, RouteLookup()).device == "lo":  # otherwise it is NAT
-            yield problem(WARNING, "route", f"this host sends to {link['NickName']} from {source}, but "
-                          f"{link['NickName']} accepts its VXLAN packets only from {own}, so traffic uses the slower "
-                          "sleeve tunnel", f"set `src {own}` on the route, or start this router with "
-                          f"--advertise-address {source}", other=link["NickName"])
+            yield problem(
+                WARNING,
+                "route",
+                f"this host sends to {link['NickName']} from {source}, but "
+                f"{link['NickName']} accepts its VXLAN packets only from {own}, so traffic uses the slower "
+                "sleeve tunnel",
+                f"set `src {own}` on the route, or start this router with --advertise-address {source}",
+                other=link["NickName"],
+            )
 
 
 def own_addresses(report: Report) -> dict[str, IPAddress]:
     """Return this host's address in the mesh connection of each peer, by peer name."""
-    return {peer["Name"]: address for peer in report["Router"]["Peers"][:MAX_PEERS] for row in peer["Connections"]
-            if row["Name"] == report["Router"]["Name"] and (address := host_of(row["Address"])) is not None}
+    return {
+        peer["Name"]: address
+        for peer in report["Router"]["Peers"][:MAX_PEERS]
+        for row in peer["Connections"]
+        if row["Name"] == report["Router"]["Name"] and (address := host_of(row["Address"])) is not None
+    }
 
 
 def _underlay_mtu(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
@@ -149,14 +208,21 @@ def _underlay_mtu(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
         remote = host_of(link["Address"])
         device = facts.routes.get(remote, RouteLookup()).device if remote is not None else ""
         needed = report["Bridge"]["MTU"] + VXLAN_BYTES[4 if remote is None else remote.version]
-        if device in reported or not 0 < facts.mtus.get(device, 0) < needed or not (
-                VXLAN_FAILED in link["Reason"] or link["Mode"] in PLAIN):
+        if (
+            device in reported
+            or not 0 < facts.mtus.get(device, 0) < needed
+            or not (VXLAN_FAILED in link["Reason"] or link["Mode"] in PLAIN)
+        ):
             continue
         reported.add(device)
-        yield problem(WARNING, MTU, f"{device} has MTU {facts.mtus[device]}, but VXLAN needs {needed}, so large "
-                      "container packets are slow or lost",
-                      f"start one router with a smaller --mtu, or raise the MTU of {device}",
-                      f"ip link set {device} mtu {needed}")
+        yield problem(
+            WARNING,
+            MTU,
+            f"{device} has MTU {facts.mtus[device]}, but VXLAN needs {needed}, so large "
+            "container packets are slow or lost",
+            f"start one router with a smaller --mtu, or raise the MTU of {device}",
+            f"ip link set {device} mtu {needed}",
+        )
 
 
 def underlay_addresses(report: Report) -> dict[IPAddress, str]:
@@ -184,29 +250,54 @@ def route_to_host(remote: IPAddress, route: RouteLookup, name: str, bridge: str)
     host = f"{name} at {remote}" if name else f"{remote}"
     is_local = route.device == "lo" and route.table == LOCAL_TABLE
     if not route.device:
-        yield problem(BROKEN, "route", f"this host has no usable route to {host} ({route.error})",
-                      "add or correct the route. To show the route, run", f"ip route get {remote}", other=name)
+        yield problem(
+            BROKEN,
+            "route",
+            f"this host has no usable route to {host} ({route.error})",
+            "add or correct the route. To show the route, run",
+            f"ip route get {remote}",
+            other=name,
+        )
     elif route.device == bridge or (route.on_link not in ("", route.device) and not is_local):
-        yield problem(BROKEN, "route", f"this host routes packets for {host} via {route.device}"
-                      + (f", although the peer is on-link on {route.on_link}" if route.on_link else ""),
-                      "remove the conflicting route. To show the route, run",
-                      f"ip route get {remote}", other=name)
+        yield problem(
+            BROKEN,
+            "route",
+            f"this host routes packets for {host} via {route.device}"
+            + (f", although the peer is on-link on {route.on_link}" if route.on_link else ""),
+            "remove the conflicting route. To show the route, run",
+            f"ip route get {remote}",
+            other=name,
+        )
 
 
 def port_findings(port: BridgePort, container: str) -> Iterator[FindingReport]:
     """Yield a finding if a bridge port does not forward. `container` is the name to use if the port is a veth."""
     is_veth = port.name.startswith(CONTAINER_PORT)
     if is_veth and port.is_isolated:
-        yield problem(BROKEN, "forwarding", f"the bridge port {port.name} is isolated, so {container} cannot reach "
-                      "containers on other hosts", "", f"bridge link set dev {port.name} isolated off", safe=True)
+        yield problem(
+            BROKEN,
+            "forwarding",
+            f"the bridge port {port.name} is isolated, so {container} cannot reach containers on other hosts",
+            "",
+            f"bridge link set dev {port.name} isolated off",
+            safe=True,
+        )
     elif not (port.is_up and port.is_forwarding):
         fix = f"bridge link set dev {port.name} state 3" if port.is_up else f"ip link set {port.name} up"
-        yield problem(BROKEN, "container" if is_veth else "forwarding", f"the bridge port {port.name} "
-                      f"{'is not forwarding' if port.is_up else 'is down'}, so "
-                      f"{f'{container} is' if is_veth else 'other hosts are'} unreachable", "", fix, safe=True)
+        yield problem(
+            BROKEN,
+            "container" if is_veth else "forwarding",
+            f"the bridge port {port.name} "
+            f"{'is not forwarding' if port.is_up else 'is down'}, so "
+            f"{f'{container} is' if is_veth else 'other hosts are'} unreachable",
+            "",
+            fix,
+            safe=True,
+        )
 
 
 # -- processes and disk -----------------------------------------------------------------------------------------------
+
 
 def process_problems(facts: HostFacts) -> Iterator[FindingReport]:
     """Yield the findings about weave's processes: state, file descriptors, disk and CPU."""
@@ -214,15 +305,28 @@ def process_problems(facts: HostFacts) -> Iterator[FindingReport]:
         if found is not None:
             yield from _process(name, found)
     if facts.disk is not None and facts.disk.is_read_only:
-        yield problem(BROKEN, "disk", f"the file system of {facts.disk.path} is read-only, so no address can be "
-                      "allocated", "check `dmesg` for disk errors, then remount the file system", "mount -o remount,rw "
-                      f"$(findmnt -nT {facts.disk.path} -o TARGET)")
+        yield problem(
+            BROKEN,
+            "disk",
+            f"the file system of {facts.disk.path} is read-only, so no address can be allocated",
+            "check `dmesg` for disk errors, then remount the file system",
+            f"mount -o remount,rw $(findmnt -nT {facts.disk.path} -o TARGET)",
+        )
     elif facts.disk is not None and facts.disk.free_bytes < MIN_FREE_BYTES:
-        yield problem(BROKEN, "disk", f"the disk of {facts.disk.path} is full ({facts.disk.free_bytes >> 20} MiB "
-                      "free), so no address can be allocated", "free some disk space")
+        yield problem(
+            BROKEN,
+            "disk",
+            f"the disk of {facts.disk.path} is full ({facts.disk.free_bytes >> 20} MiB "
+            "free), so no address can be allocated",
+            "free some disk space",
+        )
     if facts.delay_s > MAX_DELAY_S:
-        yield problem(WARNING, "cpu", f"the router waited {facts.delay_s:.1f} s for CPU time",
-                      "add CPU capacity to this host, or raise the priority of the router")
+        yield problem(
+            WARNING,
+            "cpu",
+            f"the router waited {facts.delay_s:.1f} s for CPU time",
+            "add CPU capacity to this host, or raise the priority of the router",
+        )
     if facts.is_policy_stopped:
         yield problem(BROKEN, "policy", NPC_STOPPED, NPC_FIX)
 
@@ -230,12 +334,27 @@ def process_problems(facts: HostFacts) -> Iterator[FindingReport]:
 def _process(name: str, found: ProcessFacts) -> Iterator[FindingReport]:
     if found.state in ("T", "t"):
         command = f"kill -CONT {found.pid}"
-        yield problem(BROKEN, name, f"the {name} process {found.pid} is stopped (state T), for example by SIGSTOP",
-                      f"`{command}` resumes it", command, safe=True)
+        yield problem(
+            BROKEN,
+            name,
+            f"the {name} process {found.pid} is stopped (state T), for example by SIGSTOP",
+            f"`{command}` resumes it",
+            command,
+            safe=True,
+        )
     elif found.state == "D":
-        yield problem(WARNING, name, f"the {name} process {found.pid} is blocked on disk I/O or in the kernel "
-                      "(state D)", "check the kernel log", "dmesg")
+        yield problem(
+            WARNING,
+            name,
+            f"the {name} process {found.pid} is blocked on disk I/O or in the kernel (state D)",
+            "check the kernel log",
+            "dmesg",
+        )
     if found.file_limit and found.open_files >= MAX_USAGE * found.file_limit:
-        yield problem(BROKEN, name, f"the {name} process {found.pid} has {found.open_files} of at most "
-                      f"{found.file_limit} file descriptors open",
-                      "raise the limit (LimitNOFILE in the systemd unit, or `ulimit -n`) and restart the router")
+        yield problem(
+            BROKEN,
+            name,
+            f"the {name} process {found.pid} has {found.open_files} of at most "
+            f"{found.file_limit} file descriptors open",
+            "raise the limit (LimitNOFILE in the systemd unit, or `ulimit -n`) and restart the router",
+        )

@@ -62,8 +62,9 @@ def read_resolv_conf(text: str) -> ResolvConf:
     lines = [line.split() for line in text.splitlines()]
     search = next((tokens[1:] for tokens in reversed(lines) if tokens[:1] in (["search"], ["domain"])), [])
     options = [token for tokens in lines if tokens[:1] == ["options"] for token in tokens[1:]]
-    ndots = next((token[6:] for token in options if token.startswith("ndots:") and token[6:].isdecimal()),
-                 DEFAULT_NDOTS)
+    ndots = next(
+        (token[6:] for token in options if token.startswith("ndots:") and token[6:].isdecimal()), DEFAULT_NDOTS
+    )
     return ResolvConf(name_servers(text)[:MAX_SERVERS], tuple(search), int(ndots))
 
 
@@ -80,17 +81,23 @@ def uses_dns(nsswitch: str) -> bool:
     return row is None or bool({"dns", "resolve"} & set(row))
 
 
-def file_steps(title: str, name: str, files: ResolverFiles, known: Collection[str], *,
-               is_requested: bool) -> list[StepReport]:
+def file_steps(
+    title: str, name: str, files: ResolverFiles, known: Collection[str], *, is_requested: bool
+) -> list[StepReport]:
     """Return a trace step if a container's /etc/hosts or nsswitch.conf keeps a name from being resolved by DNS.
 
     Otherwise return an empty list.
     """
     conflicting = [address for address in files.listed if address not in known]
     if conflicting and known:
-        return [_step(BROKEN if is_requested else WARNING, f"/etc/hosts of {title} maps {name} to "
-                      f"{', '.join(conflicting)}, but its address is {', '.join(sorted(known))}; remove the entry for "
-                      f"{conflicting[0]} from that file")]
+        return [
+            _step(
+                BROKEN if is_requested else WARNING,
+                f"/etc/hosts of {title} maps {name} to "
+                f"{', '.join(conflicting)}, but its address is {', '.join(sorted(known))}; remove the entry for "
+                f"{conflicting[0]} from that file",
+            )
+        ]
     if files.listed:
         return [_step("ok", f"/etc/hosts of {title} maps {name} to {', '.join(files.listed)}")]
     if not files.uses_dns:
@@ -106,9 +113,19 @@ def candidates(conf: ResolvConf, name: str) -> list[str]:
     return [f"{name}.", *searched] if name.count(".") >= conf.ndots else [*searched, f"{name}."]
 
 
-def names_steps(title: str, name: str, conf: ResolvConf, responses: Sequence[DnsResponse],
-                known: Collection[str], weave_dns: Collection[str], *, is_requested: bool,
-                lost: str = "", upstream: Collection[str] = (), denial: str = "") -> list[StepReport]:
+def names_steps(
+    title: str,
+    name: str,
+    conf: ResolvConf,
+    responses: Sequence[DnsResponse],
+    known: Collection[str],
+    weave_dns: Collection[str],
+    *,
+    is_requested: bool,
+    lost: str = "",
+    upstream: Collection[str] = (),
+    denial: str = "",
+) -> list[StepReport]:
     """Return the trace steps that report whether a container can resolve a name.
 
     `known` has the addresses that are registered for the name, and `weave_dns` the addresses of weave DNS.
@@ -116,6 +133,7 @@ def names_steps(title: str, name: str, conf: ResolvConf, responses: Sequence[Dns
     warning. `lost` names the host that registered the name, if that host is unreachable. `upstream` has the upstream
     DNS servers if the name is external. `denial` explains that network policy blocks queries to weave DNS.
     """
+
     def failed(why: str) -> list[StepReport]:
         return [_step(BROKEN if is_requested else WARNING, f"{title} cannot resolve {name}: {why}")]
 
@@ -124,30 +142,58 @@ def names_steps(title: str, name: str, conf: ResolvConf, responses: Sequence[Dns
     silent = [response.server for response in responses if response.failure and response.failure != "NXDOMAIN"]
     slow = next((response for response in responses if response.seconds >= SLOW_S), None)
     found = next((response for response in responses if response.addresses), None)
-    foreign = "" if set(conf.servers) & set(weave_dns) else (
-        f", and it is not weave DNS ({', '.join(weave_dns) or 'disabled on this host'})")
+    foreign = (
+        ""
+        if set(conf.servers) & set(weave_dns)
+        else (f", and it is not weave DNS ({', '.join(weave_dns) or 'disabled on this host'})")
+    )
     if found is None and silent:
         if denial and not foreign:
             return failed(denial)
         if upstream and not foreign:
-            return failed(f"the host's upstream DNS server {', '.join(upstream)} does not respond or has no such "
-                          f"record; {UPSTREAM_FIX}")
+            return failed(
+                f"the host's upstream DNS server {', '.join(upstream)} does not respond or has no such "
+                f"record; {UPSTREAM_FIX}"
+            )
         why = next(response.failure for response in responses if response.server == silent[0] and response.failure)
-        fix = DNS_ARGS_FIX if foreign else NO_ROUTE_FIX if "Network is unreachable" in why else (
-            "to search the hosts' firewalls for the cause, run: `weave check`")
+        fix = (
+            DNS_ARGS_FIX
+            if foreign
+            else NO_ROUTE_FIX
+            if "Network is unreachable" in why
+            else ("to search the hosts' firewalls for the cause, run: `weave check`")
+        )
         return failed(f"its nameserver {silent[0]} does not respond ({why}){foreign}; {fix}")
     if found is None and lost:
-        return failed(f"its host {lost} is unreachable, and weave DNS omits the records of unreachable hosts; to find "
-                      "the cause, run: `weave check`")
+        return failed(
+            f"its host {lost} is unreachable, and weave DNS omits the records of unreachable hosts; to find "
+            "the cause, run: `weave check`"
+        )
     if found is None:
         fix = DNS_ARGS_FIX if foreign else "use the fully qualified name, or add its domain to `search` in resolv.conf"
-        return failed(f"its nameserver {', '.join(conf.servers)} has no record for "
-                      f"{' or '.join(candidates(conf, name))}{foreign}; {fix}")
-    late = [] if slow is None else [_step(WARNING, f"the DNS server {slow.server} takes {slow.seconds:.1f} s to "
-                                          f"respond to {title}; check that server, or use another")]
-    late += [_step(WARNING, f"the first nameserver of {title}, {server}, does not respond, so every lookup takes "
-                   f"seconds; remove it from the container's resolv.conf, or list {found.server} first")
-             for server in silent[:1]]
+        return failed(
+            f"its nameserver {', '.join(conf.servers)} has no record for "
+            f"{' or '.join(candidates(conf, name))}{foreign}; {fix}"
+        )
+    late = (
+        []
+        if slow is None
+        else [
+            _step(
+                WARNING,
+                f"the DNS server {slow.server} takes {slow.seconds:.1f} s to "
+                f"respond to {title}; check that server, or use another",
+            )
+        ]
+    )
+    late += [
+        _step(
+            WARNING,
+            f"the first nameserver of {title}, {server}, does not respond, so every lookup takes "
+            f"seconds; remove it from the container's resolv.conf, or list {found.server} first",
+        )
+        for server in silent[:1]
+    ]
     return [*late, *_compared(title, name, found, known)]
 
 
@@ -156,20 +202,35 @@ def upstream_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[F
     dead = [response.server for response in responses if response.failure]
     if dead:
         what = "external names do not resolve" if len(dead) == len(responses) else "some lookups take seconds"
-        yield finding(BROKEN if len(dead) == len(responses) else WARNING, "names", host,
-                      f"the upstream DNS server {', '.join(dead)} of {host} does not respond, so {what}", UPSTREAM_FIX,
-                      seen="weave DNS has forwarded client queries upstream, and a test query got no response")
+        yield finding(
+            BROKEN if len(dead) == len(responses) else WARNING,
+            "names",
+            host,
+            f"the upstream DNS server {', '.join(dead)} of {host} does not respond, so {what}",
+            UPSTREAM_FIX,
+            seen="weave DNS has forwarded client queries upstream, and a test query got no response",
+        )
     for response in responses:
         if not response.failure and response.seconds >= SLOW_UPSTREAM_S:
-            yield finding(WARNING, "names", host, f"the upstream DNS server {response.server} of {host} takes "
-                          f"{response.seconds:.1f} s to respond", UPSTREAM_FIX)
+            yield finding(
+                WARNING,
+                "names",
+                host,
+                f"the upstream DNS server {response.server} of {host} takes {response.seconds:.1f} s to respond",
+                UPSTREAM_FIX,
+            )
 
 
 def _compared(title: str, name: str, found: DnsResponse, known: Collection[str]) -> list[StepReport]:
     """Compare a DNS answer with the addresses that are registered in weave DNS."""
     conflicting = sorted(set(found.addresses) - set(known))
     if conflicting and known:
-        return [_step(BROKEN, f"{title} resolves {name} to {', '.join(conflicting)} via {found.server}, but its "
-                      f"address on the weave network is {', '.join(sorted(known))}; remove the conflicting record, or "
-                      "use the fully qualified name")]
+        return [
+            _step(
+                BROKEN,
+                f"{title} resolves {name} to {', '.join(conflicting)} via {found.server}, but its "
+                f"address on the weave network is {', '.join(sorted(known))}; remove the conflicting record, or "
+                "use the fully qualified name",
+            )
+        ]
     return [_step("ok", f"{title} resolves {name} to {', '.join(found.addresses)} via {found.server}")]

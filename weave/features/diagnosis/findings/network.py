@@ -14,29 +14,48 @@ from weave.features.diagnosis.findings.mesh import known_peers
 def overview(report: Report, hosts: int) -> str:
     """Summarise the size of the mesh as its number of hosts and containers."""
     known = {peer["Name"] for peer in known_peers(report)}
-    containers = len({(row["Peer"], row["ContainerID"]) for row in report["Endpoints"]
-                      if row["ContainerID"] != EXPOSE and row["Peer"] in known})
+    containers = len(
+        {
+            (row["Peer"], row["ContainerID"])
+            for row in report["Endpoints"]
+            if row["ContainerID"] != EXPOSE and row["Peer"] in known
+        }
+    )
     return f"{plural(hosts, 'host')}, {plural(containers, 'container')}"
 
 
 def titled(nicknames: Mapping[str, str]) -> dict[str, str]:
     """Return the display name of each peer: its nickname, plus its peer name if the nickname is not unique."""
     count = Counter(nicknames.values())
-    return {name: (nickname if count[nickname] == 1 else f"{nickname} ({name})") if nickname else name
-            for name, nickname in nicknames.items()}
+    return {
+        name: (nickname if count[nickname] == 1 else f"{nickname} ({name})") if nickname else name
+        for name, nickname in nicknames.items()
+    }
 
 
 def unresponsive_router(host: str, requester: str) -> FindingReport:
     """Return the finding for a router that is connected but does not respond to the router of `requester`."""
-    return finding(WARNING, "router", host, f"the router of {host} is connected but does not respond: it is hung, "
-                   "suspended or overloaded, or has just lost its network", "to find the cause, run this on that host",
-                   "weave check", other=requester)
+    return finding(
+        WARNING,
+        "router",
+        host,
+        f"the router of {host} is connected but does not respond: it is hung, "
+        "suspended or overloaded, or has just lost its network",
+        "to find the cause, run this on that host",
+        "weave check",
+        other=requester,
+    )
 
 
 def outdated(host: str) -> FindingReport:
     """Return the finding for a host whose router is too old to support `weave check`."""
-    return finding(WARNING, "router", host, f"{host} was not checked, because its version of weave does not support "
-                   "`weave check`", f"upgrade weave on {host}")
+    return finding(
+        WARNING,
+        "router",
+        host,
+        f"{host} was not checked, because its version of weave does not support `weave check`",
+        f"upgrade weave on {host}",
+    )
 
 
 def denials(flows: Sequence[FlowReport]) -> Iterator[FindingReport]:
@@ -48,6 +67,12 @@ def denials(flows: Sequence[FlowReport]) -> Iterator[FindingReport]:
     first = denied[0]
     ends = " -> ".join(end["Name"] or end["Address"] for end in (first["From"], first["To"]))
     reason = f" by {first['Policy']}" if first["Policy"] else ""
-    yield finding("note", "policy", "", f"network policy has denied connections between {plural(len(pairs), 'pair')} "
-                  f"of endpoints, such as {ends} {first['Protocol']}/{first['Port']}{reason}",
-                  "this includes the probes of weave check. To list the connections, run", "weave flows --denied")
+    yield finding(
+        "note",
+        "policy",
+        "",
+        f"network policy has denied connections between {plural(len(pairs), 'pair')} "
+        f"of endpoints, such as {ends} {first['Protocol']}/{first['Port']}{reason}",
+        "this includes the probes of weave check. To list the connections, run",
+        "weave flows --denied",
+    )

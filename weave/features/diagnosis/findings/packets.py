@@ -1,7 +1,7 @@
 """Locate packet loss from the probe counters of each interface on the path. No I/O.
 
-    this host:   source's veth -> tunnel
-    other host:  tunnel -> destination's veth -> destination
+this host:   source's veth -> tunnel
+other host:  tunnel -> destination's veth -> destination
 """
 
 import errno
@@ -38,8 +38,16 @@ class Lost(NamedTuple):
     command: str = ""
 
 
-def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], rtt_ms: float | None,
-                    hops: Sequence[HopReport], far_host: str, *, is_served: bool = False) -> StepReport:
+def evaluate_probes(
+    flow: str,
+    ends: tuple[str, str],
+    outcomes: Sequence[str],
+    rtt_ms: float | None,
+    hops: Sequence[HopReport],
+    far_host: str,
+    *,
+    is_served: bool = False,
+) -> StepReport:
     """Return the trace step that summarises the probes of one flow.
 
     `outcomes` has the result of each probe; an empty string means no reply. A refused connection normally proves that
@@ -51,36 +59,56 @@ def evaluate_probes(flow: str, ends: tuple[str, str], outcomes: Sequence[str], r
     if "refused" in outcomes and hops and not any(hop["There"] for hop in hops):
         return _step(BROKEN, f"{flow}: the packets are rejected before they leave {ends[0]}", f"{_CHECK} {ends[0]}")
     if "refused" in outcomes and is_served:
-        return _step(BROKEN, f"{flow}: {ends[1]} refuses the connections",
-                     "check that the server is running, that it listens on all addresses, and that no firewall rule "
-                     "rejects the port")
+        return _step(
+            BROKEN,
+            f"{flow}: {ends[1]} refuses the connections",
+            "check that the server is running, that it listens on all addresses, and that no firewall rule "
+            "rejects the port",
+        )
     if answered == sent:
         note = ", which refused the connections" if "refused" in outcomes else ""
         if not note and (proxy := next((hop for hop in hops if hop["Place"] == PROXY), None)):
             if hops[-1] is proxy or hops[-1]["Host"] != far_host or not hops[-1]["There"]:
-                return _step(WARNING, f"{flow}: the probes reached only {_place(proxy)}, so the path from the proxy to "
-                             f"{ends[1]} was not tested", f"send a request from {ends[0]} that the HTTP rules allow")
+                return _step(
+                    WARNING,
+                    f"{flow}: the probes reached only {_place(proxy)}, so the path from the proxy to "
+                    f"{ends[1]} was not tested",
+                    f"send a request from {ends[0]} that the HTTP rules allow",
+                )
             if not hops[-1]["Back"]:  # a server on the proxy's host gets a copy of each SYN
-                return _step(BROKEN, f"{flow}: {ends[1]} received the packets but sent no reply, and only {PROXY} "
-                             "answered", f"{_CHECK} {ends[1]}")
+                return _step(
+                    BROKEN,
+                    f"{flow}: {ends[1]} received the packets but sent no reply, and only {PROXY} answered",
+                    f"{_CHECK} {ends[1]}",
+                )
             note = " (HTTP rules filter the requests)"
         return _step("ok", f"{flow}: {sent} packets reached {ends[1]}{note}; RTT {milliseconds((rtt_ms or 0) / 1000)}")
     if answered:  # TCP has retransmitted, so even a lossy link rarely costs two connections
-        return _step(BROKEN if is_served and flow.startswith("tcp/") and sent - answered > 1 else WARNING,
-                     f"{flow}: {sent - answered} of {sent} probes from {ends[0]} to {ends[1]} got no reply",
-                     "to test all links and backends, run", "weave check")
+        return _step(
+            BROKEN if is_served and flow.startswith("tcp/") and sent - answered > 1 else WARNING,
+            f"{flow}: {sent - answered} of {sent} probes from {ends[0]} to {ends[1]} got no reply",
+            "to test all links and backends, run",
+            "weave check",
+        )
     errors = Counter(outcome for outcome in outcomes if outcome)
     if UNREACHABLE in errors and hops and not any(hop["There"] for hop in hops):
-        return step(NO_ROUTE, BROKEN, f"{flow}: {ends[0]} has no route to {ends[1]}",
-                    f"add a route in {ends[0]}, such as the default route that `weave attach --default-route` sets")
+        return step(
+            NO_ROUTE,
+            BROKEN,
+            f"{flow}: {ends[0]} has no route to {ends[1]}",
+            f"add a route in {ends[0]}, such as the default route that `weave attach --default-route` sets",
+        )
     if errors:
         where, *fix = _rejected(errors.most_common(1)[0][0], ends, hops)
         return _step(BROKEN, f"{flow}: {where}", *fix)
     if flow.startswith("udp/") and all(hop["There"] for hop in hops[-1:]) and not any(hop["Back"] for hop in hops):
         if hops and hops[-1]["Host"] == far_host:
             return _step("ok", f"{flow}: {sent} datagrams passed {_place(hops[-1])} (UDP requires no reply)")
-        return _step(WARNING, f"{flow}: {sent} empty datagrams to {ends[1]} got neither a reply nor an error",
-                     "test with the application's own client")
+        return _step(
+            WARNING,
+            f"{flow}: {sent} empty datagrams to {ends[1]} got neither a reply nor an error",
+            "test with the application's own client",
+        )
     lost = locate(ends, hops, far_host)
     return _step(BROKEN, f"{flow}: {lost.where} ({sent} probes, no reply)", lost.remedy, lost.command)
 
@@ -94,42 +122,65 @@ def lan_fault(packets: PacketsReport, address: IPAddress, owner: str, *, is_over
     if any(hop["There"] for hop in far) or packets["Verdict"]["State"] == WARNING:
         return None
     if owner and not near["There"]:
-        return _step(BROKEN, f"{flow}: {near['Host']} gets no ARP or NDP reply for {address} from its owner {owner}",
-                     f"check the LAN, and the ARP and NDP filters of {owner}")
+        return _step(
+            BROKEN,
+            f"{flow}: {near['Host']} gets no ARP or NDP reply for {address} from its owner {owner}",
+            f"check the LAN, and the ARP and NDP filters of {owner}",
+        )
     if owner and far and packets["Verdict"]["State"] == "ok":
-        return _step(BROKEN, f"{flow}: the probes to {address} were answered, but not through its owner {owner}",
-                     f"find the machine that answers: `ip neigh show {address}` on {near['Host']}")
+        return _step(
+            BROKEN,
+            f"{flow}: the probes to {address} were answered, but not through its owner {owner}",
+            f"find the machine that answers: `ip neigh show {address}` on {near['Host']}",
+        )
     if is_overlay and not packets["Answered"]:
-        return _step(BROKEN, f"{flow}: {address} is not an external IP, and probes via the gateway got no reply",
-                     "use a service with --external-ip, or route the container range from the gateway to a host")
+        return _step(
+            BROKEN,
+            f"{flow}: {address} is not an external IP, and probes via the gateway got no reply",
+            "use a service with --external-ip, or route the container range from the gateway to a host",
+        )
     return None
 
 
 def large_fault(flow: str, ends: tuple[str, str], size: int) -> StepReport:
     """Return the verdict on a path on which connections open, but full-sized TCP segments are lost."""
-    return _step(BROKEN, f"{flow}: connections from {ends[0]} to {ends[1]} open, but large packets are lost",
-                "check the MTU of the NICs and switches on the path, and firewall rules that match the packet length",
-                seen=f"a segment with 2 bytes was answered, and segments with {size} bytes were not")
+    return _step(
+        BROKEN,
+        f"{flow}: connections from {ends[0]} to {ends[1]} open, but large packets are lost",
+        "check the MTU of the NICs and switches on the path, and firewall rules that match the packet length",
+        seen=f"a segment with 2 bytes was answered, and segments with {size} bytes were not",
+    )
 
 
 def unsent(title: str, flow: str, exc: Exception) -> StepReport:
     """Return the trace step for a probe that could not be sent."""
     if isinstance(exc, OSError) and exc.errno in _NO_PORT:
-        return step("service", BROKEN, f"{title} has run out of ephemeral ports ({exc.strerror})",
-                    "close connections in the container, or widen its port range",
-                    "sysctl -w net.ipv4.ip_local_port_range='1024 65535'")
-    return step(PACKETS, BROKEN, f"{flow}: cannot send packets from {title}: {exc}",
-                "check that the container is running and has its address", "weave ps")
+        return step(
+            "service",
+            BROKEN,
+            f"{title} has run out of ephemeral ports ({exc.strerror})",
+            "close connections in the container, or widen its port range",
+            "sysctl -w net.ipv4.ip_local_port_range='1024 65535'",
+        )
+    return step(
+        PACKETS,
+        BROKEN,
+        f"{flow}: cannot send packets from {title}: {exc}",
+        "check that the container is running and has its address",
+        "weave ps",
+    )
 
 
 def _rejected(error: str, ends: tuple[str, str], hops: Sequence[HopReport]) -> Lost:
     """Determine where probes were rejected: in the sender's kernel, or after the last interface that saw them."""
     if not any(hop["There"] for hop in hops):
-        return Lost(f"the kernel refuses to send the packets from {ends[0]} ({error})",
-                    f"{_CHECK} {ends[0]}")
+        return Lost(f"the kernel refuses to send the packets from {ends[0]} ({error})", f"{_CHECK} {ends[0]}")
     seen = [hop for hop in hops if hop["There"]][-1]
-    return Lost(f"the packets are rejected after {_place(seen)} ({error})",
-                f"check for a `reject` rule in the firewall of {seen['Host']}", "nft list ruleset")
+    return Lost(
+        f"the packets are rejected after {_place(seen)} ({error})",
+        f"check for a `reject` rule in the firewall of {seen['Host']}",
+        "nft list ruleset",
+    )
 
 
 def locate(ends: tuple[str, str], hops: Sequence[HopReport], far_host: str) -> Lost:
@@ -143,11 +194,15 @@ def locate(ends: tuple[str, str], hops: Sequence[HopReport], far_host: str) -> L
         return Lost("the packets did not pass any weave interface", f"{_CHECK} {ends[0]}")
     if not far_host and not last["Back"]:
         through = f" via {_place(last)}" if len(hops) > 1 else ""
-        return Lost(f"the packets left {ends[0]}{through}, and were not answered", f"check that {ends[1]} is "
-                    "up and has a return route, and that no firewall on the path drops the packets")
+        return Lost(
+            f"the packets left {ends[0]}{through}, and were not answered",
+            f"check that {ends[1]} is up and has a return route, and that no firewall on the path drops the packets",
+        )
     if far_host and last["Host"] != far_host:
-        return Lost(f"the packets left {last['Host']}, and {far_host} did not report whether they arrived",
-                    f"check {far_host} and the firewalls between the hosts")
+        return Lost(
+            f"the packets left {last['Host']}, and {far_host} did not report whether they arrived",
+            f"check {far_host} and the firewalls between the hosts",
+        )
     for hop in reversed(hops):
         if not hop["Back"]:
             if hop is hops[-1] and not hop["Place"].endswith(f" of {ends[1]}"):
@@ -161,17 +216,25 @@ def locate(ends: tuple[str, str], hops: Sequence[HopReport], far_host: str) -> L
 
 def _between(what: str, start: str, last: HopReport | None, hop: HopReport) -> Lost:
     if last is None:
-        return Lost(f"{what} inside {start}, before {_place(hop)}",
-                    f"{_CHECK} {start}, and `ip neigh` for unanswered ARP or NDP requests")
+        return Lost(
+            f"{what} inside {start}, before {_place(hop)}",
+            f"{_CHECK} {start}, and `ip neigh` for unanswered ARP or NDP requests",
+        )
     if last["Host"] == hop["Host"]:
-        return Lost(f"{what} on {hop['Host']}, between {last['Place']} and {hop['Place']}",
-                    f"check `nft list ruleset` and `bridge fdb` on {hop['Host']}")
+        return Lost(
+            f"{what} on {hop['Host']}, between {last['Place']} and {hop['Place']}",
+            f"check `nft list ruleset` and `bridge fdb` on {hop['Host']}",
+        )
     if not hop["Place"].startswith("tunnel"):
-        return Lost(f"{what} between {_place(last)} and {_place(hop)}",
-                    f"check the LAN, and the firewalls and IP forwarding of {last['Host']} and {hop['Host']}")
-    return Lost(f"{what} between the hosts {last['Host']} and {hop['Host']}",
-                "check that all firewalls between the hosts allow UDP 6783 and 6784; if ping passes, test without "
-                "checksum offload (`ethtool -K DEVICE tx off`)")
+        return Lost(
+            f"{what} between {_place(last)} and {_place(hop)}",
+            f"check the LAN, and the firewalls and IP forwarding of {last['Host']} and {hop['Host']}",
+        )
+    return Lost(
+        f"{what} between the hosts {last['Host']} and {hop['Host']}",
+        "check that all firewalls between the hosts allow UDP 6783 and 6784; if ping passes, test without "
+        "checksum offload (`ethtool -K DEVICE tx off`)",
+    )
 
 
 def _place(hop: HopReport) -> str:

@@ -29,31 +29,56 @@ def defects(found: Quality, ends: str) -> Iterator[FindingReport]:
     share = lost / found.small
     small = f"{found.small_replies} of {found.small} small packets"
     if found.is_flapping:
-        yield problem(BROKEN, LINK, f"the path between {ends} is flapping or failing over: {round(100 * share)}% of "
-                      "the packets are lost, in long runs", "check again; if the loss repeats, watch `ip monitor link`",
-                      seen=f"{small} were answered")
+        yield problem(
+            BROKEN,
+            LINK,
+            f"the path between {ends} is flapping or failing over: {round(100 * share)}% of "
+            "the packets are lost, in long runs",
+            "check again; if the loss repeats, watch `ip monitor link`",
+            seen=f"{small} were answered",
+        )
         return
     if lost >= MIN_LOST and share >= WARNING_LOSS:
-        yield problem(BROKEN if share >= BROKEN_LOSS else WARNING, LINK,
-                      f"{round(100 * share)}% of the packets between {ends} are lost", LOSS_FIX,
-                      seen=f"{small} were answered")
+        yield problem(
+            BROKEN if share >= BROKEN_LOSS else WARNING,
+            LINK,
+            f"{round(100 * share)}% of the packets between {ends} are lost",
+            LOSS_FIX,
+            seen=f"{small} were answered",
+        )
     elif found.large and not found.large_replies and not found.burst_replies:
-        yield problem(BROKEN, LINK, f"large packets between {ends} are lost, but small packets pass", LARGE_FIX,
-                      seen=f"{small} and none of {found.large + found.burst} large packets were answered")
+        yield problem(
+            BROKEN,
+            LINK,
+            f"large packets between {ends} are lost, but small packets pass",
+            LARGE_FIX,
+            seen=f"{small} and none of {found.large + found.burst} large packets were answered",
+        )
     elif found.burst and found.burst - found.burst_replies >= WARNING_BURST_LOSS * found.burst:
-        yield problem(WARNING, LINK, f"packets between {ends} are lost in bursts of traffic",
-                      "check for a rate limit on a switch, at the cloud provider or on a host (`tc qdisc`, `nft list "
-                      "ruleset`)",
-                      seen=f"{found.burst_replies} of {found.burst} packets in a burst and {found.small_replies} of "
-                      f"{found.small} paced packets were answered")
+        yield problem(
+            WARNING,
+            LINK,
+            f"packets between {ends} are lost in bursts of traffic",
+            "check for a rate limit on a switch, at the cloud provider or on a host (`tc qdisc`, `nft list ruleset`)",
+            seen=f"{found.burst_replies} of {found.burst} packets in a burst and {found.small_replies} of "
+            f"{found.small} paced packets were answered",
+        )
     elif 0 < found.bits_per_s < SLOW_BITS_PER_S:
-        yield problem(WARNING, LINK, f"the path between {ends} carries only {found.bits_per_s / 1e6:.1f} Mbit/s",
-                      "check for a rate limit on a switch, at the cloud provider or on a host (`tc qdisc`)",
-                      seen=f"the rate at which {found.burst_replies} replies to a burst arrived")
+        yield problem(
+            WARNING,
+            LINK,
+            f"the path between {ends} carries only {found.bits_per_s / 1e6:.1f} Mbit/s",
+            "check for a rate limit on a switch, at the cloud provider or on a host (`tc qdisc`)",
+            seen=f"the rate at which {found.burst_replies} replies to a burst arrived",
+        )
     if found.rtt_s >= SLOW_S:
-        yield problem(WARNING, LINK, f"the round-trip time between {ends} is high: {milliseconds(found.rtt_s)}",
-                      "check for a congested network or an overloaded host",
-                      seen=f"none of {found.small_replies} round trips was faster")
+        yield problem(
+            WARNING,
+            LINK,
+            f"the round-trip time between {ends} is high: {milliseconds(found.rtt_s)}",
+            "check for a congested network or an overloaded host",
+            seen=f"none of {found.small_replies} round trips was faster",
+        )
 
 
 def link_findings(host: str, measured: Mapping[str, Quality]) -> Iterator[FindingReport]:

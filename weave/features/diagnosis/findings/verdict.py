@@ -41,16 +41,26 @@ def _is_explained(item: FindingReport, found: Sequence[FindingReport]) -> bool:
     """Return whether a finding about two hosts is a symptom of another finding."""
     pair = {item["Host"], item["Other"]}
     return item["Other"] != "" and any(
-        _RANKS.get(item["Subject"], 9) < _RANKS.get(cause["Subject"], -1) and cause["Host"] in pair
+        _RANKS.get(item["Subject"], 9) < _RANKS.get(cause["Subject"], -1)
+        and cause["Host"] in pair
         and (cause["Other"] in pair or (cause["Other"] and cause["Subject"] == "firewall"))  # reported only once
-        and (cause["State"] == BROKEN or (cause["State"] == item["State"] and not item["Seen"])) for cause in found)
+        and (cause["State"] == BROKEN or (cause["State"] == item["State"] and not item["Seen"]))
+        for cause in found
+    )
 
 
 def _with_evidence(found: list[FindingReport]) -> list[FindingReport]:
     """Merge each link symptom (such as packet loss) into the finding that explains it, as evidence."""
     for cause in list(found):
-        symptoms = [item for item in found if item["Subject"] in _RANKS and item["Other"] and item is not cause
-                    and bool(item["Seen"]) in _explained_by(cause) and cause["Host"] in (item["Host"], item["Other"])]
+        symptoms = [
+            item
+            for item in found
+            if item["Subject"] in _RANKS
+            and item["Other"]
+            and item is not cause
+            and bool(item["Seen"]) in _explained_by(cause)
+            and cause["Host"] in (item["Host"], item["Other"])
+        ]
         if symptoms:
             state = min(cause["State"], symptoms[0]["State"], key=_ORDER.index)
             explained: FindingReport = {**cause, "Seen": symptoms[0]["Cause"], "State": state}
@@ -84,8 +94,11 @@ def _links_once(findings: Sequence[FindingReport]) -> Iterable[FindingReport]:
             pair = frozenset((item["Host"], item["Other"]))
             if pair not in worst or _ORDER.index(item["State"]) < _ORDER.index(worst[pair]["State"]):
                 worst[pair] = item
-    yield from (item for item in findings if item["Subject"] != LINK or not item["Other"]
-                or worst[frozenset((item["Host"], item["Other"]))] is item)
+    yield from (
+        item
+        for item in findings
+        if item["Subject"] != LINK or not item["Other"] or worst[frozenset((item["Host"], item["Other"]))] is item
+    )
 
 
 def _merge_hosts(item: FindingReport, hosts: Sequence[str]) -> FindingReport:

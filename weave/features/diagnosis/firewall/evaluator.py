@@ -83,8 +83,9 @@ class _Walk:
     """The first rule that drops a fraction of the packets, by rate limit or at random."""
 
 
-def find_drops(rules: ListedRuleset, packet: TracedPacket,
-               path: Sequence[HookPoint]) -> tuple[DroppedAt | None, DroppedAt | None]:
+def find_drops(
+    rules: ListedRuleset, packet: TracedPacket, path: Sequence[HookPoint]
+) -> tuple[DroppedAt | None, DroppedAt | None]:
     """Return the first rule that drops a fraction of the packets, and the first rule or policy that drops them all."""
     partial, total = None, None
     for stage in path:
@@ -150,6 +151,7 @@ def _mapped(walk: _Walk, vmap: Json) -> Iterator[tuple[str, str]]:
 
 # -- conditions -------------------------------------------------------------------------------------------------------
 
+
 def _matches(walk: _Walk, rule: Sequence[Json]) -> bool | None:
     """Return whether the packet matches a rule; None if a match cannot be evaluated."""
     results = [_condition(walk, part) for part in rule]
@@ -159,8 +161,13 @@ def _matches(walk: _Walk, rule: Sequence[Json]) -> bool | None:
 def _is_sampled(walk: _Walk, rule: Sequence[Json]) -> bool:
     """Return whether all unevaluated matches of a rule are rate limits, quotas or random matches."""
     unknown = [part for part in rule if _condition(walk, part) is None]
-    return all("limit" in part or "quota" in part or part.get("xt", {}).get("name") in _SAMPLING_MATCHES
-               or "numgen" in str(part.get("match", {}).get("left")) for part in unknown)
+    return all(
+        "limit" in part
+        or "quota" in part
+        or part.get("xt", {}).get("name") in _SAMPLING_MATCHES
+        or "numgen" in str(part.get("match", {}).get("left"))
+        for part in unknown
+    )
 
 
 def _condition(walk: _Walk, part: Json) -> bool | None:
@@ -185,8 +192,7 @@ def _compare(walk: _Walk, left: Json, operator: str, right: Json) -> bool | None
 
 
 def _value(walk: _Walk, left: Json) -> str | int | bool | None:
-    """Return the packet's value for an expression; False if the packet lacks the field, None if the value is unknown.
-    """
+    """Return the packet's value for an expression; False if the packet lacks the field, None if it is unknown."""
     if not isinstance(left, dict):
         return None
     if "ct" in left:
@@ -194,9 +200,15 @@ def _value(walk: _Walk, left: Json) -> str | int | bool | None:
         return state if left["ct"].get("key") == "state" else None
     if "meta" in left:
         stage, version = walk.stage, walk.packet.destination.version
-        return {"iifname": stage.iif, "iif": stage.iif, "oifname": stage.oif, "oif": stage.oif,
-                "l4proto": walk.packet.protocol, "nfproto": f"ipv{version}",
-                "protocol": "ip" if version == 4 else "ip6"}.get(left["meta"].get("key"))
+        return {
+            "iifname": stage.iif,
+            "iif": stage.iif,
+            "oifname": stage.oif,
+            "oif": stage.oif,
+            "l4proto": walk.packet.protocol,
+            "nfproto": f"ipv{version}",
+            "protocol": "ip" if version == 4 else "ip6",
+        }.get(left["meta"].get("key"))
     return _payload(walk.packet, left["payload"]) if "payload" in left else None
 
 
@@ -206,8 +218,12 @@ def _payload(packet: TracedPacket, field: Json) -> str | int | bool | None:
     if protocol == "ether":
         return family if name == "type" else None
     if protocol in ("ip", "ip6"):
-        values = {"saddr": None if packet.source.is_unspecified else str(packet.source),  # any source
-                  "daddr": str(packet.destination), "protocol": packet.protocol, "nexthdr": packet.protocol}
+        values = {
+            "saddr": None if packet.source.is_unspecified else str(packet.source),  # any source
+            "daddr": str(packet.destination),
+            "protocol": packet.protocol,
+            "nexthdr": packet.protocol,
+        }
         return values.get(name) if protocol == family else False
     if protocol not in (packet.protocol, "th") and not (protocol == "icmpv6" and packet.protocol == "icmp"):
         return False

@@ -10,8 +10,10 @@ MAX_RULE = 120
 """The maximum length of a rule that is quoted in a finding."""
 _REPEATED = re.compile(r"l4proto (\w+) (?=\1 )")
 """Matches an `l4proto` expression that the following port match makes redundant."""
-_EFFECTS = {"notrack": "disables connection tracking, and thus masquerading, for",
-            **dict.fromkeys(NAT_VERBS, "precedes weave's NAT rules and translates")}
+_EFFECTS = {
+    "notrack": "disables connection tracking, and thus masquerading, for",
+    **dict.fromkeys(NAT_VERBS, "precedes weave's NAT rules and translates"),
+}
 
 
 def cause(drop: DroppedAt, what: str) -> str:

@@ -61,19 +61,37 @@ def _finding(rules: ListedRuleset, drop: DroppedAt, flow: RequiredFlow, *, is_pa
         return problem(WARNING, LIMIT, cause, *fix, other=flow.other)
     if drop.verb not in ("drop", "reject"):
         fix = "remove the rule, or exclude this traffic from it", ""
-    elif flow.is_from_client and drop.is_certain and not any(item and item.is_certain for item in find_drops(
-            rules, replace(flow.packet, source=address_at(flow.packet.source.version, 0)), flow.path)):
+    elif (
+        flow.is_from_client
+        and drop.is_certain
+        and not any(
+            item and item.is_certain
+            for item in find_drops(
+                rules, replace(flow.packet, source=address_at(flow.packet.source.version, 0)), flow.path
+            )
+        )
+    ):
         cause += BY_SOURCE
-        fix = (f"if {flow.packet.source} should have access, change the rules. To list them, run",
-               f"{drop.chain.command}-save" if drop.chain.command else "nft list ruleset")
-    return problem(BROKEN if drop.is_certain and flow.is_critical else WARNING, "firewall",
-                   f"{'' if drop.is_certain else UNCERTAIN}{cause}{flow.note}", *fix, other=flow.other)
+        fix = (
+            f"if {flow.packet.source} should have access, change the rules. To list them, run",
+            f"{drop.chain.command}-save" if drop.chain.command else "nft list ruleset",
+        )
+    return problem(
+        BROKEN if drop.is_certain and flow.is_critical else WARNING,
+        "firewall",
+        f"{'' if drop.is_certain else UNCERTAIN}{cause}{flow.note}",
+        *fix,
+        other=flow.other,
+    )
 
 
 def received(version: int, device: str) -> tuple[HookPoint, ...]:
     """Return the hooks that a packet to this host traverses."""
-    return (HookPoint(("netdev",), "ingress", device), HookPoint(IP[version], "prerouting", device),
-            HookPoint(IP[version], "input", device))
+    return (
+        HookPoint(("netdev",), "ingress", device),
+        HookPoint(IP[version], "prerouting", device),
+        HookPoint(IP[version], "input", device),
+    )
 
 
 def sent(version: int, device: str) -> tuple[HookPoint, ...]:
@@ -83,8 +101,11 @@ def sent(version: int, device: str) -> tuple[HookPoint, ...]:
 
 def forwarded(version: int, iif: str, oif: str) -> tuple[HookPoint, ...]:
     """Return the hooks that a forwarded packet traverses."""
-    return (HookPoint(IP[version], "prerouting", iif), HookPoint(IP[version], "forward", iif, oif),
-            HookPoint(IP[version], "postrouting", oif=oif))
+    return (
+        HookPoint(IP[version], "prerouting", iif),
+        HookPoint(IP[version], "forward", iif, oif),
+        HookPoint(IP[version], "postrouting", oif=oif),
+    )
 
 
 def tunnel_flows(link: LinkReport, host: IPAddress, device: str, port: int, vxlan_port: int) -> Iterator[RequiredFlow]:
@@ -97,6 +118,12 @@ def tunnel_flows(link: LinkReport, host: IPAddress, device: str, port: int, vxla
         is_critical = not is_sleeve or name == MODE_SLEEVE
         note = "" if is_critical else ", so container traffic uses the slower sleeve tunnel"
         for hooks, direction in ((received(host.version, device), "from"), (sent(host.version, device), "to")):
-            yield RequiredFlow(TracedPacket("udp", number, host, host), hooks,
-                               f"UDP {number} ({name}) {direction} {peer}", note, is_critical,
-                               last_port=vxlan_port + 1, other=peer)
+            yield RequiredFlow(
+                TracedPacket("udp", number, host, host),
+                hooks,
+                f"UDP {number} ({name}) {direction} {peer}",
+                note,
+                is_critical,
+                last_port=vxlan_port + 1,
+                other=peer,
+            )

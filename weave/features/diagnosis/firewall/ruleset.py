@@ -24,8 +24,13 @@ IPTABLES_TABLES = {"raw": -300, "mangle": -150, "filter": 0, "security": 50}
 """The filtering tables of iptables, with their priorities."""
 UNKNOWN_MATCH: Json = {"xt": {"type": "match", "name": "unknown"}}
 """Stands for an iptables extension that cannot be evaluated. nft 0.9.8 lists every extension as null."""
-_VERDICTS: dict[str, Json] = {"ACCEPT": {"accept": None}, "DROP": {"drop": None}, "REJECT": {"reject": None},
-                              "RETURN": {"return": None}, "NOTRACK": {"notrack": None}}
+_VERDICTS: dict[str, Json] = {
+    "ACCEPT": {"accept": None},
+    "DROP": {"drop": None},
+    "REJECT": {"reject": None},
+    "RETURN": {"return": None},
+    "NOTRACK": {"notrack": None},
+}
 _IGNORED = frozenset({"-m", "--match", "--comment", "--reject-with", "--log-prefix", "--log-level"})
 """The options that take one value and are not matches."""
 
@@ -62,9 +67,14 @@ class ListedRuleset:
 
     def base_chains(self, families: Iterable[str], hook: str, iif: str, before: int | None) -> list[ListedChain]:
         """Return the chains at a hook in the kernel's order: all but NAT chains, or all below the priority `before`."""
-        found = [chain for chain in self.chains.values()
-                 if chain.hook == hook and chain.family in families and chain.device in ("", iif)
-                 and (not chain.is_nat if before is None else chain.priority < before)]
+        found = [
+            chain
+            for chain in self.chains.values()
+            if chain.hook == hook
+            and chain.family in families
+            and chain.device in ("", iif)
+            and (not chain.is_nat if before is None else chain.priority < before)
+        ]
         return sorted(found, key=lambda chain: chain.priority)
 
     def merged(self, others: "ListedRuleset") -> "ListedRuleset":
@@ -79,7 +89,8 @@ def read_nft(listing: Json) -> ListedRuleset:
         rules: dict[Place, list[Sequence[Json]]] = {}
         for rule in _objects(items, "rule"):
             rules.setdefault((rule["family"], rule["table"], rule["chain"]), []).append(
-                [UNKNOWN_MATCH if part == {"xt": None} else part for part in rule["expr"]])
+                [UNKNOWN_MATCH if part == {"xt": None} else part for part in rule["expr"]]
+            )
         chains = {_place(chain): _chain(chain, rules.get(_place(chain), ())) for chain in _objects(items, "chain")}
         sets = {_place(found): found.get("elem", ()) for kind in ("set", "map") for found in _objects(items, kind)}
     except (KeyError, TypeError, AttributeError) as exc:
@@ -89,8 +100,15 @@ def read_nft(listing: Json) -> ListedRuleset:
 
 def uses_extensions(ruleset: ListedRuleset) -> list[str]:
     """Return the address families whose rules use iptables match extensions, which nft cannot list."""
-    return sorted({chain.family for chain in ruleset.chains.values() for rule in chain.rules for part in rule
-                   if part.get("xt", {}).get("type") == "match" and part["xt"].get("name") != "comment"})
+    return sorted(
+        {
+            chain.family
+            for chain in ruleset.chains.values()
+            for rule in chain.rules
+            for part in rule
+            if part.get("xt", {}).get("type") == "match" and part["xt"].get("name") != "comment"
+        }
+    )
 
 
 def _is_weave_table(item: Json) -> bool:
@@ -107,11 +125,20 @@ def _place(item: Json) -> Place:
 
 def _chain(chain: Json, rules: Iterable[Sequence[Json]]) -> ListedChain:
     command = IPTABLES_COMMANDS.get(chain["family"], "") if chain["table"] in IPTABLES_TABLES else ""
-    return ListedChain(*_place(chain), tuple(rules), chain.get("hook", ""), chain.get("prio", 0),
-                       chain.get("policy", "accept"), str(chain.get("dev", "")), command, chain.get("type") == "nat")
+    return ListedChain(
+        *_place(chain),
+        tuple(rules),
+        chain.get("hook", ""),
+        chain.get("prio", 0),
+        chain.get("policy", "accept"),
+        str(chain.get("dev", "")),
+        command,
+        chain.get("type") == "nat",
+    )
 
 
 # -- iptables ----------------------------------------------------------------------------------------------------------
+
 
 def read_saved(text: str, version: int, *, legacy: bool = False) -> ListedRuleset:
     """Parse the output of `iptables-save` (version 4) or `ip6tables-save` (6), without NAT."""
@@ -127,16 +154,20 @@ def read_saved(text: str, version: int, *, legacy: bool = False) -> ListedRulese
         elif line.startswith("-A ") and table in IPTABLES_TABLES:
             _, name, *tokens = shlex.split(line)
             rules.setdefault((family, table + suffix, name), []).append(list(_parts(tokens, family)))
-    return ListedRuleset({place: _saved_chain(place, policy, rules.get(place, ()))
-                          for place, policy in heads.items()})
+    return ListedRuleset({place: _saved_chain(place, policy, rules.get(place, ())) for place, policy in heads.items()})
 
 
 def _saved_chain(place: Place, policy: str, rules: Sequence[Sequence[Json]]) -> ListedChain:
     family, table, name = place
     command = IPTABLES_COMMANDS[family] + ("-legacy" if table.endswith(LEGACY) else "")
-    return ListedChain(*place, tuple(rules), "" if policy == "-" else name.lower(),
-                       IPTABLES_TABLES[table.removesuffix(LEGACY)], "drop" if policy == "DROP" else "accept",
-                       command=command)
+    return ListedChain(
+        *place,
+        tuple(rules),
+        "" if policy == "-" else name.lower(),
+        IPTABLES_TABLES[table.removesuffix(LEGACY)],
+        "drop" if policy == "DROP" else "accept",
+        command=command,
+    )
 
 
 def _parts(tokens: Sequence[str], family: str) -> Iterator[Json]:
@@ -164,8 +195,9 @@ def _parts(tokens: Sequence[str], family: str) -> Iterator[Json]:
 def _condition(option: str, value: str, operator: str, protocol: str, family: str) -> Json:
     match option:
         case "-i" | "-o":
-            return _match(operator, {"meta": {"key": "iifname" if option == "-i" else "oifname"}},
-                          value.replace("+", "*"))
+            return _match(
+                operator, {"meta": {"key": "iifname" if option == "-i" else "oifname"}}, value.replace("+", "*")
+            )
         case "-s" | "-d":
             address, _, length = value.partition("/")
             field = "saddr" if option == "-s" else "daddr"
@@ -175,8 +207,11 @@ def _condition(option: str, value: str, operator: str, protocol: str, family: st
             return _match(operator, {"meta": {"key": "l4proto"}}, value)
         case "--dport" | "--sport" | "--dports" | "--sports" | "--ports":
             field = "sport" if option.startswith("--s") else "dport"
-            return _match(operator, {"payload": {"protocol": protocol, "field": field}},
-                          {"set": [_ports(token) for token in value.split(",")]})
+            return _match(
+                operator,
+                {"payload": {"protocol": protocol, "field": field}},
+                {"set": [_ports(token) for token in value.split(",")]},
+            )
         case "--ctstate" | "--state":
             return _match("in" if operator == "==" else "!=", {"ct": {"key": "state"}}, value.lower().split(","))
         case _:

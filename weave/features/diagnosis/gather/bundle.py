@@ -26,8 +26,14 @@ COMMANDS: Mapping[str, tuple[str, ...]] = {
     "nftables.txt": ("nft", "list", "ruleset"),
     "iptables-legacy.txt": ("iptables-legacy-save",),
 }
-SETTINGS = ("ipv4/ip_forward", "ipv4/conf/all/rp_filter", "ipv6/conf/all/forwarding", "bridge/bridge-nf-call-iptables",
-            "netfilter/nf_conntrack_count", "netfilter/nf_conntrack_max")
+SETTINGS = (
+    "ipv4/ip_forward",
+    "ipv4/conf/all/rp_filter",
+    "ipv6/conf/all/forwarding",
+    "bridge/bridge-nf-call-iptables",
+    "netfilter/nf_conntrack_count",
+    "netfilter/nf_conntrack_max",
+)
 MAX_BYTES = 128 << 10
 """The size limit for each file. A log is truncated at its start."""
 REDACTED = "[removed]"
@@ -46,8 +52,9 @@ def collect(secrets: Collection[str]) -> dict[str, str]:
 
 def _run(command: tuple[str, ...]) -> str:
     try:
-        done = subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=COMMAND_TIMEOUT_S,
-                              check=False)
+        done = subprocess.run(
+            command, capture_output=True, text=True, errors="replace", timeout=COMMAND_TIMEOUT_S, check=False
+        )
     except (OSError, subprocess.TimeoutExpired) as exc:
         return f"{' '.join(command)}: {exc}\n"
     return (done.stdout + done.stderr)[:MAX_BYTES]
@@ -55,10 +62,13 @@ def _run(command: tuple[str, ...]) -> str:
 
 def _versions() -> str:
     release = read_text(Path("/etc/os-release"))
-    name = next((line.partition("=")[2].strip('"') for line in release.splitlines() if line.startswith("PRETTY_NAME=")),
-                "")
-    return (f"weave {__version__}\nPython {sys.version.split()[0]}\nLinux {platform.release()} {platform.machine()}\n"
-            f"{name}\n{_run(('nft', '--version'))}")
+    name = next(
+        (line.partition("=")[2].strip('"') for line in release.splitlines() if line.startswith("PRETTY_NAME=")), ""
+    )
+    return (
+        f"weave {__version__}\nPython {sys.version.split()[0]}\nLinux {platform.release()} {platform.machine()}\n"
+        f"{name}\n{_run(('nft', '--version'))}"
+    )
 
 
 def _log() -> str:

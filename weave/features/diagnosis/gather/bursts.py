@@ -122,14 +122,15 @@ class EchoBurst:
             for _ in range(MAX_TARGETS * (FIRST_LATE + LATE)):
                 self._record_reply(*self._socket.recvmsg(64, 64))
 
-    def _record_reply(self, reply: bytes, ancillary: list[tuple[int, int, bytes]], _: int,
-                      sender: tuple[str, int]) -> None:
-        body = reply[(reply[0] & 15) * 4:] if self._is_v4 else reply
+    def _record_reply(
+        self, reply: bytes, ancillary: list[tuple[int, int, bytes]], _: int, sender: tuple[str, int]
+    ) -> None:
+        body = reply[(reply[0] & 15) * 4 :] if self._is_v4 else reply
         target = self._targets.get(sender[0])
         if target is None or body[0] not in (0, 129) or int.from_bytes(body[4:6]) != self._mark:
             return
         number = int.from_bytes(body[6:8])
-        stamp = next((_TIME.unpack(data[:_TIME.size]) for _, kind, data in ancillary if kind == SO_TIMESTAMPNS), None)
+        stamp = next((_TIME.unpack(data[: _TIME.size]) for _, kind, data in ancillary if kind == SO_TIMESTAMPNS), None)
         target.replies.setdefault(number, trio.current_time())
         if stamp is not None and SMALL + LARGE <= number < FIRST_LATE:
             target.replies[number] = stamp[0] + stamp[1] / 1e9
@@ -137,14 +138,25 @@ class EchoBurst:
             self._all_replied.set()
 
     def _quality(self, target: _Target) -> Quality:
-        small, large, burst = (sorted(number for number in target.replies if first <= number < first + count)
-                               for first, count in ((0, SMALL), (SMALL, LARGE), (SMALL + LARGE, self._burst)))
+        small, large, burst = (
+            sorted(number for number in target.replies if first <= number < first + count)
+            for first, count in ((0, SMALL), (SMALL, LARGE), (SMALL + LARGE, self._burst))
+        )
         rtts = [target.replies[number] - target.sent[number] for number in small]
         gaps = sorted(target.replies[later] - target.replies[sooner] for sooner, later in pairwise(burst))
         median = gaps[len(gaps) // 2] if len(gaps) >= self._burst // 2 else 0.0
         rate = 8 * (self._size + HEADERS[target.address.version]) / median if median > 0 else 0.0
-        return Quality(SMALL, len(small), LARGE, len(large), self._burst, len(burst), min(rtts, default=0.0), rate,
-                       _is_flapping(target.replies))
+        return Quality(
+            SMALL,
+            len(small),
+            LARGE,
+            len(large),
+            self._burst,
+            len(burst),
+            min(rtts, default=0.0),
+            rate,
+            _is_flapping(target.replies),
+        )
 
 
 def _is_flapping(replies: Collection[int]) -> bool:

@@ -106,8 +106,13 @@ def _listen(device: str, probe: ProbePacket) -> socket.socket:
 def _filter(probe: ProbePacket) -> list[Instruction]:
     """Return a BPF program that accepts only packets whose port or ICMP id is one of `probe.marks`."""
     ethertype, protocol_at, body_at = (0x0800, 23, 34) if probe.source.version == 4 else (0x86DD, 20, 54)
-    rows = [(LOAD_HALF, 0, 0, 12), (JUMP_IF_EQUAL, 0, 2, ethertype), (LOAD_BYTE, 0, 0, protocol_at),
-            (JUMP_IF_EQUAL, 1, 0, _PROTOCOLS[probe.protocol, probe.source.version]), (RETURN, 0, 0, 0)]
+    rows = [
+        (LOAD_HALF, 0, 0, 12),
+        (JUMP_IF_EQUAL, 0, 2, ethertype),
+        (LOAD_BYTE, 0, 0, protocol_at),
+        (JUMP_IF_EQUAL, 1, 0, _PROTOCOLS[probe.protocol, probe.source.version]),
+        (RETURN, 0, 0, 0),
+    ]
     for offset, mark in product((4,) if probe.protocol == "icmp" else (0, 2), probe.marks):
         rows += [(LOAD_HALF, 0, 0, body_at + offset), (JUMP_IF_EQUAL, 0, 1, mark), (RETURN, 0, 0, MAX_BYTES)]
     return [*rows, (RETURN, 0, 0, 0)]
@@ -115,14 +120,15 @@ def _filter(probe: ProbePacket) -> list[Instruction]:
 
 def _is_reset(frame: bytes, probe: ProbePacket) -> bool:
     flags_at = ETHERNET_BYTES + (20 if probe.source.version == 4 else 40) + _TCP_FLAGS_AT
-    return probe.protocol == "tcp" and bool(int.from_bytes(frame[flags_at:flags_at + 1]) & _RST)
+    return probe.protocol == "tcp" and bool(int.from_bytes(frame[flags_at : flags_at + 1]) & _RST)
 
 
 def read_mark(frame: bytes, probe: ProbePacket) -> tuple[int, bool] | None:
     """Return a frame's source port or ICMP id, and whether the frame is a reply; None for unrelated traffic."""
     packet, is_v4 = frame[ETHERNET_BYTES:], probe.source.version == 4
-    addresses, body = ((packet[12:16], packet[16:20]), packet[20:]) if is_v4 else (
-        (packet[8:24], packet[24:40]), packet[40:])
+    addresses, body = (
+        ((packet[12:16], packet[16:20]), packet[20:]) if is_v4 else ((packet[8:24], packet[24:40]), packet[40:])
+    )
     if len(body) < 8 or {probe.source.packed, probe.destination.packed}.isdisjoint(addresses):
         return None
     is_reply = body[0] in (0, 129) if probe.protocol == "icmp" else int.from_bytes(body[:2]) not in probe.marks
@@ -138,8 +144,11 @@ def spoofed_sources(ports: Mapping[str, tuple[str, frozenset[IPAddress]]]) -> li
     found: dict[SpoofedSource, None] = {}
     with suppress(OSError), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL)) as sniffer:
         for frame, port, kind in islice(receive_frames(sniffer, CAPTURE_S), MAX_FRAMES):
-            if kind != socket.PACKET_OUTGOING and port in ports and (
-                    spoofed := spoofed_source(port, frame, *ports[port])):
+            if (
+                kind != socket.PACKET_OUTGOING
+                and port in ports
+                and (spoofed := spoofed_source(port, frame, *ports[port]))
+            ):
                 found[spoofed] = None
                 if len(found) == MAX_SOURCES:
                     break
@@ -154,7 +163,7 @@ def spoofed_source(port: str, frame: bytes, mac: str, addresses: frozenset[IPAdd
     if kind not in _SENDERS:
         return None
     start, length = _SENDERS[kind]
-    packed = frame[ETHERNET_BYTES + start:ETHERNET_BYTES + start + length]
+    packed = frame[ETHERNET_BYTES + start : ETHERNET_BYTES + start + length]
     if len(packed) < length:
         return None
     address = ip_address(packed)

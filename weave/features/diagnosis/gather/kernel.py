@@ -39,8 +39,14 @@ STUCK_S = 1.0
 """The time after which a socket with an undrained queue counts as stuck. Even a busy server accepts sooner."""
 _THREAD_NET = Path("/proc/thread-self/net")
 _SETTINGS = Path("/proc/sys/net")
-HOST_SETTINGS = ("ipv4.ip_forward", "ipv6.conf.all.forwarding", "bridge.bridge-nf-call-iptables",
-                 "bridge.bridge-nf-call-ip6tables", "netfilter.nf_conntrack_count", "netfilter.nf_conntrack_max")
+HOST_SETTINGS = (
+    "ipv4.ip_forward",
+    "ipv6.conf.all.forwarding",
+    "bridge.bridge-nf-call-iptables",
+    "bridge.bridge-nf-call-ip6tables",
+    "netfilter.nf_conntrack_count",
+    "netfilter.nf_conntrack_max",
+)
 PROTOCOLS = {"tcp": 6, "udp": 17}
 _FORWARDING = b"\3"
 """BR_STATE_FORWARDING of linux/if_bridge.h."""
@@ -49,14 +55,20 @@ _LEGACY_TABLES = {4: ("ip_tables_names", "iptables-legacy-save"), 6: ("ip6_table
 _NFT_SAVE = {"ip": (4, "iptables-nft-save"), "ip6": (6, "ip6tables-nft-save")}
 
 
-def namespace_state(destination: IPAddress, protocol: str, port: int, *, reads_rules: bool,
-                    reads_sockets: bool) -> NamespaceState:
+def namespace_state(
+    destination: IPAddress, protocol: str, port: int, *, reads_rules: bool, reads_sockets: bool
+) -> NamespaceState:
     """Return the state of this network namespace that affects packets to an address and port (0: any port)."""
     with Netlink() as netlink:
-        route = route_to(netlink, destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS
-                         else None)
-        return NamespaceState(route, ruleset() if reads_rules else ListedRuleset(),
-                              listeners() if reads_sockets else (), permanent_neighbours(netlink))
+        route = route_to(
+            netlink, destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS else None
+        )
+        return NamespaceState(
+            route,
+            ruleset() if reads_rules else ListedRuleset(),
+            listeners() if reads_sockets else (),
+            permanent_neighbours(netlink),
+        )
 
 
 def route(destination: IPAddress) -> RouteLookup:
@@ -78,8 +90,14 @@ def device_mtus() -> Mapping[str, int]:
         return {link.name: link.mtu for link in inspection.links(netlink)}
 
 
-def host_network(bridge: str, source: IPAddress | None = None, underlay: IPAddress | None = None,
-                 external: IPAddress | None = None, *, reads_rules: bool = True) -> HostNetwork:
+def host_network(
+    bridge: str,
+    source: IPAddress | None = None,
+    underlay: IPAddress | None = None,
+    external: IPAddress | None = None,
+    *,
+    reads_rules: bool = True,
+) -> HostNetwork:
     """Read the host's firewall, sysctls and bridge ports, and its routes to a peer's IP and to an external IP."""
     with Netlink() as netlink:
         links = inspection.links(netlink)
@@ -88,16 +106,22 @@ def host_network(bridge: str, source: IPAddress | None = None, underlay: IPAddre
         devices = (bridge, *([egress.device] if egress and egress.device not in ("", "lo") else []))
         names = (*HOST_SETTINGS, *(f"ipv4.conf.{name.replace('.', '/')}.forwarding" for name in devices))
         return HostNetwork(
-            ruleset() if reads_rules else ListedRuleset(), settings(names),
+            ruleset() if reads_rules else ListedRuleset(),
+            settings(names),
             {link.name: _port(link) for link in links if index and link.master == index},
-            None if underlay is None else _route_with_on_link(netlink, underlay, links), egress)
+            None if underlay is None else _route_with_on_link(netlink, underlay, links),
+            egress,
+        )
 
 
 def _route_with_on_link(netlink: Netlink, host: IPAddress, links: Iterable[NetworkDevice]) -> RouteLookup:
     """Return the route to a host, with `on_link` set. If several interfaces qualify, prefer that of the route."""
     found = route_to(netlink, host)
-    near = {item.index for item in inspection.addresses(netlink)
-            if host in item.interface.network and host != item.interface.ip}
+    near = {
+        item.index
+        for item in inspection.addresses(netlink)
+        if host in item.interface.network and host != item.interface.ip
+    }
     names = [link.name for link in links if link.index in near and link.has_carrier and not link.is_loopback]
     return replace(found, on_link=min(names, key=found.device.__ne__, default=""))
 
@@ -108,8 +132,13 @@ def _port(link: NetworkDevice) -> BridgePort:
     return BridgePort(link.name, link.is_up, link.port.get(IFLA_BRPORT_ISOLATED) == b"\1", is_forwarding)
 
 
-def route_to(netlink: Netlink, destination: IPAddress, source: IPAddress | None = None,
-             iif: int = 0, port: tuple[int, int] | None = None) -> RouteLookup:
+def route_to(
+    netlink: Netlink,
+    destination: IPAddress,
+    source: IPAddress | None = None,
+    iif: int = 0,
+    port: tuple[int, int] | None = None,
+) -> RouteLookup:
     """Return the route to an address. For a forwarded packet, pass its `source` and its input interface `iif`."""
     try:
         found = read_route(netlink.query(messages.get_route(destination, source, iif, port), "look up a route"))
@@ -131,8 +160,11 @@ def device_name(netlink: Netlink, index: int) -> str:
 def permanent_neighbours(netlink: Netlink) -> tuple[PermanentNeighbour, ...]:
     """Return the permanent neighbour entries that the router did not add."""
     bodies = [body for version in (4, 6) for body in netlink.dump(messages.dump_neighbours(version), "list neighbours")]
-    found = [item for item in map(read_neighbour, bodies)
-             if item is not None and item.state & NUD_PERMANENT and item.protocol != messages.PROTOCOL]
+    found = [
+        item
+        for item in map(read_neighbour, bodies)
+        if item is not None and item.state & NUD_PERMANENT and item.protocol != messages.PROTOCOL
+    ]
     return tuple(PermanentNeighbour(device_name(netlink, item.device), item.address, item.mac) for item in found)
 
 
@@ -145,24 +177,38 @@ def interface_state(interface: str, *, reads_sockets: bool = False) -> Interface
         return None
     local = {item.interface for item in usable if item.index == link.index}
     attached = {item.index for item in links if item.kind == "veth"}  # other attachments, with their own addresses
-    near = {item.interface for item in usable
-            if item.index not in attached and any(item.interface.ip in address.network for address in local)}
+    near = {
+        item.interface
+        for item in usable
+        if item.index not in attached and any(item.interface.ip in address.network for address in local)
+    }
     stuck = tuple(item for item in listeners() if item.is_stuck) if reads_sockets else ()
-    temporary, disabled = (read_text(_SETTINGS / "ipv6/conf" / interface / name)
-                           for name in ("use_tempaddr", "disable_ipv6"))
-    return InterfaceState(link.mac, link.mtu, link.is_up, frozenset(local | near), temporary in ("1", "2"),
-                          stuck, link.has_arp, disabled != "1")
+    temporary, disabled = (
+        read_text(_SETTINGS / "ipv6/conf" / interface / name) for name in ("use_tempaddr", "disable_ipv6")
+    )
+    return InterfaceState(
+        link.mac,
+        link.mtu,
+        link.is_up,
+        frozenset(local | near),
+        temporary in ("1", "2"),
+        stuck,
+        link.has_arp,
+        disabled != "1",
+    )
 
 
 # -- firewalls --------------------------------------------------------------------------------------------------------
+
 
 def ruleset() -> ListedRuleset:
     """Return the rules of nftables, iptables-nft and iptables-legacy."""
     try:
         found = read_nft({"nftables": _nft_ruleset()})
     except ValueError as exc:
-        raise EnvironmentFailure(f"cannot parse the output of `nft -j list ruleset` ({exc}); install nftables 0.9.8 or "
-                                 "newer") from exc
+        raise EnvironmentFailure(
+            f"cannot parse the output of `nft -j list ruleset` ({exc}); install nftables 0.9.8 or newer"
+        ) from exc
     for family in uses_extensions(found):
         if family in _NFT_SAVE:
             version, command = _NFT_SAVE[family]
@@ -175,22 +221,34 @@ def ruleset() -> ListedRuleset:
 
 def _nft_ruleset() -> list[Json]:
     """List the tables of other programs. weave's own tables are large, and are not evaluated."""
-    tables = [f"list {line};" for line in run("nft", "list", "tables").splitlines()
-              if line.startswith("table ") and not line.split()[-1].startswith(WEAVE_PREFIX)]
+    tables = [
+        f"list {line};"
+        for line in run("nft", "list", "tables").splitlines()
+        if line.startswith("table ") and not line.split()[-1].startswith(WEAVE_PREFIX)
+    ]
     try:  # the first command fails if a table has just been removed, and in nft 1.0.6 for more than one table
         return _nft_objects(*tables) or _nft_objects("list ruleset") if tables else []
     except ValueError:  # nft 1.0.6 corrupts its JSON at the flags of a table, so list only the contents of the tables
-        commands = [f"list {kind} {item['family']} {item['table']} {item['name']};" for kind in ("chain", "set", "map")
-                    for entry in _nft_objects(f"list {kind}s") if (item := entry.get(kind))]
+        commands = [
+            f"list {kind} {item['family']} {item['table']} {item['name']};"
+            for kind in ("chain", "set", "map")
+            for entry in _nft_objects(f"list {kind}s")
+            if (item := entry.get(kind))
+        ]
         return _nft_objects(*commands) if commands else []
 
 
 def _nft_objects(*commands: str) -> list[Json]:
-    return [item for line in run("nft", "-j", *commands).splitlines(keepends=True) if without_warnings(line)
-            for item in json.loads(line)["nftables"]]
+    return [
+        item
+        for line in run("nft", "-j", *commands).splitlines(keepends=True)
+        if without_warnings(line)
+        for item in json.loads(line)["nftables"]
+    ]
 
 
 # -- sockets and settings ---------------------------------------------------------------------------------------------
+
 
 def listeners() -> tuple[Listener, ...]:
     """Return the listening TCP sockets and the unconnected UDP sockets.
@@ -201,19 +259,26 @@ def listeners() -> tuple[Listener, ...]:
     found = _listeners()
     if any(item.address.is_unspecified and item.address.version == 6 for item in found):
         only = read_v6_only(run("ss", "-Hltune6"))
-        found = tuple(replace(item, is_v6_only=item.address.version == 6 and (item.protocol, item.port) in only)
-                      for item in found)
+        found = tuple(
+            replace(item, is_v6_only=item.address.version == 6 and (item.protocol, item.port) in only) for item in found
+        )
     if not any(item.is_stuck for item in found):
         return found
     time.sleep(STUCK_S)
     later = {(item.protocol, item.address, item.port): item.waiting for item in _listeners()}
-    return tuple(replace(item, waiting=min(item.waiting, later.get((item.protocol, item.address, item.port), 0)))
-                 for item in found)
+    return tuple(
+        replace(item, waiting=min(item.waiting, later.get((item.protocol, item.address, item.port), 0)))
+        for item in found
+    )
 
 
 def _listeners() -> tuple[Listener, ...]:
-    return tuple(found for name, state in (("tcp", _TCP_LISTEN), ("udp", _UDP_UNCONNECTED)) for suffix in ("", "6")
-                 for found in read_sockets(read_text(_THREAD_NET / f"{name}{suffix}"), name, state))
+    return tuple(
+        found
+        for name, state in (("tcp", _TCP_LISTEN), ("udp", _UDP_UNCONNECTED))
+        for suffix in ("", "6")
+        for found in read_sockets(read_text(_THREAD_NET / f"{name}{suffix}"), name, state)
+    )
 
 
 def read_sockets(table: str, protocol: str, state: str) -> Iterable[Listener]:
@@ -222,7 +287,7 @@ def read_sockets(table: str, protocol: str, state: str) -> Iterable[Listener]:
         _, local, _, found, queues, *_ = line.split()
         address, _, port = local.partition(":")
         if found == state:
-            tokens = (int(address[start:start + 8], 16) for start in range(0, len(address), 8))
+            tokens = (int(address[start : start + 8], 16) for start in range(0, len(address), 8))
             packed = b"".join(token.to_bytes(4, sys.byteorder) for token in tokens)
             yield Listener(protocol, ip_address(packed), int(port, 16), int(queues.partition(":")[2], 16))
 

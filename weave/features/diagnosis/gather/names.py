@@ -27,8 +27,9 @@ def find_files(namespace: Path, names: Sequence[str]) -> ResolverFiles | None:
     for root in (*roots, *_of_processes(namespace)):
         with suppress(OSError):
             conf = read_resolv_conf((root / "resolv.conf").read_text(errors="replace"))
-            return ResolverFiles(conf, read_hosts(read_text(root / "hosts"), names),
-                                 uses_dns(read_text(root / "nsswitch.conf")))
+            return ResolverFiles(
+                conf, read_hosts(read_text(root / "hosts"), names), uses_dns(read_text(root / "nsswitch.conf"))
+            )
     return None
 
 

@@ -22,8 +22,11 @@ def read_host_state(host: str, state_directory: Path) -> tuple[Report, HostFacts
         links = inspection.links(netlink)
         tunnels = [link for link in links if link.name.startswith(TUNNEL) and link.master]
         bridge = next((link for link in links if tunnels and link.index == tunnels[0].master), None)
-        entries = [read_forward(body) for link in tunnels
-                   for body in netlink.dump(messages.dump_forwarding(link.index), "list forwarding entries")]
+        entries = [
+            read_forward(body)
+            for link in tunnels
+            for body in netlink.dump(messages.dump_forwarding(link.index), "list forwarding entries")
+        ]
         addresses = [] if bridge is None else [*map(str, inspection.interface_addresses(netlink, bridge.index))]
     hosts = sorted({entry.vtep for entry in entries if entry.vtep is not None and not entry.vtep.is_loopback}, key=str)
     name = "weave" if bridge is None else bridge.name

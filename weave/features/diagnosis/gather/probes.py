@@ -44,7 +44,8 @@ class Attempt:
         """Open the socket. Without `source`, the kernel selects the source address, as it does for any program."""
         self._is_v4 = destination.version == 4
         kind, number = {"tcp": (socket.SOCK_STREAM, 0), "udp": (socket.SOCK_DGRAM, 0)}.get(
-            protocol, (socket.SOCK_RAW, socket.IPPROTO_ICMP if self._is_v4 else socket.IPPROTO_ICMPV6))
+            protocol, (socket.SOCK_RAW, socket.IPPROTO_ICMP if self._is_v4 else socket.IPPROTO_ICMPV6)
+        )
         self.socket = socket.socket(socket.AF_INET if self._is_v4 else socket.AF_INET6, kind, number)
         self.socket.setblocking(False)
         self.socket.bind((str(source or ""), 0))
@@ -67,8 +68,11 @@ class Attempt:
             code = exc.errno or errno.EIO
         outcome = {0: "answered", errno.ECONNREFUSED: "refused"}.get(code) or os.strerror(code)
         is_open = code == 0 and self.socket.type == socket.SOCK_STREAM
-        return AttemptOutcome(outcome, trio.current_time() - started,
-                              self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) if is_open else 0)
+        return AttemptOutcome(
+            outcome,
+            trio.current_time() - started,
+            self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) if is_open else 0,
+        )
 
     async def _connect(self) -> int:
         code = self.socket.connect_ex(self._target)
@@ -91,8 +95,9 @@ class Attempt:
                 return 0
 
 
-def open_attempts(protocol: str, destination: IPAddress, port: int, source: IPAddress | None = None, *,
-                  is_balanced: bool) -> list[Attempt]:
+def open_attempts(
+    protocol: str, destination: IPAddress, port: int, source: IPAddress | None = None, *, is_balanced: bool
+) -> list[Attempt]:
     """Open the probe sockets to one destination, in the network namespace of the calling thread."""
     return [Attempt(protocol, destination, port, source) for _ in range(BALANCED_ATTEMPTS if is_balanced else ATTEMPTS)]
 
@@ -117,8 +122,9 @@ def _is_syn_answered(source: IPAddress | None, destination: IPAddress, port: int
     with socket.socket(family) as reserved, socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
         reserved.bind(("", 0))
         own_port, sequence = reserved.getsockname()[1], randbelow(1 << 31)
-        attach_filter(raw, [(LOAD_HALF, 0, 0, port_at), (JUMP_IF_EQUAL, 0, 1, own_port), (RETURN, 0, 0, 64),
-                            (RETURN, 0, 0, 0)])  # other connections would overflow the receive buffer
+        attach_filter(
+            raw, [(LOAD_HALF, 0, 0, port_at), (JUMP_IF_EQUAL, 0, 1, own_port), (RETURN, 0, 0, 64), (RETURN, 0, 0, 0)]
+        )  # other connections would overflow the receive buffer
         if destination.version == 6:
             raw.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_DONTFRAG, 1)
         raw.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark)
@@ -140,7 +146,7 @@ def _is_syn_answered(source: IPAddress | None, destination: IPAddress, port: int
 
 def _body(packet: bytes, version: int) -> bytes:
     """Return the transport header and payload of a packet from a raw socket. Only IPv4 includes the IP header."""
-    return packet[(packet[0] & 15) * 4:] if version == 4 else packet
+    return packet[(packet[0] & 15) * 4 :] if version == 4 else packet
 
 
 def echo(mark: int, size: int, *, is_v4: bool, number: int = 1) -> bytes:

@@ -23,8 +23,9 @@ ETH_P_ARP = 0x0806
 BROADCAST, ANY = b"\xff" * 6, bytes(4)
 _ARP = Struct(">6s6sH HHBBH 6s4s6s4s")
 _ARP_REQUEST, _ARP_REPLY = 1, 2
-DEFAULT_QDISCS = frozenset({"bfifo", "cake", "clsact", "fq", "fq_codel", "ingress", "mq", "noop", "noqueue", "pfifo",
-                            "pfifo_fast"})
+DEFAULT_QDISCS = frozenset(
+    {"bfifo", "cake", "clsact", "fq", "fq_codel", "ingress", "mq", "noop", "noqueue", "pfifo", "pfifo_fast"}
+)
 """The default qdiscs, and the qdiscs that exist only to carry filters."""
 _DIRECTION = re.compile(r"^\s+dir (in|out|fwd)\b(?: action (\w+))?")
 
@@ -38,8 +39,11 @@ def underlay_macs(hosts: Collection[IPAddress]) -> tuple[str, ...]:
         devices = {route_to(netlink, host).device for host in hosts}
         addresses = inspection.addresses(netlink)
         links = inspection.links(netlink)
-    on_link = {item.index for item in addresses
-               if item.interface.version == 4 and any(host in item.interface.network for host in hosts)}
+    on_link = {
+        item.index
+        for item in addresses
+        if item.interface.version == 4 and any(host in item.interface.network for host in hosts)
+    }
     devices |= {link.name for link in links if link.index in on_link}
     return tuple(sorted(link.mac for link in links if link.name in devices and link.mac and not link.is_loopback))
 
@@ -53,9 +57,11 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str) -> dict[str, ArpReplies]:
     for item in addresses:
         if item.interface.version != 4 or item.index not in links:
             continue
-        near = {name: address for name, address in hosts.items()
-                if isinstance(address, IPv4Address) and address in item.interface.network
-                and address != item.interface.ip}
+        near = {
+            name: address
+            for name, address in hosts.items()
+            if isinstance(address, IPv4Address) and address in item.interface.network and address != item.interface.ip
+        }
         link = links[item.index]
         if near and link.has_carrier and not link.is_loopback:
             replies = _send_arp(link.name, mac_bytes(link.mac), item.interface.ip, {*near.values(), item.interface.ip})
@@ -65,15 +71,19 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str) -> dict[str, ArpReplies]:
     return found
 
 
-def _send_arp(device: str, mac: bytes, local: IPAddress, targets: Collection[IPAddress]) -> dict[IPAddress,
-                                                                                                 tuple[str, ...]]:
+def _send_arp(
+    device: str, mac: bytes, local: IPAddress, targets: Collection[IPAddress]
+) -> dict[IPAddress, tuple[str, ...]]:
     replies: dict[IPAddress, set[str]] = {address: set() for address in targets}
     with suppress(OSError), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
         sock.bind((device, ETH_P_ARP))
         for address in targets:
             sender = ANY if address == local else local.packed  # an ARP probe (RFC 5227)
-            sock.send(_ARP.pack(BROADCAST, mac, ETH_P_ARP, 1, 0x0800, 6, 4, _ARP_REQUEST, mac, sender, bytes(6),
-                                address.packed).ljust(60, b"\0"))
+            sock.send(
+                _ARP.pack(
+                    BROADCAST, mac, ETH_P_ARP, 1, 0x0800, 6, 4, _ARP_REQUEST, mac, sender, bytes(6), address.packed
+                ).ljust(60, b"\0")
+            )
         for frame, _device, _kind in receive_frames(sock, WAIT_S):
             if len(frame) >= _ARP.size:
                 *_, kind, sender_mac, sender_address, _, _ = _ARP.unpack_from(frame)
@@ -83,18 +93,26 @@ def _send_arp(device: str, mac: bytes, local: IPAddress, targets: Collection[IPA
     return {address: tuple(sorted(macs)) for address, macs in replies.items()}
 
 
-def loss_causes(hosts: Collection[IPAddress], devices: Collection[str] = (),
-                addresses: Collection[IPAddress] = ()) -> LossCauses:
+def loss_causes(
+    hosts: Collection[IPAddress], devices: Collection[str] = (), addresses: Collection[IPAddress] = ()
+) -> LossCauses:
     """Return the tc filters, qdiscs and IPsec policies on the routes to `hosts`, on `devices` and for `addresses`."""
     with Netlink() as netlink:
         devices = [*sorted({route_to(netlink, host).device for host in hosts} - {"", "lo"}), *devices]
     queues = {device: _json(run("tc", "-j", "qdisc", "show", "dev", device)) for device in devices}
     hooked = [device for device in devices if any(item.get("kind") in ("clsact", "ingress") for item in queues[device])]
-    filters = tuple((device, direction) for device in hooked for direction in ("ingress", "egress")
-                    if any("options" in item
-                           for item in _json(run("tc", "-j", "filter", "show", "dev", device, direction))))
-    shapers = tuple((device, str(item.get("kind"))) for device, items in queues.items() for item in items
-                    if item.get("kind") not in DEFAULT_QDISCS)
+    filters = tuple(
+        (device, direction)
+        for device in hooked
+        for direction in ("ingress", "egress")
+        if any("options" in item for item in _json(run("tc", "-j", "filter", "show", "dev", device, direction)))
+    )
+    shapers = tuple(
+        (device, str(item.get("kind")))
+        for device, items in queues.items()
+        for item in items
+        if item.get("kind") not in DEFAULT_QDISCS
+    )
     return LossCauses(filters, shapers, tuple(read_policies(run("ip", "xfrm", "policy"), [*hosts, *addresses])))
 
 

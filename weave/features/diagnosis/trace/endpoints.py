@@ -68,8 +68,9 @@ class End:
         """Return the subnet of the address, as configured on the interface."""
         if self.endpoint is None:
             return None
-        return next(found.network for found in map(ip_interface, self.endpoint["Addresses"])
-                    if found.ip == self.address)
+        return next(
+            found.network for found in map(ip_interface, self.endpoint["Addresses"]) if found.ip == self.address
+        )
 
     @property
     def is_host(self) -> bool:
@@ -89,8 +90,15 @@ class End:
     def report(self) -> TraceEndReport:
         """Return the JSON form for the API."""
         row: Mapping[str, Any] = self.endpoint or defaultdict(str)
-        return {"Word": self.arg, "Address": str(self.address), "ContainerID": row["ContainerID"],
-                "Interface": row["Interface"], "MAC": row["MAC"], "Peer": row["Peer"], "NickName": row["NickName"]}
+        return {
+            "Word": self.arg,
+            "Address": str(self.address),
+            "ContainerID": row["ContainerID"],
+            "Interface": row["Interface"],
+            "MAC": row["MAC"],
+            "Peer": row["Peer"],
+            "NickName": row["NickName"],
+        }
 
 
 def find_ends(report: Report, source: str, destination: str) -> tuple[End, End]:
@@ -98,46 +106,62 @@ def find_ends(report: Report, source: str, destination: str) -> tuple[End, End]:
     return _pairs(_senders(report, source), _find(report, destination))[0]
 
 
-def find_pairs(report: Report, source: str, destination: str,
-               servers: Sequence[VirtualServer]) -> list[tuple[End, End]]:
+def find_pairs(
+    report: Report, source: str, destination: str, servers: Sequence[VirtualServer]
+) -> list[tuple[End, End]]:
     """Return the (source, destination) endpoint pairs to check. An external source has no `endpoint` (None)."""
     given = [at_address(report, parse_address(source))] if is_address(source) else []
     is_outside = is_external(report, given[0]) if given else source == LAN and not is_known(report, LAN)
     senders = given or [End(LAN, ip_address(text), None) for text in ("0.0.0.0", "::")]  # noqa: S104 - not bound
     service = service_of(report, destination)
     named = [item for item in servers if item.name == (destination if service is None else service["Name"])]
-    found = ([item for item in servers if item.address == parse_address(destination)] if is_address(destination)
-             else [item for item in named if item.is_external and is_outside]
-             or [item for item in named if not item.is_external])
+    found = (
+        [item for item in servers if item.address == parse_address(destination)]
+        if is_address(destination)
+        else [item for item in named if item.is_external and is_outside]
+        or [item for item in named if not item.is_external]
+    )
     receivers = [End(destination, item.address, None, item) for item in found] or _find(report, destination)
     if is_outside and receivers[0].endpoint is None and not found:
         if not is_external(report, receivers[0]):
-            raise NotFound(f"no container, host or service has the address {receivers[0].address}; to list the "
-                           "addresses, run: `weave status endpoints`")
-        raise LocalError(f"neither {source} nor {destination} is on the weave network; specify a container, a host, a "
-                         "service or a VIP")
+            raise NotFound(
+                f"no container, host or service has the address {receivers[0].address}; to list the "
+                "addresses, run: `weave status endpoints`"
+            )
+        raise LocalError(
+            f"neither {source} nor {destination} is on the weave network; specify a container, a host, a "
+            "service or a VIP"
+        )
     return _pairs(senders if is_outside else _senders(report, source), receivers)
 
 
 def _senders(report: Report, source: str) -> list[End]:
     if not (found := [end for end in _find(report, source) if end.endpoint is not None]):
-        raise NotFound(f"no container or host has the source address {source}; to list the addresses, run: `weave "
-                       "status endpoints`")
+        raise NotFound(
+            f"no container or host has the source address {source}; to list the addresses, run: `weave "
+            "status endpoints`"
+        )
     return found
 
 
 def _pairs(senders: Sequence[End], receivers: Sequence[End]) -> list[tuple[End, End]]:
     """Choose a sender for each receiver and address family. If some pairs share a subnet, return only those pairs."""
-    pairs = [(src, dst) for src in senders for dst in receivers
-             if src.address.version == dst.address.version and src.address != dst.address]
+    pairs = [
+        (src, dst)
+        for src in senders
+        for dst in receivers
+        if src.address.version == dst.address.version and src.address != dst.address
+    ]
     if not pairs:
         ends = f"{senders[0].arg} and {receivers[0].arg}"
         if {end.address for end in senders} & {end.address for end in receivers}:
             raise LocalError(f"{ends} are the same endpoint; specify two different endpoints")
         raise LocalError(f"{ends} have no address family in common, so they cannot communicate")
     best: dict[object, tuple[End, End]] = {}
-    near = sorted((pair for pair in pairs if pair[1].address in (pair[0].network or ())),  # subnets may be nested
-                  key=lambda pair: -(pair[0].network.prefixlen if pair[0].network else 0))
+    near = sorted(
+        (pair for pair in pairs if pair[1].address in (pair[0].network or ())),  # subnets may be nested
+        key=lambda pair: -(pair[0].network.prefixlen if pair[0].network else 0),
+    )
     for src, dst in [(src, dst) for src, dst in near if dst.network == src.network] or near or pairs:
         best.setdefault((dst.address.version, dst.endpoint["MAC"]) if dst.endpoint else dst, (src, dst))
     return sorted(best.values(), key=lambda pair: pair[0].address.version)
@@ -186,9 +210,13 @@ def names_container(arg: str, container: ContainerRef) -> bool:
 
 def bridge_of(report: Report, host: str, near: End) -> End | None:
     """Return a host's bridge address with the IP version of the endpoint `near`, preferably in `near`'s subnet."""
-    found = [(near.address not in address.network, End(host, address.ip, row)) for row in report["Endpoints"]
-             if row["ContainerID"] == EXPOSE_IDENT and row["NickName"] == host
-             for address in map(ip_interface, row["Addresses"]) if address.version == near.address.version]
+    found = [
+        (near.address not in address.network, End(host, address.ip, row))
+        for row in report["Endpoints"]
+        if row["ContainerID"] == EXPOSE_IDENT and row["NickName"] == host
+        for address in map(ip_interface, row["Addresses"])
+        if address.version == near.address.version
+    ]
     return min(found, key=lambda item: item[0])[1] if found else None
 
 
@@ -207,8 +235,14 @@ def egress_rule(report: Report, end: End, other: End | None = None) -> EgressRep
     """Return the egress rule that selects an endpoint. No rule applies if the destination `other` is a host's IP."""
     if other is not None and other.address in lan_hosts(report):
         return None
-    return next((rule for rule in report.get("Egress", ())
-                 if any(client["Address"] == str(end.address) for client in rule["Clients"])), None)
+    return next(
+        (
+            rule
+            for rule in report.get("Egress", ())
+            if any(client["Address"] == str(end.address) for client in rule["Clients"])
+        ),
+        None,
+    )
 
 
 def is_known(report: Report, arg: str) -> bool:
@@ -231,14 +265,17 @@ def _find(report: Report, arg: str) -> list[End]:
         raise NotFound(f"the host {arg} has no address on the weave network; run `weave expose` on that host")
     if "." in arg and report["DNS"] is not None:
         raise NotFound(why_no_endpoint(report, report["DNS"], arg))
-    raise NotFound(f"{arg!r} is not an address, host, pod, container or name on this network; to list them, run `weave "
-                   "status endpoints` or `weave status dns`")
+    raise NotFound(
+        f"{arg!r} is not an address, host, pod, container or name on this network; to list them, run `weave "
+        "status endpoints` or `weave status dns`"
+    )
 
 
 def service_of(report: Report, arg: str) -> ServiceReport | None:
     """Return the service that an argument refers to, by name or by address."""
     return find_service(report["Services"], arg, "" if report["DNS"] is None else report["DNS"]["Domain"]) or next(
-        (row for row in report["Services"] if any(vip["Address"] == arg for vip in row.get("Outside", ()))), None)
+        (row for row in report["Services"] if any(vip["Address"] == arg for vip in row.get("Outside", ()))), None
+    )
 
 
 def _by_service(report: Report, arg: str) -> Iterator[End]:
@@ -277,12 +314,13 @@ def _by_pod(report: Report, arg: str) -> Iterator[End]:
 
 def _by_container(report: Report, arg: str) -> Iterator[End]:
     rows = [row for row in report["Endpoints"] if row["ContainerID"] == arg] or [
-        row for row in report["Endpoints"]
-        if len(arg) >= MIN_PREFIX_CHARACTERS and row["ContainerID"].startswith(arg)]
+        row for row in report["Endpoints"] if len(arg) >= MIN_PREFIX_CHARACTERS and row["ContainerID"].startswith(arg)
+    ]
     containers = sorted({row["ContainerID"] for row in rows})
     if len(containers) > 1:
-        raise LocalError(f"{len(containers)} containers match the prefix {arg}: {', '.join(containers[:5])}; use a "
-                         "longer prefix")
+        raise LocalError(
+            f"{len(containers)} containers match the prefix {arg}: {', '.join(containers[:5])}; use a longer prefix"
+        )
     for row in rows:
         yield from _ends(arg, row)
 
@@ -295,9 +333,14 @@ def _by_name(report: Report, arg: str) -> Iterator[End]:
     rows = [row for row in dns["Entries"] if row["Hostname"].lower().rstrip(".") in names]
     for row in [row for row in rows if row["Reachable"]] or rows:  # as weave DNS answers
         yield (end := at_address(report, ip_address(row["Address"]), arg))
-        yield from (item for other in report["Endpoints"] if other is not end.endpoint and not end.is_host
-                    and (other["Peer"], other["ContainerID"]) == (end.report()["Peer"], end.report()["ContainerID"])
-                    for item in _ends(arg, other))  # the container's interfaces in other networks
+        yield from (
+            item
+            for other in report["Endpoints"]
+            if other is not end.endpoint
+            and not end.is_host
+            and (other["Peer"], other["ContainerID"]) == (end.report()["Peer"], end.report()["ContainerID"])
+            for item in _ends(arg, other)
+        )  # the container's interfaces in other networks
 
 
 def _ends(arg: str, row: EndpointReport) -> Iterator[End]:

@@ -1,8 +1,8 @@
 """Find the container firewall rules, host firewall rules and bridge port settings that drop a packet. No I/O.
 
-    container:  the output and input hooks of its weave interface
-    host:       the bridge hooks between the two ports; also the IP hooks if bridge-nf-call-iptables is set
-    underlay:   the tunnel's UDP packets to and from the remote host
+container:  the output and input hooks of its weave interface
+host:       the bridge hooks between the two ports; also the IP hooks if bridge-nf-call-iptables is set
+underlay:   the tunnel's UDP packets to and from the remote host
 """
 
 from collections.abc import Iterator
@@ -36,8 +36,10 @@ def filter_steps(path: TracePath) -> Iterator[StepReport]:
         return
     found = [*_ports(path, kernel.host)]
     if kernel.netns is not None and not path.end.is_host:
-        found += [as_step({**item, "Command": path.inside(item["Command"])})
-                  for item in drops(kernel.netns.rules, _endpoint_flows(path))]
+        found += [
+            as_step({**item, "Command": path.inside(item["Command"])})
+            for item in drops(kernel.netns.rules, _endpoint_flows(path))
+        ]
     uplink = (kernel.host.egress_route or RouteLookup()).device
     flows = _bridged(path, kernel.host) if path.other.endpoint else _external(path, uplink) if uplink else ()
     found += map(as_step, drops(kernel.host.rules, [*flows, *_underlay(path, kernel.host)]))
@@ -48,13 +50,22 @@ def _endpoint_flows(path: TracePath) -> list[RequiredFlow]:
     """Return the packet that leaves the container or host, and the reply that enters it."""
     packet, version, peer = path.packet, path.end.address.version, path.other.title
     device, container = (path.bridge, "") if path.end.is_host else ("", path.end.title)
-    return [RequiredFlow(packet, sent(version, path.interface), f"{packet.title} to {peer}", oif=device,
-                         container=container),
-            RequiredFlow(packet.reply, received(version, path.interface), f"{packet.reply.title} from {peer}",
-                         iif=device, container=container)]
+    return [
+        RequiredFlow(
+            packet, sent(version, path.interface), f"{packet.title} to {peer}", oif=device, container=container
+        ),
+        RequiredFlow(
+            packet.reply,
+            received(version, path.interface),
+            f"{packet.reply.title} from {peer}",
+            iif=device,
+            container=container,
+        ),
+    ]
 
 
 # -- through the host -------------------------------------------------------------------------------------------------
+
 
 def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
     """Yield the simulated request and reply packets that traverse this host's bridge."""
@@ -64,14 +75,25 @@ def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
     for packet, iif, oif in ((path.packet, near, far), (path.packet.reply, far, near)):
         what = f"{packet.title} between containers"
         hook = "output" if iif == path.bridge else "input" if oif == path.bridge else "forward"
-        yield RequiredFlow(packet, (
-            HookPoint(("netdev",), "ingress", iif=iif), HookPoint(("bridge",), "prerouting", iif=iif),
-            HookPoint(("bridge",), hook, iif=iif, oif=oif),
-            HookPoint(("bridge",), "postrouting", oif=oif)), what)
+        yield RequiredFlow(
+            packet,
+            (
+                HookPoint(("netdev",), "ingress", iif=iif),
+                HookPoint(("bridge",), "prerouting", iif=iif),
+                HookPoint(("bridge",), hook, iif=iif, oif=oif),
+                HookPoint(("bridge",), "postrouting", oif=oif),
+            ),
+            what,
+        )
         if not path.end.is_host and host.is_on(BRIDGE_NF_CALL[version]):
-            yield RequiredFlow(packet, forwarded(version, path.bridge, path.bridge), what,
-                               f", and {BRIDGE_NF_CALL[version].partition('.')[2]} is 1", iif=path.bridge,
-                               oif=path.bridge)
+            yield RequiredFlow(
+                packet,
+                forwarded(version, path.bridge, path.bridge),
+                what,
+                f", and {BRIDGE_NF_CALL[version].partition('.')[2]} is 1",
+                iif=path.bridge,
+                oif=path.bridge,
+            )
 
 
 def _external(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
@@ -81,18 +103,30 @@ def _external(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
     if flow.frontend is not None:
         request = TracedPacket(flow.protocol, flow.frontend[1], path.other.address, flow.frontend[0])
         hooks = (HookPoint(IP[version], "prerouting", uplink, before=priority_of(VIP_DNAT, "dnat_prerouting")),)
-        yield RequiredFlow(request, hooks if flow.container else received(version, uplink),
-                           f"{request.title} to {request.destination}", iif=uplink, is_from_client=True)
+        yield RequiredFlow(
+            request,
+            hooks if flow.container else received(version, uplink),
+            f"{request.title} to {request.destination}",
+            iif=uplink,
+            is_from_client=True,
+        )
     elif flow.container is not None:
         hooks = (HookPoint(IP[version], "postrouting", oif=uplink, before=priority_of(EGRESS, "snat_egress")),)
         yield RequiredFlow(outbound, hooks, f"{outbound.title} from {flow.container}", oif=uplink)
     if uplink == "lo" and not path.end.is_host:
-        yield RequiredFlow(path.packet, received(version, bridge), f"{outbound.title} from {path.end.title}",
-                           iif=bridge)
+        yield RequiredFlow(
+            path.packet, received(version, bridge), f"{outbound.title} from {path.end.title}", iif=bridge
+        )
     elif flow.container or not path.end.is_host or (flow.is_back and not flow.frontend):
         for packet, iif, oif in ((outbound, bridge, uplink), (outbound.reply, uplink, bridge)):
-            yield RequiredFlow(packet, forwarded(version, iif, oif), f"{packet.title} {FORWARDED}", iif=iif, oif=oif,
-                               is_from_client=flow.is_back and not packet.is_reply)
+            yield RequiredFlow(
+                packet,
+                forwarded(version, iif, oif),
+                f"{packet.title} {FORWARDED}",
+                iif=iif,
+                oif=oif,
+                is_from_client=flow.is_back and not packet.is_reply,
+            )
 
 
 def _ports(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
@@ -103,6 +137,7 @@ def _ports(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
 
 
 # -- between the hosts ------------------------------------------------------------------------------------------------
+
 
 def _underlay(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
     """Yield the outbound and inbound UDP flows of the tunnel to the remote host."""

@@ -33,8 +33,9 @@ MAX_CONTAINERS = 100
 class KernelReader:
     """Reads the kernel, and runs jobs in the network namespaces of containers."""
 
-    def __init__(self, settings: Settings, datapath: Datapath, containers: Containers,
-                 report: Callable[[], Report]) -> None:
+    def __init__(
+        self, settings: Settings, datapath: Datapath, containers: Containers, report: Callable[[], Report]
+    ) -> None:
         self._settings = settings
         self._datapath = datapath
         self._containers = containers
@@ -42,8 +43,9 @@ class KernelReader:
 
     async def read(self, end: End, other: End, flow: Flow) -> KernelState:
         """Return the kernel state that affects packets between two endpoints."""
-        entries = None if other.endpoint is None else await self._datapath.next_hop(
-            other.address, other.endpoint["MAC"])
+        entries = (
+            None if other.endpoint is None else await self._datapath.next_hop(other.address, other.endpoint["MAC"])
+        )
         device = "" if entries is None or entries.device is None else entries.device
         read_error, inside, netns, where = "", None, None, ""
         facts, inner_causes = None, LossCauses()
@@ -51,21 +53,42 @@ class KernelReader:
             if not end.is_host:
                 where = str(self.namespace_of(end))
                 inside = await self._datapath.inspect(*_key(end), Path(where))
-            netns = await self.inside(end, partial(kernel.namespace_state, other.address, flow.protocol,
-                                                   0 if flow.is_back else flow.port, reads_rules=not flow.is_healthy,
-                                                   reads_sockets=flow.needs_listener))
+            netns = await self.inside(
+                end,
+                partial(
+                    kernel.namespace_state,
+                    other.address,
+                    flow.protocol,
+                    0 if flow.is_back else flow.port,
+                    reads_rules=not flow.is_healthy,
+                    reads_sockets=flow.needs_listener,
+                ),
+            )
             if not end.is_host:
                 facts = await self._container(end)
             if facts is not None and not flow.is_healthy:
-                inner_causes = await self.inside(end, partial(loss_causes, (), [facts.interface],
-                                                              [end.address, other.address]))
+                inner_causes = await self.inside(
+                    end, partial(loss_causes, (), [facts.interface], [end.address, other.address])
+                )
         except WeaveError as exc:
             read_error = str(exc)
-        return KernelState(inside, entries, read_error, end.is_host or self._datapath.are_admitted([end.address]),
-                           self._settings.route_subnets, netns, await self._host(end, other, flow),
-                           self.port_of(other) if other.is_local else device, self._settings.vxlan_port, where,
-                           facts, not self._settings.no_source_guard, inner_causes, await self._sleeve(other),
-                           LossCauses() if flow.is_healthy else await self._loss_causes(end, other))
+        return KernelState(
+            inside,
+            entries,
+            read_error,
+            end.is_host or self._datapath.are_admitted([end.address]),
+            self._settings.route_subnets,
+            netns,
+            await self._host(end, other, flow),
+            self.port_of(other) if other.is_local else device,
+            self._settings.vxlan_port,
+            where,
+            facts,
+            not self._settings.no_source_guard,
+            inner_causes,
+            await self._sleeve(other),
+            LossCauses() if flow.is_healthy else await self._loss_causes(end, other),
+        )
 
     async def _sleeve(self, other: End) -> ProcessFacts | None:
         """Return the state of the sleeve process, if the link to the remote host is in sleeve mode."""
@@ -100,28 +123,46 @@ class KernelReader:
         mtus = kernel.device_mtus()
         return [self._facts(item, display_name(item.container, names), inside, mtus) for item, inside in found]
 
-    def _facts(self, item: ContainerAttachment, title: str, inside: InterfaceState,
-               mtus: Mapping[str, int]) -> ContainerFacts:
+    def _facts(
+        self, item: ContainerAttachment, title: str, inside: InterfaceState, mtus: Mapping[str, int]
+    ) -> ContainerFacts:
         port = self._datapath.host_end(item.container, item.interface)[0]
-        return ContainerFacts(title, item.container, item.interface, str(item.netns), item.mac,
-                              frozenset(item.addresses), inside, (port, mtus.get(port, 0)))
+        return ContainerFacts(
+            title,
+            item.container,
+            item.interface,
+            str(item.netns),
+            item.mac,
+            frozenset(item.addresses),
+            inside,
+            (port, mtus.get(port, 0)),
+        )
 
     def container_ports(self) -> dict[str, str]:
         """Return the container's name for each port of the bridge."""
         names = dns_names(self._report(), self._report()["Router"]["Name"])
-        return {self._datapath.host_end(item.container, item.interface)[0]: display_name(item.container, names)
-                for item in self._containers.attachments()}
+        return {
+            self._datapath.host_end(item.container, item.interface)[0]: display_name(item.container, names)
+            for item in self._containers.attachments()
+        }
 
     def assignments(self) -> dict[str, tuple[str, frozenset[IPAddress]]]:
         """Return the assigned MAC and addresses for each port of the bridge."""
-        return {self._datapath.host_end(item.container, item.interface)[0]: (
-            item.mac, frozenset(address.ip for address in item.addresses)) for item in self._containers.attachments()}
+        return {
+            self._datapath.host_end(item.container, item.interface)[0]: (
+                item.mac,
+                frozenset(address.ip for address in item.addresses),
+            )
+            for item in self._containers.attachments()
+        }
 
     def repairs(self) -> list[StepReport]:
         """Return a trace step for each recent repair of datapath drift on this host."""
         now = trio.current_time()
-        return [step(REPAIRED, "ok", f"{item.subject}: until {now - item.at:.0f} s ago, {item.text}")
-                for item in self._datapath.repairs.recent(now)]
+        return [
+            step(REPAIRED, "ok", f"{item.subject}: until {now - item.at:.0f} s ago, {item.text}")
+            for item in self._datapath.repairs.recent(now)
+        ]
 
     async def repair(self) -> None:
         """Reconcile the datapath now, instead of at its next periodic resync."""
@@ -140,19 +181,27 @@ class KernelReader:
         """Return the path of the network namespace of a container on this host."""
         attached = self._attachment(end)
         if attached is None or attached.netns is None:
-            raise EnvironmentFailure("the container's network namespace is unknown, because the router restarted after "
-                                     "the container was attached")
+            raise EnvironmentFailure(
+                "the container's network namespace is unknown, because the router restarted after "
+                "the container was attached"
+            )
         return attached.netns
 
     def _attachment(self, end: End) -> ContainerAttachment | None:
-        return next((item for item in self._containers.attachments() if (item.container, item.interface) == _key(end)),
-                    None)
+        return next(
+            (item for item in self._containers.attachments() if (item.container, item.interface) == _key(end)), None
+        )
 
     async def _host(self, end: End, other: End, flow: Flow) -> HostNetwork | None:
         report = self._report()
-        job = partial(kernel.host_network, report["Bridge"]["Name"], flow.container if end.is_host else end.address,
-                      underlay_of(report, other), other.address if other.endpoint is None else None,
-                      reads_rules=not flow.is_healthy)
+        job = partial(
+            kernel.host_network,
+            report["Bridge"]["Name"],
+            flow.container if end.is_host else end.address,
+            underlay_of(report, other),
+            other.address if other.endpoint is None else None,
+            reads_rules=not flow.is_healthy,
+        )
         with suppress(WeaveError):
             return await trio.to_thread.run_sync(job)
         return None

@@ -48,24 +48,36 @@ class TraceRequest:
 def encode_request(request: TraceRequest) -> Mapping[str, Plain]:
     """Encode a trace request."""
     flow, frontend = request.flow, request.flow.frontend
-    return {"f": request.source.packed, "t": request.destination.packed, "p": flow.protocol, "n": flow.port,
-            "c": flow.is_chosen, "b": flow.is_back, "r": flow.repairs, "d": flow.resolves,
-            "h": flow.is_healthy, "k": flow.container.packed if flow.container else None,
-            "e": frontend and [frontend[0].packed, frontend[1]], "w": [arg[:MAX_TEXT] for arg in request.args]}
+    return {
+        "f": request.source.packed,
+        "t": request.destination.packed,
+        "p": flow.protocol,
+        "n": flow.port,
+        "c": flow.is_chosen,
+        "b": flow.is_back,
+        "r": flow.repairs,
+        "d": flow.resolves,
+        "h": flow.is_healthy,
+        "k": flow.container.packed if flow.container else None,
+        "e": frontend and [frontend[0].packed, frontend[1]],
+        "w": [arg[:MAX_TEXT] for arg in request.args],
+    }
 
 
 def decode_request(body: Mapping[str, object]) -> TraceRequest:
     """Decode a peer's trace request; raise `WireError` if it is invalid."""
     address, port = expect_list(body.get("e") or [None, 0], "a frontend", size=2)
-    flow = Flow(expect_str(body.get("p", "tcp"), "a protocol", most=MAX_NAME),
-                expect_int(body.get("n", 0), "a port", high=MAX_PORT),
-                expect_bool(body.get("c", False), "whether a port was chosen"),
-                expect_bool(body.get("b", False), "whether it is a reply"),
-                expect_bool(body.get("r", False), "whether to repair"),
-                expect_bool(body.get("d", True), "whether to resolve the name"),
-                expect_bool(body.get("h", False), "whether the probes passed"),
-                None if body.get("k") is None else decode_address(body["k"]),
-                None if address is None else (decode_address(address), expect_int(port, "a port", high=MAX_PORT)))
+    flow = Flow(
+        expect_str(body.get("p", "tcp"), "a protocol", most=MAX_NAME),
+        expect_int(body.get("n", 0), "a port", high=MAX_PORT),
+        expect_bool(body.get("c", False), "whether a port was chosen"),
+        expect_bool(body.get("b", False), "whether it is a reply"),
+        expect_bool(body.get("r", False), "whether to repair"),
+        expect_bool(body.get("d", True), "whether to resolve the name"),
+        expect_bool(body.get("h", False), "whether the probes passed"),
+        None if body.get("k") is None else decode_address(body["k"]),
+        None if address is None else (decode_address(address), expect_int(port, "a port", high=MAX_PORT)),
+    )
     one, other = expect_list(body.get("w", ["", ""]), "two names", size=2)
     args = expect_str(one, "a name", most=MAX_TEXT), expect_str(other, "a name", most=MAX_TEXT)
     return TraceRequest(decode_address(body.get("f")), decode_address(body.get("t")), flow, args)
@@ -96,11 +108,20 @@ def decode_steps(body: Mapping[str, object]) -> list[StepReport]:
 
 def encode_packets(packets: Sequence[PacketsReport]) -> Mapping[str, Plain]:
     """Encode probe results. "v": `[flow, sent, answered, microseconds or nil, hops, step]`; "x": the steps' parts."""
-    return {"v": [[row["Flow"], row["Sent"], row["Answered"],
-                   None if row["RTTms"] is None else int(row["RTTms"] * 1000),
-                   [[hop["Host"], hop["Place"], hop["There"], hop["Back"]] for hop in row["Hops"][:MAX_HOPS]],
-                   _plain_step(row["Verdict"])] for row in packets],
-            "x": [_plain_parts(row["Verdict"]) for row in packets]}
+    return {
+        "v": [
+            [
+                row["Flow"],
+                row["Sent"],
+                row["Answered"],
+                None if row["RTTms"] is None else int(row["RTTms"] * 1000),
+                [[hop["Host"], hop["Place"], hop["There"], hop["Back"]] for hop in row["Hops"][:MAX_HOPS]],
+                _plain_step(row["Verdict"]),
+            ]
+            for row in packets
+        ],
+        "x": [_plain_parts(row["Verdict"]) for row in packets],
+    }
 
 
 def decode_packets(body: Mapping[str, object]) -> list[PacketsReport]:
@@ -125,9 +146,14 @@ def encode_findings(findings: Sequence[FindingReport], *, structured: bool) -> M
         if sum(len(text) for row in rows for text in row) > MAX_FINDINGS_CHARACTERS:
             rows.pop()
             break
-    return {"g": [list(row) for row in rows],
-            "c": [[number, item["Container"]["ID"], item["Container"]["Name"]]
-                  for number, item in enumerate(known[:len(rows)]) if "Container" in item]}
+    return {
+        "g": [list(row) for row in rows],
+        "c": [
+            [number, item["Container"]["ID"], item["Container"]["Name"]]
+            for number, item in enumerate(known[: len(rows)])
+            if "Container" in item
+        ],
+    }
 
 
 def decode_findings(body: Mapping[str, object], host: str) -> list[FindingReport]:
@@ -138,21 +164,35 @@ def decode_findings(body: Mapping[str, object], host: str) -> list[FindingReport
     for row in expect_list(body.get("c", []), "containers", most=len(found)):
         number, ident, name = expect_list(row, "a container", size=3)
         found[expect_int(number, "the index of a finding", high=len(found) - 1)]["Container"] = {
-            "ID": expect_str(ident, "a container id", most=MAX_TEXT), "Name": expect_str(name, "a name", most=MAX_TEXT)}
+            "ID": expect_str(ident, "a container id", most=MAX_TEXT),
+            "Name": expect_str(name, "a name", most=MAX_TEXT),
+        }
     return found
 
 
 def _found(value: object, host: str) -> FindingReport:
     raw, subject, *texts = expect_list(value, "a finding", size=7)
     cause, remedy, command, seen, other = (expect_str(text, "the text of a finding", most=MAX_TEXT) for text in texts)
-    return finding(_one_of(LABELS, raw, "finding severity"), expect_str(subject, "a subject", most=MAX_NAME), host,
-                   cause, remedy, command, seen=seen, other=other)
+    return finding(
+        _one_of(LABELS, raw, "finding severity"),
+        expect_str(subject, "a subject", most=MAX_NAME),
+        host,
+        cause,
+        remedy,
+        command,
+        seen=seen,
+        other=other,
+    )
 
 
 def _found_as_text(value: object, host: str) -> FindingReport:
     raw, subject, _, text = expect_list(value, "a finding", size=4)
-    return read_finding(_one_of(LABELS, raw, "finding severity"), expect_str(subject, "a subject", most=MAX_NAME),
-                        host, expect_str(text, "the text of a finding", most=MAX_TEXT))
+    return read_finding(
+        _one_of(LABELS, raw, "finding severity"),
+        expect_str(subject, "a subject", most=MAX_NAME),
+        host,
+        expect_str(text, "the text of a finding", most=MAX_TEXT),
+    )
 
 
 def _one_of(choices: Collection[T], raw: object, what: str) -> T:
@@ -163,11 +203,14 @@ def _one_of(choices: Collection[T], raw: object, what: str) -> T:
 
 def _counted(value: object, parts: object) -> PacketsReport:
     flow, sent, answered, rtt_us, hops, verdict = expect_list(value, "packets of one flow", size=6)
-    return {"Flow": expect_str(flow, "a flow", most=MAX_NAME), "Sent": expect_int(sent, "a number of packets"),
-            "Answered": expect_int(answered, "a number of answers"),
-            "RTTms": None if rtt_us is None else expect_int(rtt_us, "a time") / 1000,
-            "Hops": [decode_hop(row) for row in expect_list(hops, "hops", most=MAX_HOPS)],
-            "Verdict": _step(verdict, parts)}
+    return {
+        "Flow": expect_str(flow, "a flow", most=MAX_NAME),
+        "Sent": expect_int(sent, "a number of packets"),
+        "Answered": expect_int(answered, "a number of answers"),
+        "RTTms": None if rtt_us is None else expect_int(rtt_us, "a time") / 1000,
+        "Hops": [decode_hop(row) for row in expect_list(hops, "hops", most=MAX_HOPS)],
+        "Verdict": _step(verdict, parts),
+    }
 
 
 def encode_settings(settings: SharedSettings) -> Plain:
@@ -180,22 +223,31 @@ def decode_settings(value: object) -> SharedSettings | None:
     if value is None:
         return None
     port, domain, macs = expect_list(value, "settings", size=3)
-    return SharedSettings(expect_int(port, "a port", high=MAX_PORT), expect_str(domain, "a domain"),
-                          tuple(expect_str(mac, "a MAC", most=17) for mac in expect_list(macs, "MACs", most=MAX_PORTS)))
+    return SharedSettings(
+        expect_int(port, "a port", high=MAX_PORT),
+        expect_str(domain, "a domain"),
+        tuple(expect_str(mac, "a MAC", most=17) for mac in expect_list(macs, "MACs", most=MAX_PORTS)),
+    )
 
 
 def decode_ports(value: object) -> list[tuple[str, int]]:
     """Decode the open ports of another host as protocol and port; raise `WireError` if they are invalid."""
     pairs = [expect_list(row, "a port", size=2) for row in expect_list(value, "ports", most=MAX_PORTS)]
-    return [(expect_str(protocol, "a protocol", most=MAX_NAME), expect_int(port, "a port", low=1, high=MAX_PORT))
-            for protocol, port in pairs]
+    return [
+        (expect_str(protocol, "a protocol", most=MAX_NAME), expect_int(port, "a port", low=1, high=MAX_PORT))
+        for protocol, port in pairs
+    ]
 
 
 def decode_hop(value: object) -> HopReport:
     """Decode the counters of one interface: `[host, interface, probes, replies]`."""
     host, place, there, back = expect_list(value, "a hop", size=4)
-    return {"Host": expect_str(host, "a host"), "Place": expect_str(place, "a place"),
-            "There": expect_int(there, "a count"), "Back": expect_int(back, "a count")}
+    return {
+        "Host": expect_str(host, "a host"),
+        "Place": expect_str(place, "a place"),
+        "There": expect_int(there, "a count"),
+        "Back": expect_int(back, "a count"),
+    }
 
 
 def decode_address(value: object) -> IPAddress:
@@ -209,10 +261,15 @@ def decode_address(value: object) -> IPAddress:
 def _step(value: object, parts: object) -> StepReport:
     name, raw, text = expect_list(value, "a step", size=3)
     state = _one_of(SYMBOLS, raw, "trace step state")
-    found: StepReport = {"Step": expect_str(name, "the name of a step", most=MAX_NAME), "State": state,
-                         "Text": expect_str(text, "the text of a step", most=MAX_TEXT)}
+    found: StepReport = {
+        "Step": expect_str(name, "the name of a step", most=MAX_NAME),
+        "State": state,
+        "Text": expect_str(text, "the text of a step", most=MAX_TEXT),
+    }
     if parts != []:
-        cause, remedy, command, seen = (expect_str(part, "a part of a step", most=MAX_TEXT)
-                                        for part in expect_list(parts, "the parts of a step", size=4))
+        cause, remedy, command, seen = (
+            expect_str(part, "a part of a step", most=MAX_TEXT)
+            for part in expect_list(parts, "the parts of a step", size=4)
+        )
         found |= {"Cause": cause, "Remedy": remedy, "Command": command, "Seen": seen, "Safe": False}
     return found

@@ -90,8 +90,11 @@ def lan_sides(report: Report, src: End, dst: End, flow: Flow) -> list[tuple[End,
     if rule:
         return [(end, dst, replace(flow, container=src.address))]
     sources = [item for item, name in hosts.items() if name == src.host != end.host]  # the host masquerades `src`
-    return [(end, End(src.host, item, None), replace(flow, is_back=True, frontend=(dst.address, flow.port)))
-            for item in sources if item.version == dst.address.version][:1]
+    return [
+        (end, End(src.host, item, None), replace(flow, is_back=True, frontend=(dst.address, flow.port)))
+        for item in sources
+        if item.version == dst.address.version
+    ][:1]
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,5 +176,12 @@ class TracePath:
 def as_step(item: FindingReport) -> StepReport:
     """Convert a finding about this host to a trace step."""
     assert item["State"] in (BROKEN, WARNING), "repairs and notes are not steps"
-    return step(item["Subject"], BROKEN if item["State"] == BROKEN else WARNING, item["Cause"], item["Remedy"],
-                item["Command"], seen=item["Seen"], safe=item["Safe"])
+    return step(
+        item["Subject"],
+        BROKEN if item["State"] == BROKEN else WARNING,
+        item["Cause"],
+        item["Remedy"],
+        item["Command"],
+        seen=item["Seen"],
+        safe=item["Safe"],
+    )

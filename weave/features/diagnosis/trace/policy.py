@@ -50,8 +50,10 @@ class PolicyController:
         pairs = [(own.ip, ip) for own in map(ip_interface, addresses) for ip in servers if ip in own.network]
         if not pairs or not (policies := _denial(await self._verdict(*pairs[0], "udp", 53) or {}, "egress")):
             return ""
-        return (f"network policy blocks DNS queries from {pairs[0][0]} to {pairs[0][1]} (udp/53): {policies}; allow "
-                "udp/53 in an egress rule")
+        return (
+            f"network policy blocks DNS queries from {pairs[0][0]} to {pairs[0][1]} (udp/53): {policies}; allow "
+            "udp/53 in an egress rule"
+        )
 
     async def is_stopped(self) -> bool:
         """Return whether weave-npc's rules are loaded although weave-npc is not running."""
@@ -67,8 +69,11 @@ class PolicyController:
         value = await self._value("unmatched", near=",".join(map(str, near)))
         found = value.get("unmatched") if value is not None else None
         rows = [row for row in found if isinstance(row, dict)] if isinstance(found, list) else []
-        messages = [f"{row.get('selector')} in policy {row.get('policy')} matches no container or node; if that is not "
-                    "intended, correct its labels" for row in rows[:MAX_UNMATCHED]]
+        messages = [
+            f"{row.get('selector')} in policy {row.get('policy')} matches no container or node; if that is not "
+            "intended, correct its labels"
+            for row in rows[:MAX_UNMATCHED]
+        ]
         more = len(rows) - len(messages)
         return [*messages, f"{more} more selectors match no container or node"] if more > 0 else messages
 
@@ -78,12 +83,15 @@ class PolicyController:
         if isinstance(found, list):
             return found
         if await trio.to_thread.run_sync(_is_guarded):
-            raise EnvironmentFailure("weave-npc did not list the policies: it is stopped, busy, or an older version; "
-                                     "run `weave policy status`")
+            raise EnvironmentFailure(
+                "weave-npc did not list the policies: it is stopped, busy, or an older version; "
+                "run `weave policy status`"
+            )
         return None
 
-    async def _verdict(self, source: IPAddress, destination: IPAddress, protocol: str,
-                       port: int) -> Mapping[str, object] | None:
+    async def _verdict(
+        self, source: IPAddress, destination: IPAddress, protocol: str, port: int
+    ) -> Mapping[str, object] | None:
         transport = {} if protocol == "icmp" else {"proto": protocol, "port": str(port)}
         return await self._value("kernel", src=str(source), dst=str(destination), **transport)
 
@@ -108,9 +116,13 @@ def _step(verdict: Mapping[str, object], flow: Flow, ends: tuple[IPAddress, IPAd
     if error is None:
         return step("policy", "ok", f"{flow.title}: the {direction} rules on this host allow the packet")
     request = " ".join(filter(None, (*map(str, ends), flow.title if flow.port else "")))
-    return step("policy", BROKEN, f"{flow.title}: {direction} {DENIED}: {error}",
-                "to allow the connection, change the policy. To show the matching rules, run",
-                f"weave policy trace {request}")
+    return step(
+        "policy",
+        BROKEN,
+        f"{flow.title}: {direction} {DENIED}: {error}",
+        "to allow the connection, change the policy. To show the matching rules, run",
+        f"weave policy trace {request}",
+    )
 
 
 def _denial(verdict: Mapping[str, object], direction: str) -> str | None:

@@ -21,10 +21,16 @@ def route_steps(path: TracePath) -> Iterator[StepReport]:
     if lookup is not None:
         yield _route(path, lookup)
     if host is not None and host.underlay is not None and remote is not None:
-        yield from (as_step({**item, "Subject": "underlay"})
-                    for item in route_to_host(remote, host.underlay, path.other.host, path.bridge))
-    if host is not None and lookup is not None and path.other.endpoint is None and (
-            path.flow.container or lookup.gateway in path.bridge_addresses):
+        yield from (
+            as_step({**item, "Subject": "underlay"})
+            for item in route_to_host(remote, host.underlay, path.other.host, path.bridge)
+        )
+    if (
+        host is not None
+        and lookup is not None
+        and path.other.endpoint is None
+        and (path.flow.container or lookup.gateway in path.bridge_addresses)
+    ):
         yield from _egress_steps(path, host)
 
 
@@ -38,25 +44,43 @@ def _route(path: TracePath, lookup: RouteLookup) -> StepReport:
     has_other_gateway = lookup.gateway not in path.bridge_addresses
     is_routed = lookup.device == path.interface and (path.kernel.routes_subnets or has_other_gateway)
     if not (is_on_link or is_routed or is_external(path.report, path.other)):
-        return step("route", BROKEN, f"{address} is not in the subnet of {title} ({path.end.network}), and subnets "
-                    "are isolated by default", "add an address in that subnet: `weave expose net:SUBNET`"
-                    if path.end.is_host else "attach both containers to one subnet, or start the router on each "
-                    "container's gateway host with --route-subnets")
+        return step(
+            "route",
+            BROKEN,
+            f"{address} is not in the subnet of {title} ({path.end.network}), and subnets are isolated by default",
+            "add an address in that subnet: `weave expose net:SUBNET`"
+            if path.end.is_host
+            else "attach both containers to one subnet, or start the router on each "
+            "container's gateway host with --route-subnets",
+        )
     match = f" ipproto {flow.protocol} dport {flow.port}" if flow.port and not flow.is_back else ""
     command = path.inside(f"ip route get {address}{match}")
     if not lookup.device and not (is_on_link or path.end.is_host) and lookup.error == UNREACHABLE:
         gateway = next((item for item in path.bridge_addresses if item in (path.end.network or ())), "BRIDGE_IP")
-        return step("route", BROKEN, f"{title} has no route to the external address {address}",
-                    "run `weave expose` on the host, and add a default route, as `weave attach --default-route` does",
-                    path.inside(f"ip route add default via {gateway}"))
+        return step(
+            "route",
+            BROKEN,
+            f"{title} has no route to the external address {address}",
+            "run `weave expose` on the host, and add a default route, as `weave attach --default-route` does",
+            path.inside(f"ip route add default via {gateway}"),
+        )
     if not lookup.device:
-        return step("route", BROKEN, f"the routes or ip rules of {title} reject {flow.title} to {address} "
-                    f"({lookup.error})", "restore the route, or remove the rule. To test the route, run", command)
+        return step(
+            "route",
+            BROKEN,
+            f"the routes or ip rules of {title} reject {flow.title} to {address} ({lookup.error})",
+            "restore the route, or remove the rule. To test the route, run",
+            command,
+        )
     if lookup.device not in (path.interface, "lo") and is_on_link:
         rule = f", because an ip rule selects table {lookup.table}" if lookup.is_by_rule else ""
-        return step("route", BROKEN,
-                    f"{title} routes packets for {address} via {lookup.device} instead of {path.interface}{rule}",
-                    f"remove the conflicting {'rule' if rule else 'route'}. To show the route, run", command)
+        return step(
+            "route",
+            BROKEN,
+            f"{title} routes packets for {address} via {lookup.device} instead of {path.interface}{rule}",
+            f"remove the conflicting {'rule' if rule else 'route'}. To show the route, run",
+            command,
+        )
     if lookup.device != path.interface:
         return step("route", "ok", f"{title} routes {address} via {lookup.device}, outside the weave network")
     if has_other_gateway:
@@ -76,10 +100,14 @@ def _egress_steps(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
     elif route is not None and not route.device:
         is_reverse, source = "cross-device" in route.error.lower(), path.flow.container or path.end.address
         target = source if is_reverse else address
-        yield step("forward", BROKEN, f"this host does not forward {'replies' if path.flow.is_back else 'packets'} "
-                   f"from {path.flow.container or path.end.title} to {address} ({route.error})",
-                   f"correct the route to {target}" + " for the reverse path filter (rp_filter)" * is_reverse,
-                   f"ip route get {target}")
+        yield step(
+            "forward",
+            BROKEN,
+            f"this host does not forward {'replies' if path.flow.is_back else 'packets'} "
+            f"from {path.flow.container or path.end.title} to {address} ({route.error})",
+            f"correct the route to {target}" + " for the reverse path filter (rp_filter)" * is_reverse,
+            f"ip route get {target}",
+        )
     elif route is not None:
         yield step("forward", "ok", f"this host has a route to {address} via {route.device}")
 
@@ -89,9 +117,21 @@ def address_step(path: TracePath) -> StepReport:
     address = path.other.address
     if is_external(path.report, path.other):
         return joined_step(path.report.get("Clusters", ()), address) or step(
-            "address", "ok", f"{address} is outside the weave network; the path beyond the gateway is not traced")
+            "address", "ok", f"{address} is outside the weave network; the path beyond the gateway is not traced"
+        )
     rows = [row for ipam in (path.report["IPAM"], path.report["IPAM6"]) if ipam is not None for row in ipam["Entries"]]
-    owner = next((f", which is in the range that {row['Nickname'] or row['Peer']} allocates from" for row in rows
-                  if 0 <= int(address) - int(ip_interface(row["Token"]).ip) < row["Size"]), "")
-    return step("address", BROKEN, f"no container or host has {address}{owner}",
-                "check that the container is running, and attach it on its host", "weave attach CONTAINER")
+    owner = next(
+        (
+            f", which is in the range that {row['Nickname'] or row['Peer']} allocates from"
+            for row in rows
+            if 0 <= int(address) - int(ip_interface(row["Token"]).ip) < row["Size"]
+        ),
+        "",
+    )
+    return step(
+        "address",
+        BROKEN,
+        f"no container or host has {address}{owner}",
+        "check that the container is running, and attach it on its host",
+        "weave attach CONTAINER",
+    )

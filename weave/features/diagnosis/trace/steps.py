@@ -32,8 +32,13 @@ def steps(path: TracePath) -> Iterator[StepReport]:
     kernel, end, other = path.kernel, path.end, path.other
     yield from [_host(path)] if end.is_host else _container(path)
     if not kernel.is_admitted:
-        yield step("admission", BROKEN, f"weave-npc has not admitted {end.title} yet, so all its traffic is blocked",
-                   "to see the reason, run", "weave policy status")
+        yield step(
+            "admission",
+            BROKEN,
+            f"weave-npc has not admitted {end.title} yet, so all its traffic is blocked",
+            "to see the reason, run",
+            "weave policy status",
+        )
     yield from route_steps(path)
     if other.endpoint is None:
         yield address_step(path)
@@ -62,12 +67,18 @@ def _loss_causes(path: TracePath) -> Iterator[StepReport]:
 
 # -- the interface ----------------------------------------------------------------------------------------------------
 
+
 def _host(path: TracePath) -> StepReport:
     bridge, address = path.report["Bridge"], path.end.address
     if address in path.bridge_addresses:
         return step("host", "ok", f"the bridge {bridge['Name']} has {address} and MTU {bridge['MTU']}")
-    return step("host", BROKEN, f"the bridge {bridge['Name']} is missing the address {address}", "restore the address",
-                f"weave expose {address}/{(path.end.network or ip_network(address)).prefixlen}")
+    return step(
+        "host",
+        BROKEN,
+        f"the bridge {bridge['Name']} is missing the address {address}",
+        "restore the address",
+        f"weave expose {address}/{(path.end.network or ip_network(address)).prefixlen}",
+    )
 
 
 def _container(path: TracePath) -> Iterator[StepReport]:
@@ -76,69 +87,122 @@ def _container(path: TracePath) -> Iterator[StepReport]:
     if inside is None and path.kernel.read_error:
         yield step("container", WARNING, f"cannot inspect {end.title}: {path.kernel.read_error}")
     elif inside is None:
-        yield step("container", BROKEN, f"{name} is missing in {end.title}, or belongs to another network",
-                   "detach the container and attach it again", f"weave detach {ident}; weave attach {ident}")
+        yield step(
+            "container",
+            BROKEN,
+            f"{name} is missing in {end.title}, or belongs to another network",
+            "detach the container and attach it again",
+            f"weave detach {ident}; weave attach {ident}",
+        )
     else:
-        yield from list(_wrong_inside(path, inside)) or [step(
-            "container", "ok", f"{name} is up, on the bridge, with {end.address}, {inside.mac} and MTU {inside.mtu}")]
+        yield from list(_wrong_inside(path, inside)) or [
+            step(
+                "container", "ok", f"{name} is up, on the bridge, with {end.address}, {inside.mac} and MTU {inside.mtu}"
+            )
+        ]
 
 
 def _wrong_inside(path: TracePath, inside: InsideState) -> Iterator[StepReport]:
     """Yield a trace step, with a fix, for each wrong setting of a container's weave interface."""
     kernel, mtu = path.kernel, path.report["Bridge"]["MTU"]
     if not inside.on_bridge:
-        yield step("container", BROKEN, f"the host-side veth {inside.host_interface} of {path.end.title} is not a port "
-                   "of the bridge", "wait for the router to add the port again")
+        yield step(
+            "container",
+            BROKEN,
+            f"the host-side veth {inside.host_interface} of {path.end.title} is not a port of the bridge",
+            "wait for the router to add the port again",
+        )
     if kernel.container is None or kernel.netns is None:
         return
     same_family = frozenset(item for item in kernel.container.addresses if item.version == path.end.address.version)
-    found = replace(kernel.container.inside, addresses=frozenset(
-        item for item in kernel.container.inside.addresses if item.version == path.end.address.version))
-    yield from map(as_step, container_findings(
-        "", [replace(kernel.container, addresses=same_family, inside=found)], owners_of(path.report), mtu=mtu,
-        is_guarded=kernel.is_guarded, source=kernel.netns.route.source))
+    found = replace(
+        kernel.container.inside,
+        addresses=frozenset(
+            item for item in kernel.container.inside.addresses if item.version == path.end.address.version
+        ),
+    )
+    yield from map(
+        as_step,
+        container_findings(
+            "",
+            [replace(kernel.container, addresses=same_family, inside=found)],
+            owners_of(path.report),
+            mtu=mtu,
+            is_guarded=kernel.is_guarded,
+            source=kernel.netns.route.source,
+        ),
+    )
     if inside.mtu < min(mtu, kernel.container.port[1]):
-        yield step("container", WARNING,
-                   f"{path.interface} has MTU {inside.mtu} instead of {mtu}, so larger incoming packets are lost",
-                   "unless the MTU is intended, raise it", path.inside(f"ip link set {path.interface} mtu {mtu}"))
+        yield step(
+            "container",
+            WARNING,
+            f"{path.interface} has MTU {inside.mtu} instead of {mtu}, so larger incoming packets are lost",
+            "unless the MTU is intended, raise it",
+            path.inside(f"ip link set {path.interface} mtu {mtu}"),
+        )
 
 
 # -- neighbour, FDB and link ------------------------------------------------------------------------------------------
+
 
 def _static_neighbours(path: TracePath, mac: str) -> Iterator[StepReport]:
     """Yield a step for each permanent neighbour entry of the sender that has a wrong MAC."""
     for found in path.kernel.netns.neighbours if path.kernel.netns is not None else ():
         if found.address == path.other.address and found.mac != mac:
-            yield step("neighbour", BROKEN, f"{path.end.title} has a permanent neighbour entry that maps "
-                       f"{found.address} to {found.mac}, but {path.other.title} has the MAC {mac}",
-                       "remove the entry", path.inside(f"ip neigh del {found.address} dev {found.device}"), safe=True)
+            yield step(
+                "neighbour",
+                BROKEN,
+                f"{path.end.title} has a permanent neighbour entry that maps "
+                f"{found.address} to {found.mac}, but {path.other.title} has the MAC {mac}",
+                "remove the entry",
+                path.inside(f"ip neigh del {found.address} dev {found.device}"),
+                safe=True,
+            )
 
 
 def _neighbour(path: TracePath, entries: NextHop, mac: str) -> StepReport:
     address = path.other.address
     protocol = "ARP" if address.version == 4 else "ND"
     if entries.neighbour is None:
-        return step("neighbour", WARNING,
-                    f"this host has no proxy {protocol} entry for {address}, so requests are flooded to all hosts")
+        return step(
+            "neighbour",
+            WARNING,
+            f"this host has no proxy {protocol} entry for {address}, so requests are flooded to all hosts",
+        )
     if entries.neighbour != mac:
-        return step("neighbour", BROKEN, f"this host answers {protocol} for {address} with {entries.neighbour}, but "
-                    f"{path.other.title} has the MAC {mac}", "check whether two containers have that address")
+        return step(
+            "neighbour",
+            BROKEN,
+            f"this host answers {protocol} for {address} with {entries.neighbour}, but "
+            f"{path.other.title} has the MAC {mac}",
+            "check whether two containers have that address",
+        )
     return step("neighbour", "ok", f"this host answers {protocol}: {address} is at {mac}")
 
 
 def _forwarding(path: TracePath, entries: NextHop, mac: str) -> StepReport:
     link, expected = path.link, underlay_of(path.report, path.other)
     if entries.device is None:
-        return step("forwarding", WARNING,
-                    f"the bridge has no FDB entry for {mac}, so its packets are flooded to all hosts")
+        return step(
+            "forwarding", WARNING, f"the bridge has no FDB entry for {mac}, so its packets are flooded to all hosts"
+        )
     by_sleeve = link is not None and link["Mode"] == MODE_SLEEVE
     if (entries.vtep is None) != by_sleeve:
-        return step("forwarding", WARNING, f"{mac} is forwarded via {entries.device}, but the link mode is "
-                    f"{'unknown' if link is None else link['Mode']}; the link may be changing its mode")
+        return step(
+            "forwarding",
+            WARNING,
+            f"{mac} is forwarded via {entries.device}, but the link mode is "
+            f"{'unknown' if link is None else link['Mode']}; the link may be changing its mode",
+        )
     if link is not None and link["Mode"] in PLAIN and expected is not None and entries.vtep not in (None, expected):
-        return step("forwarding", BROKEN, f"the FDB entry for {mac} points to {entries.vtep}, but {path.other.host} is "
-                    f"at {expected}, so another process has changed the entry",
-                    "to make the router restore the entry, run", "weave check")
+        return step(
+            "forwarding",
+            BROKEN,
+            f"the FDB entry for {mac} points to {entries.vtep}, but {path.other.host} is "
+            f"at {expected}, so another process has changed the entry",
+            "to make the router restore the entry, run",
+            "weave check",
+        )
     towards = "" if entries.vtep is None else f" to {entries.vtep}"
     return step("forwarding", "ok", f"{mac} is forwarded via {entries.device}{towards}")
 
@@ -146,22 +210,28 @@ def _forwarding(path: TracePath, entries: NextHop, mac: str) -> StepReport:
 def _link(path: TracePath) -> StepReport:
     host, link = path.other.host, path.link
     if link is None:
-        return step("link", BROKEN, f"{host} is no longer part of the mesh",
-                    f"check that the router of {host} is running")
+        return step(
+            "link", BROKEN, f"{host} is no longer part of the mesh", f"check that the router of {host} is running"
+        )
     if link["Mode"] == MODE_NONE:
         return step("link", BROKEN, f"there is no link to {host}: {link['Reason']}")
     quality = link["Quality"]
     if link["Mode"] == MODE_SLEEVE and (quality is None or quality["RTTms"] is None):
-        return step("link", WARNING if link["Reason"].startswith(SLEEVE_STARTS) else BROKEN,
-                    *no_reply(link, path.report["Router"]["Port"]),
-                    seen=link["Reason"].partition(f": {LARGE_VANISH}")[0])
+        return step(
+            "link",
+            WARNING if link["Reason"].startswith(SLEEVE_STARTS) else BROKEN,
+            *no_reply(link, path.report["Router"]["Port"]),
+            seen=link["Reason"].partition(f": {LARGE_VANISH}")[0],
+        )
     summary = f"{link['Mode']} {_link_summary(link)}" + (f"; {link['Reason']}" if link["Reason"] else "")
     if not any(peer["Name"] == link["Peer"] and peer["Reachable"] for peer in path.report["Router"]["Peers"]):
-        return step("link", WARNING, f"the router of {host} cannot be reached; the existing data path stays in use: "
-                    f"{summary}")
+        return step(
+            "link", WARNING, f"the router of {host} cannot be reached; the existing data path stays in use: {summary}"
+        )
     if quality is not None and quality["LossPercent"] >= WARNING_LOSS_PERCENT:
-        return step("link", WARNING, f"{quality['LossPercent']:.0f}% of the packets to {host} are lost",
-                    LOSS_FIX, seen=summary)
+        return step(
+            "link", WARNING, f"{quality['LossPercent']:.0f}% of the packets to {host} are lost", LOSS_FIX, seen=summary
+        )
     return step("link", "ok", summary)
 
 
@@ -182,10 +252,19 @@ def _service(path: TracePath, netns: NamespaceState) -> StepReport:
         return step("service", "ok", f"a process in {title} listens on {flow.title}")
     if found:
         places = ", ".join(f"[{item.address}]" if item.address.version == 6 else f"{item.address}" for item in found)
-        return step("service", BROKEN, f"{title} listens on {flow.title} only at {places}",
-                    f"bind the server to all addresses, or to {path.end.address}")
-    others = sorted({item.port for item in netns.listeners
-                     if item.protocol == flow.protocol and not item.address.is_loopback})
+        return step(
+            "service",
+            BROKEN,
+            f"{title} listens on {flow.title} only at {places}",
+            f"bind the server to all addresses, or to {path.end.address}",
+        )
+    others = sorted(
+        {item.port for item in netns.listeners if item.protocol == flow.protocol and not item.address.is_loopback}
+    )
     known = f" (open ports: {', '.join(map(str, others[:MAX_PORTS_SHOWN]))})" if others else ""
-    return step("service", BROKEN, f"nothing listens on {flow.title} in {title}{known}",
-                "start the server, or specify the port that it listens on")
+    return step(
+        "service",
+        BROKEN,
+        f"nothing listens on {flow.title} in {title}{known}",
+        "start the server, or specify the port that it listens on",
+    )

@@ -43,8 +43,9 @@ TIMEOUT_S = 5.0
 class Tracer:
     """Checks the settings on the path between two endpoints, on both hosts."""
 
-    def __init__(self, *, mesh: MeshService, reader: KernelReader, policy: PolicyController,
-                 report: Recent[Report]) -> None:
+    def __init__(
+        self, *, mesh: MeshService, reader: KernelReader, policy: PolicyController, report: Recent[Report]
+    ) -> None:
         self.calls = RpcChannel(mesh, TRACE, self._respond, 2 * MAX_CONCURRENT)
         self._mesh = mesh
         self._reader = reader
@@ -65,8 +66,11 @@ class Tracer:
         assert end.endpoint is not None
         peer, nickname = end.endpoint["Peer"], end.endpoint["NickName"]
         request = TraceRequest(end.address, other.address, flow, (end.arg, other.arg))
-        found = (await self._local(report, end, other, flow) if end.is_local
-                 else await self._remote(PeerName(peer), nickname, request))
+        found = (
+            await self._local(report, end, other, flow)
+            if end.is_local
+            else await self._remote(PeerName(peer), nickname, request)
+        )
         return {"Peer": peer, "NickName": nickname, "Steps": found}
 
     async def _local(self, report: Report, end: End, other: End, flow: Flow) -> list[StepReport]:
@@ -86,8 +90,15 @@ class Tracer:
     async def _remote(self, peer: PeerName, nickname: str, request: TraceRequest) -> list[StepReport]:
         """Request the steps of one direction from a remote router."""
         if not self._mesh.core.is_reachable(peer):
-            return [step("router", WARNING, f"the router of {nickname} {HOST_DOWN}",
-                         "check that the router is running. For details, run", "weave check")]
+            return [
+                step(
+                    "router",
+                    WARNING,
+                    f"the router of {nickname} {HOST_DOWN}",
+                    "check that the router is running. For details, run",
+                    "weave check",
+                )
+            ]
         with trio.move_on_after(TIMEOUT_S):
             try:
                 return decode_steps(await self.calls.call(peer, encode_request(request)))

@@ -16,8 +16,11 @@ from weave.logs import fields
 log = logging.getLogger("weave.docker")
 
 DRIVER = "weave"
-LEGACY_NAMES = ("weavemesh", "weaveworks/net-plugin",
-                *(f"weaveworks/net-plugin:{tag}" for tag in ("latest", "latest_release", "2.8.1")))
+LEGACY_NAMES = (
+    "weavemesh",
+    "weaveworks/net-plugin",
+    *(f"weaveworks/net-plugin:{tag}" for tag in ("latest", "latest_release", "2.8.1")),
+)
 NAMES = (DRIVER, *LEGACY_NAMES)
 
 
@@ -40,9 +43,10 @@ def legacy_names(plugins: Path) -> Iterator[None]:
                     link.symlink_to(os.path.relpath(socket_path(plugins, DRIVER), link.parent))
                     made.append(link)
             except OSError as exc:
-                log.warning("cannot register a legacy name of the Docker driver; use `driver: weave` instead",
-                            extra=fields(
-                    name=name, reason=exc))
+                log.warning(
+                    "cannot register a legacy name of the Docker driver; use `driver: weave` instead",
+                    extra=fields(name=name, reason=exc),
+                )
         yield
     finally:
         for link in made:

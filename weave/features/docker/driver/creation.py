@@ -50,8 +50,16 @@ DELETE_DELAYS_S = (0.01, 0.05, 0.2, 1.0)
 class NetworkProvisioner:
     """Validates new networks, and recreates a network that needs a different subnet."""
 
-    def __init__(self, *, daemon: Daemon, networks: Networks, addresses: DockerAddresses, ranges: Sequence[IPNetwork],
-                 default_subnets: Sequence[IPNetwork], used: Callable[[], Collection[IPInterface]]) -> None:
+    def __init__(
+        self,
+        *,
+        daemon: Daemon,
+        networks: Networks,
+        addresses: DockerAddresses,
+        ranges: Sequence[IPNetwork],
+        default_subnets: Sequence[IPNetwork],
+        used: Callable[[], Collection[IPInterface]],
+    ) -> None:
         """`used` returns the addresses that are in use on any host."""
         self._daemon = daemon
         self._networks = networks
@@ -77,8 +85,10 @@ class NetworkProvisioner:
         versions = {range_.version for range_ in self._ranges}
         for subnet in subnets:
             if subnet.version not in versions:
-                raise LocalError(f"weave has no IPv{subnet.version} range; omit --ipv{subnet.version}, or add an "
-                                 f"IPv{subnet.version} range to `weave launch --ipalloc-range`")
+                raise LocalError(
+                    f"weave has no IPv{subnet.version} range; omit --ipv{subnet.version}, or add an "
+                    f"IPv{subnet.version} range to `weave launch --ipalloc-range`"
+                )
         foreign = [subnet for subnet in subnets if not self._addresses.is_managed(subnet)]
         pools = await self._daemon.pools() if foreign else ()
         for subnet in foreign if pools else ():
@@ -91,15 +101,21 @@ class NetworkProvisioner:
             return
         chosen = [subnet for subnet in subnets if self._addresses.is_managed(subnet)]
         taken = self._networks.isolated_subnets()
-        if (options.get(SUBNET_OPTION) == COMMON or len(self.dedicated_subnets(chosen)) < len(chosen)
-                or any(is_within(subnet, other) or is_within(other, subnet) for subnet in chosen for other in taken)):
-            raise LocalError(f"a network with {SCOPE_OPTION}={HOST} cannot share its subnet with another network; "
-                             f"create it without --subnet and without {SUBNET_OPTION}={COMMON}")
+        if (
+            options.get(SUBNET_OPTION) == COMMON
+            or len(self.dedicated_subnets(chosen)) < len(chosen)
+            or any(is_within(subnet, other) or is_within(other, subnet) for subnet in chosen for other in taken)
+        ):
+            raise LocalError(
+                f"a network with {SCOPE_OPTION}={HOST} cannot share its subnet with another network; "
+                f"create it without --subnet and without {SUBNET_OPTION}={COMMON}"
+            )
 
     def dedicated_subnets(self, subnets: Sequence[IPNetwork]) -> tuple[IPNetwork, ...]:
         """Return the `subnets` that belong to a single Docker network: those not containing weave's default subnet."""
-        return tuple(subnet for subnet in subnets if not any(
-            is_within(default, subnet) for default in self._default_subnets))
+        return tuple(
+            subnet for subnet in subnets if not any(is_within(default, subnet) for default in self._default_subnets)
+        )
 
     def name_of(self, subnets: Sequence[IPNetwork]) -> str:
         """Return the name of the Docker network that is being recreated with these subnets; empty if there is none.
@@ -128,8 +144,10 @@ class NetworkProvisioner:
             return
         chosen = () if found.uses_weave_ipam or _is_dockers_choice(found) else found.subnets
         if any(not self._addresses.is_managed(subnet) for subnet in chosen):
-            log.warning("a Docker network has a subnet outside weave's range, so no container can join it",
-                        extra=fields(network=found.name, subnets=",".join(map(str, chosen))))
+            log.warning(
+                "a Docker network has a subnet outside weave's range, so no container can join it",
+                extra=fields(network=found.name, subnets=",".join(map(str, chosen))),
+            )
             return
         self._chosen[self._published_name(found)] = self.dedicated_subnets(desired)
         try:
@@ -140,9 +158,14 @@ class NetworkProvisioner:
     async def publish(self, found: ListedNetwork, containers: Collection[ListedContainer] = ()) -> None:
         """Gossip the name, dedicated subnets and Compose services of a network that uses the weave IPAM driver."""
         services = {item.compose_service for item in containers if found.name in item.networks}
-        await self._networks.put(found.identity, DockerNetwork(
-            self._published_name(found), self.dedicated_subnets(found.subnets),
-            services=tuple(sorted(service for service in services if service is not None))))
+        await self._networks.put(
+            found.identity,
+            DockerNetwork(
+                self._published_name(found),
+                self.dedicated_subnets(found.subnets),
+                services=tuple(sorted(service for service in services if service is not None)),
+            ),
+        )
 
     def _published_name(self, found: ListedNetwork) -> str:
         return self._networks.host_scoped(found.name) if found.options.get(SCOPE_OPTION) == HOST else found.name
@@ -166,8 +189,9 @@ class NetworkProvisioner:
         is_isolated = found.is_internal or found.is_from_compose or name != found.name or self._networks.subnets(name)
         if found.options.get(SUBNET_OPTION, DEDICATED if is_isolated else COMMON) == COMMON:
             return tuple(subnet for subnet in self._default_subnets if subnet.version in found.versions)
-        return tuple(self._dedicated_subnet(name, range_)
-                     for range_ in self._ranges if range_.version in found.versions)
+        return tuple(
+            self._dedicated_subnet(name, range_) for range_ in self._ranges if range_.version in found.versions
+        )
 
     def _dedicated_subnet(self, name: str, range_: IPNetwork) -> IPNetwork:
         """Return a network's dedicated subnet. If another host has a network of the same name, reuse its subnet."""
@@ -177,15 +201,22 @@ class NetworkProvisioner:
             first, last = int(subnet.network_address), int(subnet.broadcast_address)
             return not space or any(start <= last and first < end for start, end in space)
 
-        known = [subnet for subnet in (*self._chosen.get(name, ()), *self._networks.subnets(name))
-                 if subnet.version == range_.version and is_usable(subnet)]
-        taken = {*self._networks.isolated_subnets(),
-                 *(subnet for subnets in self._chosen.values() for subnet in subnets),
-                 *(subnet for subnet in self._default_subnets if subnet != range_)}
+        known = [
+            subnet
+            for subnet in (*self._chosen.get(name, ()), *self._networks.subnets(name))
+            if subnet.version == range_.version and is_usable(subnet)
+        ]
+        taken = {
+            *self._networks.isolated_subnets(),
+            *(subnet for subnets in self._chosen.values() for subnet in subnets),
+            *(subnet for subnet in self._default_subnets if subnet != range_),
+        }
         found = known[0] if known else choose_subnet(name, range_, taken, self._used(), is_usable)
         if found is None:
-            raise LocalError(f"the range {range_} has no free subnet for the network {name}; specify a subnet with "
-                             f"--subnet, or create the network with --opt {SUBNET_OPTION}={COMMON}")
+            raise LocalError(
+                f"the range {range_} has no free subnet for the network {name}; specify a subnet with "
+                f"--subnet, or create the network with --opt {SUBNET_OPTION}={COMMON}"
+            )
         return found
 
     async def _replace(self, found: ListedNetwork, subnets: Sequence[IPNetwork]) -> None:
@@ -197,11 +228,21 @@ class NetworkProvisioner:
         config = [_pool(subnet, configured.get(str(subnet), {})) for subnet in subnets]
         copied = {key: found.raw[key] for key in COPIED_SETTINGS if key in found.raw}
         await self._delete(found.identity)
-        await self._daemon.engine.call("POST", "networks", "create", deadline_s=START_DEADLINE_S, body={
-            **copied, "CheckDuplicate": True,
-            "IPAM": {"Driver": found.ipam_driver if found.uses_weave_ipam else DRIVER, "Config": config}})
-        log.info("recreated a Docker network with the weave IPAM driver", extra=fields(
-            network=found.name, subnets=",".join(map(str, subnets))))
+        await self._daemon.engine.call(
+            "POST",
+            "networks",
+            "create",
+            deadline_s=START_DEADLINE_S,
+            body={
+                **copied,
+                "CheckDuplicate": True,
+                "IPAM": {"Driver": found.ipam_driver if found.uses_weave_ipam else DRIVER, "Config": config},
+            },
+        )
+        log.info(
+            "recreated a Docker network with the weave IPAM driver",
+            extra=fields(network=found.name, subnets=",".join(map(str, subnets))),
+        )
 
     async def _delete(self, identity: str) -> None:
         for delay_s in DELETE_DELAYS_S:
@@ -218,8 +259,10 @@ class NetworkProvisioner:
 
 def _pool(subnet: IPNetwork, configured: Mapping[str, Any]) -> dict[str, object]:
     """Return Docker's IPAM configuration for a subnet, with the user's IP range, gateway and auxiliary addresses."""
-    return {"Subnet": str(subnet), **{key: configured[key] for key in ("IPRange", "Gateway", "AuxiliaryAddresses")
-                                      if configured.get(key)}}
+    return {
+        "Subnet": str(subnet),
+        **{key: configured[key] for key in ("IPRange", "Gateway", "AuxiliaryAddresses") if configured.get(key)},
+    }
 
 
 def _is_dockers_choice(found: ListedNetwork) -> bool:

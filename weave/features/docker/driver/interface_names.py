@@ -50,6 +50,8 @@ def rename(mac: str, name: str) -> None:
             if exc.code != errno.EBUSY:
                 raise
             inside.run([messages.add_altname(link.index, name)], f"add the alternative name {name} to {link.name}")
-            log.warning("the requested interface name was added only as an altname, because Linux before 6.2 "
-                        "cannot rename an interface that is up; choose a name that ends in 0, which Docker can set",
-                        extra=fields(interface=link.name, name=name))
+            log.warning(
+                "the requested interface name was added only as an altname, because Linux before 6.2 "
+                "cannot rename an interface that is up; choose a name that ends in 0, which Docker can set",
+                extra=fields(interface=link.name, name=name),
+            )

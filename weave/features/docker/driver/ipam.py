@@ -79,8 +79,9 @@ class Start:
 class DockerAddresses:
     """Handles the requests of Docker's IPAM plugin protocol."""
 
-    def __init__(self, *, store: Store, addressing: Addressing, ranges: Sequence[IPNetwork], networks: Networks,
-                 daemon: Daemon) -> None:
+    def __init__(
+        self, *, store: Store, addressing: Addressing, ranges: Sequence[IPNetwork], networks: Networks, daemon: Daemon
+    ) -> None:
         self._store = store
         self._addressing = addressing
         self._ranges = ranges
@@ -102,16 +103,19 @@ class DockerAddresses:
     async def recover(self) -> None:
         """Load each container's previous IP addresses after a restart of the router."""
         for key, row in (await self._store.read(TABLE)).items():
-            self._last[key.decode()] = tuple(parse_address(without_zone(expect_str(item, "an address")))
-                                             for item in expect_list(unpack(row), "addresses"))
+            self._last[key.decode()] = tuple(
+                parse_address(without_zone(expect_str(item, "an address")))
+                for item in expect_list(unpack(row), "addresses")
+            )
         self.update_exclusions()
 
     def update_exclusions(self) -> None:
         """Exclude from dynamic allocation the dedicated subnets, the static IPs, and each container's previous IPs."""
         last = [address for addresses in self._last.values() for address in addresses]
         if self._addressing.has_range:
-            self._addressing.ipam.set_exclusions(self._networks.isolated_subnets(),
-                                                 {*self._networks.static_ips(), *last})
+            self._addressing.ipam.set_exclusions(
+                self._networks.isolated_subnets(), {*self._networks.static_ips(), *last}
+            )
 
     def expect(self, name: str) -> None:
         """Attribute Docker's address requests to the container `name`, until this is called with an empty name."""
@@ -155,15 +159,20 @@ class DockerAddresses:
     def check_subnet(self, subnet: IPNetwork) -> None:
         """Raise `LocalError` for a subnet outside weave's ranges."""
         if not self.is_managed(subnet):
-            raise LocalError(f"{subnet} is not part of weave's range {', '.join(map(str, self._ranges))}; choose a "
-                             "subnet within that range, or omit --subnet")
+            raise LocalError(
+                f"{subnet} is not part of weave's range {', '.join(map(str, self._ranges))}; choose a "
+                "subnet within that range, or omit --subnet"
+            )
 
     def reachable_space(self, range_: IPNetwork) -> list[tuple[int, int]]:
         """Return the parts of an IPAM range that reachable hosts own; empty until the ring is initialised."""
         [view] = [view for view in self._addressing.ipam.views() if view.network.version == range_.version]
         reachable = {owner.peer for owner in view.owners if owner.reachable}
-        return [(int(part.token), int(part.token) + part.size) for part in view.ranges
-                if part.peer in reachable and part.size > 1]  # a single address is a claimed static IP
+        return [
+            (int(part.token), int(part.token) + part.size)
+            for part in view.ranges
+            if part.peer in reachable and part.size > 1
+        ]  # a single address is a claimed static IP
 
     def is_managed(self, subnet: IPNetwork) -> bool:
         """Return whether a subnet is within one of weave's ranges."""
@@ -179,9 +188,12 @@ class DockerAddresses:
         if requested and pool in self._new_pools:
             return {"Address": f"{self._reserve(parse_address(requested), subnet)}/{subnet.prefixlen}"}
         start = await self._start(subnet, is_static=bool(requested))
-        found = (await self._hold(parse_address(requested), subnet) if requested
-                 else await self._reclaim(start.last, subnet)
-                 or await self._addressing.fulfil(_new_owner(), AnyInSubnet(part)))
+        found = (
+            await self._hold(parse_address(requested), subnet)
+            if requested
+            else await self._reclaim(start.last, subnet)
+            or await self._addressing.fulfil(_new_owner(), AnyInSubnet(part))
+        )
         return {"Address": f"{found.ip}/{found.max_prefixlen if start.is_host_address else subnet.prefixlen}"}
 
     def _reserve(self, address: IPAddress, subnet: IPNetwork) -> IPAddress:
@@ -193,7 +205,8 @@ class DockerAddresses:
 
     async def _hold(self, address: IPAddress, subnet: IPNetwork) -> IPInterface:
         return await self._addressing.fulfil(
-            _new_owner(), SpecificAddress(parse_interface(f"{address}/{subnet.prefixlen}")))
+            _new_owner(), SpecificAddress(parse_interface(f"{address}/{subnet.prefixlen}"))
+        )
 
     async def _reclaim(self, last: IPAddress | None, subnet: IPNetwork) -> IPInterface | None:
         """Allocate a container's previous address again, unless that address is in use."""
@@ -205,8 +218,12 @@ class DockerAddresses:
     async def _start(self, subnet: IPNetwork, *, is_static: bool) -> Start:
         """Identify the container for which Docker requests an address."""
         used = {*self.in_use(), *(held.ip for _, held in self.held())}
-        last = {name: address for name, addresses in self._last.items()
-                for address in reversed(addresses) if self._subnet_of(address) == subnet and address not in used}
+        last = {
+            name: address
+            for name, addresses in self._last.items()
+            for address in reversed(addresses)
+            if self._subnet_of(address) == subnet and address not in used
+        }
         is_common = subnet in self._addressing.default_subnets
         containers = await self._daemon.containers()
         if containers is None:
@@ -240,16 +257,22 @@ class DockerAddresses:
         self._waiting = {owner: self._waiting.get(owner, now) for owner, _ in held}
         for owner, interface in held:
             if now - self._waiting[owner] >= UNUSED_S:
-                log.info("releasing an address whose container never joined the Docker network",
-                         extra=fields(address=interface))
+                log.info(
+                    "releasing an address whose container never joined the Docker network",
+                    extra=fields(address=interface),
+                )
                 with suppress(NotFound):
                     await self._addressing.release(owner, interface.ip)
 
     def held(self) -> list[tuple[str, IPInterface]]:
         """Return the provisional IPAM owner id and the IP of each container for which Docker has not called `Join`."""
         owned = self._addressing.ipam.owned() if self._addressing.has_range else {}
-        return [(owner, address) for owner, addresses in sorted(owned.items())
-                if owner.startswith(OWNER_PREFIX) for address in addresses]
+        return [
+            (owner, address)
+            for owner, addresses in sorted(owned.items())
+            if owner.startswith(OWNER_PREFIX)
+            for address in addresses
+        ]
 
     # -- previous addresses and static IPs ----------------------------------------------------------------------------
 
@@ -262,9 +285,11 @@ class DockerAddresses:
         """
         used = self.in_use()
         prefixes = {self._subnet_of(address.ip): address.network.prefixlen for address in interface}
-        return [parse_interface(f"{address}/{prefixes[self._subnet_of(address)]}")
-                for address in self._last.get(name, ())
-                if name not in self._with_static_ip and self._subnet_of(address) in prefixes and address not in used]
+        return [
+            parse_interface(f"{address}/{prefixes[self._subnet_of(address)]}")
+            for address in self._last.get(name, ())
+            if name not in self._with_static_ip and self._subnet_of(address) in prefixes and address not in used
+        ]
 
     async def remember(self, name: str, interfaces: Sequence[Collection[IPInterface]]) -> None:
         """Store a container's IPs, one per subnet, so that it gets the same IPs at its next start."""
@@ -272,9 +297,14 @@ class DockerAddresses:
         requested: list[IPAddress] = []
         for addresses in interfaces:
             for subnet in {self._subnet_of(address.ip) for address in addresses}:
-                candidates = sorted((address.ip for address in addresses if self._subnet_of(address.ip) == subnet
-                                     and address.ip not in requested),
-                                    key=lambda address: (address not in known, address.version, address))
+                candidates = sorted(
+                    (
+                        address.ip
+                        for address in addresses
+                        if self._subnet_of(address.ip) == subnet and address.ip not in requested
+                    ),
+                    key=lambda address: (address not in known, address.version, address),
+                )
                 requested += candidates[:1]
         if tuple(requested) != known:
             self._last[name] = tuple(requested)
@@ -292,8 +322,14 @@ class DockerAddresses:
     def _subnet_of(self, address: IPAddress) -> IPNetwork | None:
         """Return the subnet of the network to which an address belongs."""
         subnets = sorted(self._networks.isolated_subnets(), key=lambda subnet: -subnet.prefixlen)
-        return next((subnet for subnet in [*subnets, *self._addressing.default_subnets]
-                     if address.version == subnet.version and address in subnet), None)
+        return next(
+            (
+                subnet
+                for subnet in [*subnets, *self._addressing.default_subnets]
+                if address.version == subnet.version and address in subnet
+            ),
+            None,
+        )
 
     async def learn(self, containers: Collection[ListedContainer]) -> None:
         """Publish the static IPs of the containers, and drop the previous addresses of removed containers."""
@@ -306,8 +342,12 @@ class DockerAddresses:
                 self._last.pop(name, None)
         self._with_static_ip = frozenset(container.name for container in containers if container.static_ips)
         static_ips = {address for container in containers for address in container.static_ips}
-        in_range = tuple(sorted((address for address in {*static_ips, *self.reserved} if self._is_in_range(address)),
-                                key=lambda address: (address.version, address)))
+        in_range = tuple(
+            sorted(
+                (address for address in {*static_ips, *self.reserved} if self._is_in_range(address)),
+                key=lambda address: (address.version, address),
+            )
+        )
         if in_range or STATIC_IPS in self._networks.local:
             await self._networks.put(STATIC_IPS, DockerNetwork("", (), in_range))
         if removed:

@@ -46,8 +46,10 @@ from weave.system.reconciler import Reconciler
 log = logging.getLogger("weave.docker")
 
 NO_OPS = (
-    "NetworkDriver.ProgramExternalConnectivity", "NetworkDriver.RevokeExternalConnectivity",
-    "NetworkDriver.DiscoverNew", "NetworkDriver.DiscoverDelete",
+    "NetworkDriver.ProgramExternalConnectivity",
+    "NetworkDriver.RevokeExternalConnectivity",
+    "NetworkDriver.DiscoverNew",
+    "NetworkDriver.DiscoverDelete",
 )
 """The plugin methods that the driver acknowledges without doing anything."""
 PORTS = "com.docker.network.portmap"
@@ -71,10 +73,22 @@ class Endpoint:
 class DockerDriver:
     """Handles the requests of Docker's network plugin protocol."""
 
-    def __init__(self, *, me: PeerName, daemon: Daemon, addressing: Addressing, containers: Containers,
-                 datapath: Datapath, names: DockerNames, networks: Networks, isolation: NetworkIsolation,
-                 addresses: DockerAddresses, provisioner: NetworkProvisioner, hairpin: HairpinRule,
-                 gateways: Callable[[], Sequence[IPInterface]]) -> None:
+    def __init__(
+        self,
+        *,
+        me: PeerName,
+        daemon: Daemon,
+        addressing: Addressing,
+        containers: Containers,
+        datapath: Datapath,
+        names: DockerNames,
+        networks: Networks,
+        isolation: NetworkIsolation,
+        addresses: DockerAddresses,
+        provisioner: NetworkProvisioner,
+        hairpin: HairpinRule,
+        gateways: Callable[[], Sequence[IPInterface]],
+    ) -> None:
         """`gateways` returns this host's `weave expose` addresses whose subnets are masqueraded."""
         self._me = me
         self._daemon = daemon
@@ -89,11 +103,16 @@ class DockerDriver:
         self._gateways = gateways
         self._endpoints: dict[str, Endpoint] = {}
         """The created endpoints by id, until Docker deletes them."""
-        self._sandboxes = Sandboxes(daemon=daemon, containers=containers, datapath=datapath, names=names,
-                                    addresses=addresses)
+        self._sandboxes = Sandboxes(
+            daemon=daemon, containers=containers, datapath=datapath, names=names, addresses=addresses
+        )
         self._nursery: trio.Nursery | None = None
-        self._reconciler = Reconciler("docker", self._reconcile, resync_s=UNUSED_S / 2,
-                                      impact="Docker's networks and static IPs are not in sync with weave")
+        self._reconciler = Reconciler(
+            "docker",
+            self._reconcile,
+            resync_s=UNUSED_S / 2,
+            impact="Docker's networks and static IPs are not in sync with weave",
+        )
         addresses.in_use = lambda: [address.ip for item in containers.attachments() for address in item.addresses]
 
     @property
@@ -112,7 +131,8 @@ class DockerDriver:
             "NetworkDriver.DeleteEndpoint": self._delete_endpoint,
             "IpamDriver.GetCapabilities": _constant({"RequiresMACAddress": False}),
             "IpamDriver.GetDefaultAddressSpaces": _constant(
-                {"LocalDefaultAddressSpace": DRIVER, "GlobalDefaultAddressSpace": DRIVER}),
+                {"LocalDefaultAddressSpace": DRIVER, "GlobalDefaultAddressSpace": DRIVER}
+            ),
             "IpamDriver.RequestPool": self._addresses.request_pool,
             "IpamDriver.ReleasePool": self._addresses.release_pool,
             "IpamDriver.RequestAddress": self._addresses.request_address,
@@ -166,8 +186,11 @@ class DockerDriver:
         identity, options = _text(request, "NetworkID"), request.get("Options")
         if not identity:
             raise LocalError("Docker's request to create a network has no NetworkID")
-        pools = [(pool.get("AddressSpace") == DRIVER, parse_network(str(pool.get("Pool")))) for pool in [
-            *_items(request, "IPv4Data"), *_items(request, "IPv6Data")] if pool.get("Pool")]
+        pools = [
+            (pool.get("AddressSpace") == DRIVER, parse_network(str(pool.get("Pool"))))
+            for pool in [*_items(request, "IPv4Data"), *_items(request, "IPv6Data")]
+            if pool.get("Pool")
+        ]
         chosen = options.get(DRIVER_OPTIONS) if isinstance(options, dict) else None
         chosen = chosen if isinstance(chosen, dict) else {}
         await self._provisioner.check(chosen, [pool for is_managed, pool in pools if not is_managed])
@@ -198,16 +221,21 @@ class DockerDriver:
             if not self._addresses.is_managed(address.network):
                 if _text(request, "NetworkID") in self._provisioner.pending:
                     raise LocalError("the network is being recreated with the weave IPAM driver; repeat the command")
-                raise LocalError(f"{address} is not in weave's range; remove the network and recreate it with "
-                                 "--ipam-driver weave, either without --subnet or with a subnet within that range")
+                raise LocalError(
+                    f"{address} is not in weave's range; remove the network and recreate it with "
+                    "--ipam-driver weave, either without --subnet or with a subnet within that range"
+                )
         endpoint = _text(request, "EndpointID")
         mac = str(requested.get("MacAddress") or "")
         options = request.get("Options")
         name = _text(options, NAME_OPTION) if isinstance(options, dict) else ""
         if name:
             check_interface(name)
-        created = Endpoint(tuple(map(self._addresses.with_subnet, addresses)),
-                           mac or container_mac(endpoint, DEFAULT_INTERFACE, self._me), name)
+        created = Endpoint(
+            tuple(map(self._addresses.with_subnet, addresses)),
+            mac or container_mac(endpoint, DEFAULT_INTERFACE, self._me),
+            name,
+        )
         self._endpoints[endpoint] = created
         return {"Interface": {} if mac else {"MacAddress": created.mac}}
 
@@ -222,17 +250,23 @@ class DockerDriver:
         created = self._endpoints.get(endpoint) or self._recover_endpoint(found)
         sandbox = self._sandboxes.find(path, found)
         present = [item for item in self._containers.attachments() if item.container == sandbox.container]
-        name, prefix = choose_name(created.interface, endpoint, len(present),
-                                   is_running=found is not None and found.is_running)
+        name, prefix = choose_name(
+            created.interface, endpoint, len(present), is_running=found is not None and found.is_running
+        )
         if created.interface:
             await self._sandboxes.reserve_name(sandbox, endpoint, name)
         await self._addresses.release_temporary([address.ip for address in created.addresses])
         spec = AttachSpec(
-            container=sandbox.container, netns=sandbox.netns, interface=name, mac=created.mac,
+            container=sandbox.container,
+            netns=sandbox.netns,
+            interface=name,
+            mac=created.mac,
             requests=tuple(map(SpecificAddress, created.addresses)),
             fqdns=() if found is None else self._names.registrable([found.name]),
             labels={} if found is None else policy_labels(found.labels),
-            network=NETWORK + endpoint, multicast_route=False)
+            network=NETWORK + endpoint,
+            multicast_route=False,
+        )
         waits_as = f"wv{endpoint[:12]}"
         options = request.get("Options")
         is_publishing = isinstance(options, dict) and bool(options.get(PORTS))
@@ -245,15 +279,18 @@ class DockerDriver:
         self._in_background(self._sandboxes.complete, sandbox, endpoint)
         self._resync_soon()
         needs_gateway = found is not None and not (found.is_internal or found.is_running or is_publishing)
-        return {"InterfaceName": {"SrcName": waits_as, "DstPrefix": prefix},
-                "StaticRoutes": [] if present else [MULTICAST_ROUTE],  # a container has one such route
-                **(self._gateway(created.addresses) if needs_gateway else {})}
+        return {
+            "InterfaceName": {"SrcName": waits_as, "DstPrefix": prefix},
+            "StaticRoutes": [] if present else [MULTICAST_ROUTE],  # a container has one such route
+            **(self._gateway(created.addresses) if needs_gateway else {}),
+        }
 
     def _recover_endpoint(self, found: JoiningContainer | None) -> Endpoint:
         """Return addresses and MAC from Docker, for an endpoint that was created before the router restarted."""
         if found is None:
-            raise EnvironmentFailure("the router restarted while Docker was starting this container; start the "
-                                     "container again")
+            raise EnvironmentFailure(
+                "the router restarted while Docker was starting this container; start the container again"
+            )
         addresses = map(parse_interface, found.addresses)
         return Endpoint(tuple(map(self._addresses.with_subnet, addresses)), found.mac or "")
 
@@ -265,8 +302,11 @@ class DockerDriver:
             return {}
         bridge = self._addressing.bridge  # unlike an exposed address, this address stays after `weave hide`
         ipv4 = bridge if bridge is not None and bridge.network == usable[4].network else usable[4]
-        return {"Gateway": str(ipv4.ip), "DisableGatewayService": True,
-                **({"GatewayIPv6": str(usable[6].ip)} if 6 in usable else {})}
+        return {
+            "Gateway": str(ipv4.ip),
+            "DisableGatewayService": True,
+            **({"GatewayIPv6": str(usable[6].ip)} if 6 in usable else {}),
+        }
 
     async def _leave(self, request: Request) -> Mapping[str, object]:
         endpoint = _text(request, "EndpointID")
@@ -300,6 +340,7 @@ async def _logged(job: Callable[..., Awaitable[None]], *arguments: object) -> No
 def _constant(response: Mapping[str, object]) -> Handler:
     async def handler(_request: Request) -> Mapping[str, object]:
         return response
+
     return handler
 
 

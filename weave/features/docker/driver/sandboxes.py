@@ -69,8 +69,15 @@ class Sandbox:
 class Sandboxes:
     """Tracks the sandboxes of the containers that Docker has started since the router started."""
 
-    def __init__(self, *, daemon: Daemon, containers: Containers, datapath: Datapath, names: DockerNames,
-                 addresses: DockerAddresses) -> None:
+    def __init__(
+        self,
+        *,
+        daemon: Daemon,
+        containers: Containers,
+        datapath: Datapath,
+        names: DockerNames,
+        addresses: DockerAddresses,
+    ) -> None:
         self._daemon = daemon
         self._containers = containers
         self._datapath = datapath
@@ -85,14 +92,21 @@ class Sandboxes:
         If Docker has not identified the container (`found` is None), a new sandbox gets a provisional container id.
         """
         netns = Path(f"/proc/{self._daemon.engine.pid}/root{path}")
-        return self._known.setdefault(path, Sandbox(
-            netns, *((PROVISIONAL + path.rpartition("/")[2], "") if found is None else (found.container, found.name))))
+        return self._known.setdefault(
+            path,
+            Sandbox(
+                netns,
+                *((PROVISIONAL + path.rpartition("/")[2], "") if found is None else (found.container, found.name)),
+            ),
+        )
 
     async def reserve_name(self, sandbox: Sandbox, endpoint: str, name: str) -> None:
         """Record that an endpoint needs this interface name; raise `LocalError` if the container already uses it."""
         if await _in_namespace(sandbox.netns, partial(interface_names.is_taken, name)):
-            raise LocalError(f"the container already has an interface {name}; choose another interface name, or "
-                             "connect the container to this network before its other networks")
+            raise LocalError(
+                f"the container already has an interface {name}; choose another interface name, or "
+                "connect the container to this network before its other networks"
+            )
         sandbox.named.add(endpoint)
 
     async def hide_overlapping_routes(self, sandbox: Sandbox, endpoint: str, spec: AttachSpec) -> None:
@@ -126,8 +140,10 @@ class Sandboxes:
             for last in self._addresses.missing(sandbox.name, attached.addresses):
                 with suppress(Conflict):  # another host has assigned the address
                     await self._containers.attach(replace(spec, requests=(SpecificAddress(last),)))
-            await self._addresses.remember(sandbox.name, [
-                item.addresses for item in self._containers.attachments() if item.container == spec.container])
+            await self._addresses.remember(
+                sandbox.name,
+                [item.addresses for item in self._containers.attachments() if item.container == spec.container],
+            )
 
     async def _add_subnet(self, sandbox: Sandbox, endpoint: str) -> bool:
         """Add the subnet's route to an interface whose address is a /32 or /128. Return False if the link is not up."""
@@ -180,8 +196,11 @@ def policy_labels(labels: Mapping[str, str]) -> dict[str, str]:
     """
     name = labels.get(SERVICE_LABEL, "").partition(" ")[0]
     labels = {**labels, SERVICE_LABEL: name} if name else labels
-    return {key: value for key, value in labels.items()
-            if is_key(key) and is_value(value) and not key.startswith(LABELS_OF_TOOLS)}
+    return {
+        key: value
+        for key, value in labels.items()
+        if is_key(key) and is_value(value) and not key.startswith(LABELS_OF_TOOLS)
+    }
 
 
 async def _in_namespace(netns: Path, job: Callable[[], object]) -> object:

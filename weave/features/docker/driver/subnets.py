@@ -32,9 +32,13 @@ def block_prefix(range_: IPNetwork) -> int | None:
     return length if length <= SMALLEST[range_.version] else None
 
 
-def choose_subnet(name: str, range_: IPNetwork, taken: Collection[IPNetwork],
-                  used: Collection[IPInterface],
-                  is_usable: Callable[[IPNetwork], bool] = lambda _: True) -> IPNetwork | None:
+def choose_subnet(
+    name: str,
+    range_: IPNetwork,
+    taken: Collection[IPNetwork],
+    used: Collection[IPInterface],
+    is_usable: Callable[[IPNetwork], bool] = lambda _: True,
+) -> IPNetwork | None:
     """Choose a subnet of `range_` for the Docker network `name`; return None if no subnet is free.
 
     A candidate is skipped if it overlaps `taken` or contains an address in `used`. An address whose own subnet equals

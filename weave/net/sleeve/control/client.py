@@ -185,8 +185,9 @@ class SleeveClient:
                     return stream, reader
                 if self._config.is_apart:
                     await stream.aclose()
-                    raise EnvironmentFailure("the sleeve process runs a different version than the router; restart "
-                                             "weave-sleeve")
+                    raise EnvironmentFailure(
+                        "the sleeve process runs a different version than the router; restart weave-sleeve"
+                    )
                 await _quit(stream)
                 stream = None
 
@@ -196,8 +197,10 @@ class SleeveClient:
             stream = await _try_socket(self._config.socket)
             if stream is not None:
                 return stream
-            missing = (f"no sleeve listens at {self._config.socket}, and this router does not start one "
-                       "(--sleeve-apart); is weave-sleeve running on this host?")
+            missing = (
+                f"no sleeve listens at {self._config.socket}, and this router does not start one "
+                "(--sleeve-apart); is weave-sleeve running on this host?"
+            )
             if self.failure != missing:
                 log.warning("waiting for the sleeve process to accept connections", extra=fields(reason=missing))
             self.failure = missing
@@ -209,8 +212,9 @@ class SleeveClient:
             return
         if self._process is not None and self._awaited:
             self._awaited = False
-            raise EnvironmentFailure(f"the sleeve process exited with status {self._process.returncode}; its output is "
-                                     "in the router's log")
+            raise EnvironmentFailure(
+                f"the sleeve process exited with status {self._process.returncode}; its output is in the router's log"
+            )
         self._process, self._awaited, self._awaited_since = await self._start(), True, trio.current_time()
 
     async def _kill_unresponsive(self) -> None:

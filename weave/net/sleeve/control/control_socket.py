@@ -119,7 +119,7 @@ class ControlSocket:
     def _flush(self, client: RouterConnection) -> bool:
         try:
             while client.unsent:
-                del client.unsent[:client.sock.send(client.unsent)]
+                del client.unsent[: client.sock.send(client.unsent)]
         except BlockingIOError:
             pass
         except OSError:

@@ -1,12 +1,12 @@
 """The messages between the router and the sleeve process: length-prefixed msgpack maps. No I/O.
 
-    router -> sleeve   keys     static key, pre-shared keys
-                       peers    all peers
-                       macs     which MACs are behind which peer
-                       quit
-    sleeve -> router   peers, macs   the current configuration, sent before `hello`
-                       hello    version, process id
-                       status   paths and counters
+router -> sleeve   keys     static key, pre-shared keys
+                   peers    all peers
+                   macs     which MACs are behind which peer
+                   quit
+sleeve -> router   peers, macs   the current configuration, sent before `hello`
+                   hello    version, process id
+                   status   paths and counters
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -108,8 +108,8 @@ class Reader:
                 raise WireError(f"router-sleeve message too long: {length} bytes, limit {MAX_MESSAGE_BYTES}")
             if len(self._buffer) < PREFIX_BYTES + length:
                 return
-            body = bytes(self._buffer[PREFIX_BYTES:PREFIX_BYTES + length])
-            del self._buffer[:PREFIX_BYTES + length]
+            body = bytes(self._buffer[PREFIX_BYTES : PREFIX_BYTES + length])
+            del self._buffer[: PREFIX_BYTES + length]
             yield decode(body)
 
 
@@ -121,14 +121,14 @@ def frame(message: Message) -> bytes:
 
 def peers_messages(configs: Sequence[PeerConfig]) -> list[Message]:
     """Return the messages that carry a list of peers."""
-    parts = [tuple(configs[at:at + PEERS_PER_MESSAGE]) for at in range(0, len(configs), PEERS_PER_MESSAGE)] or [()]
+    parts = [tuple(configs[at : at + PEERS_PER_MESSAGE]) for at in range(0, len(configs), PEERS_PER_MESSAGE)] or [()]
     return [Peers(part, is_all=number == len(parts) - 1) for number, part in enumerate(parts)]
 
 
 def macs_messages(macs: Mapping[bytes, str], *, is_fresh: bool) -> list[Message]:
     """Return the messages that update the MAC-to-peer table."""
     items = sorted(macs.items())
-    parts = [tuple(items[at:at + MACS_PER_MESSAGE]) for at in range(0, len(items), MACS_PER_MESSAGE)]
+    parts = [tuple(items[at : at + MACS_PER_MESSAGE]) for at in range(0, len(items), MACS_PER_MESSAGE)]
     if not parts and is_fresh:
         parts = [()]
     return [Macs(part, is_fresh=is_fresh and number == 0) for number, part in enumerate(parts)]
@@ -140,8 +140,10 @@ def decode(body: bytes) -> Message:
     match values.get("t"):
         case "keys":
             psks = expect_list(values.get("psks"), "keys", most=64)
-            return Keys(expect_bytes(values.get("static"), "a static key", size=KEY_BYTES),
-                        tuple(expect_bytes(psk, "a key", size=KEY_BYTES) for psk in psks))
+            return Keys(
+                expect_bytes(values.get("static"), "a static key", size=KEY_BYTES),
+                tuple(expect_bytes(psk, "a key", size=KEY_BYTES) for psk in psks),
+            )
         case "peers":
             rows = expect_list(values.get("peers"), "peers", most=PEERS_PER_MESSAGE)
             return Peers(tuple(map(_peer, rows)), is_all=values.get("all") is True)
@@ -155,9 +157,11 @@ def decode(body: bytes) -> Message:
         case "status":
             rows = expect_list(values.get("peers"), "peers", most=limits.MAX_PEERS)
             counters = expect_map(values.get("counters"), "counters")
-            return Status(tuple(map(_status, rows)),
-                          {key: expect_int(value, key) for key, value in sorted(counters.items())},
-                          has_fast_path=values.get("fast") is not False)
+            return Status(
+                tuple(map(_status, rows)),
+                {key: expect_int(value, key) for key, value in sorted(counters.items())},
+                has_fast_path=values.get("fast") is not False,
+            )
         case other:
             raise RemoteError(f"unknown message between router and sleeve: {other!r}")
 
@@ -167,11 +171,22 @@ def _plain(message: Message) -> dict[str, Plain]:
         case Keys(static, psks):
             return {"t": "keys", "static": static, "psks": list(psks)}
         case Peers(peers, is_all):
-            return {"t": "peers", "all": is_all, "peers": [
-                {"name": peer.name, "key": peer.key, "at": [[host, port] for host, port in peer.addresses],
-                 "standby": peer.standby, "other_cluster": peer.other_cluster, "on_demand": peer.on_demand,
-                 "rendezvous": peer.rendezvous}
-                for peer in peers]}
+            return {
+                "t": "peers",
+                "all": is_all,
+                "peers": [
+                    {
+                        "name": peer.name,
+                        "key": peer.key,
+                        "at": [[host, port] for host, port in peer.addresses],
+                        "standby": peer.standby,
+                        "other_cluster": peer.other_cluster,
+                        "on_demand": peer.on_demand,
+                        "rendezvous": peer.rendezvous,
+                    }
+                    for peer in peers
+                ],
+            }
         case Macs(macs, is_fresh):
             return {"t": "macs", "fresh": is_fresh, "macs": [[mac, name] for mac, name in macs]}
         case Quit():
@@ -179,21 +194,39 @@ def _plain(message: Message) -> dict[str, Plain]:
         case ProcessInfo(version, pid):
             return {"t": "hello", "version": version, "pid": pid}
         case Status(peers, counters, has_fast_path):
-            return {"t": "status", "fast": has_fast_path, "counters": dict(counters), "peers": [
-                {"name": peer.name, "up": peer.established, "at": None if peer.address is None else [*peer.address],
-                 "rtt": -1 if peer.rtt_s is None else round(peer.rtt_s * _MICRO),
-                 "loss": round(peer.loss * _MICRO), "size": peer.size, "out": peer.sent, "in": peer.received,
-                 "via": peer.helper, "direct": _path_quality_row(peer.direct),
-                 "through": _path_quality_row(peer.through), "idle": peer.idle}
-                for peer in peers]}
+            return {
+                "t": "status",
+                "fast": has_fast_path,
+                "counters": dict(counters),
+                "peers": [
+                    {
+                        "name": peer.name,
+                        "up": peer.established,
+                        "at": None if peer.address is None else [*peer.address],
+                        "rtt": -1 if peer.rtt_s is None else round(peer.rtt_s * _MICRO),
+                        "loss": round(peer.loss * _MICRO),
+                        "size": peer.size,
+                        "out": peer.sent,
+                        "in": peer.received,
+                        "via": peer.helper,
+                        "direct": _path_quality_row(peer.direct),
+                        "through": _path_quality_row(peer.through),
+                        "idle": peer.idle,
+                    }
+                    for peer in peers
+                ],
+            }
 
 
 def _peer(row: object) -> PeerConfig:
     values = expect_map(row, "a peer")
     addresses = expect_list(values.get("at"), "addresses", most=64)
-    return PeerConfig(expect_str(values.get("name"), "a name"),
-                      Key(expect_bytes(values.get("key"), "a key", size=KEY_BYTES)), tuple(map(_address, addresses)),
-                      *(values.get(flag) is True for flag in ("standby", "other_cluster", "on_demand", "rendezvous")))
+    return PeerConfig(
+        expect_str(values.get("name"), "a name"),
+        Key(expect_bytes(values.get("key"), "a key", size=KEY_BYTES)),
+        tuple(map(_address, addresses)),
+        *(values.get(flag) is True for flag in ("standby", "other_cluster", "on_demand", "rendezvous")),
+    )
 
 
 def _address(row: object) -> Address:
@@ -210,12 +243,19 @@ def _status(row: object) -> PeerStatus:
     values = expect_map(row, "a path")
     place, rtt = values.get("at"), expect_int(values.get("rtt"), "a round trip", low=-1)
     return PeerStatus(
-        expect_str(values.get("name"), "a name"), values.get("up") is True,
-        None if place is None else _address(place), None if rtt < 0 else rtt / _MICRO,
-        expect_int(values.get("loss"), "a loss") / _MICRO, expect_int(values.get("size"), "a size"),
-        expect_int(values.get("out"), "bytes"), expect_int(values.get("in"), "bytes"),
-        expect_str(values.get("via"), "a name"), _read_path_quality(values.get("direct")),
-        _read_path_quality(values.get("through")), values.get("idle") is True)
+        expect_str(values.get("name"), "a name"),
+        values.get("up") is True,
+        None if place is None else _address(place),
+        None if rtt < 0 else rtt / _MICRO,
+        expect_int(values.get("loss"), "a loss") / _MICRO,
+        expect_int(values.get("size"), "a size"),
+        expect_int(values.get("out"), "bytes"),
+        expect_int(values.get("in"), "bytes"),
+        expect_str(values.get("via"), "a name"),
+        _read_path_quality(values.get("direct")),
+        _read_path_quality(values.get("through")),
+        values.get("idle") is True,
+    )
 
 
 def _path_quality_row(measured: PathQuality | None) -> Plain:

@@ -77,8 +77,20 @@ class Burst:
 class Area:
     """The send buffer for the fragments of one frame batch, with the iovec that describes them."""
 
-    __slots__ = ("_burst", "_keep", "_laid_out", "_payload_bytes", "headers", "headers_at", "iovec", "iovec_at",
-                 "payload", "payload_at", "room", "size")
+    __slots__ = (
+        "_burst",
+        "_keep",
+        "_laid_out",
+        "_payload_bytes",
+        "headers",
+        "headers_at",
+        "iovec",
+        "iovec_at",
+        "payload",
+        "payload_at",
+        "room",
+        "size",
+    )
 
     def __init__(self, size: int, payload_bytes: int) -> None:
         headers, payload = bytearray(limits.MAX_FRAGMENTS * HEADER_BYTES), bytearray(payload_bytes)
@@ -104,10 +116,14 @@ class Area:
         words: list[int] = []
         for index in range(self._laid_out, count):
             at = min(index * self.room, self._payload_bytes)
-            words += (self.headers_at + index * HEADER_BYTES, HEADER_BYTES,
-                      self.payload_at + at, min(self.room, self._payload_bytes - at))
+            words += (
+                self.headers_at + index * HEADER_BYTES,
+                HEADER_BYTES,
+                self.payload_at + at,
+                min(self.room, self._payload_bytes - at),
+            )
         first = self._laid_out * PAIR_WORDS
-        self.iovec[first:first + len(words)] = array("Q", words)
+        self.iovec[first : first + len(words)] = array("Q", words)
         self._laid_out = count
 
     def send_places(self, descriptor: int, name: Name, first: int, count: int, last: int) -> int:
@@ -116,8 +132,9 @@ class Area:
         word = end * PAIR_WORDS - 1
         self.iovec[word] = last
         try:
-            return self._burst.send(descriptor, name, self.iovec_at + first * PAIR_BYTES, count, self.size,
-                                    before + HEADER_BYTES + last)
+            return self._burst.send(
+                descriptor, name, self.iovec_at + first * PAIR_BYTES, count, self.size, before + HEADER_BYTES + last
+            )
         finally:
             self.iovec[word] = min(self.room, self._payload_bytes - (end - 1) * self.room)
 
@@ -156,8 +173,9 @@ class Slot(Area):
     def fragment(self, index: int) -> bytes:
         """Return one fragment as a datagram."""
         at = index * self.room
-        return (bytes(self.headers[index * HEADER_BYTES:(index + 1) * HEADER_BYTES])
-                + bytes(self.payload[at:min(at + self.room, self.length)]))
+        return bytes(self.headers[index * HEADER_BYTES : (index + 1) * HEADER_BYTES]) + bytes(
+            self.payload[at : min(at + self.room, self.length)]
+        )
 
 
 _FIRSTS: dict[int, "array[int]"] = {}
@@ -202,5 +220,11 @@ class RelaySend:
         words[4:end:_RELAY_WORDS] = source[2:source_end:PAIR_WORDS]
         words[5:end:_RELAY_WORDS] = source[3:source_end:PAIR_WORDS]
         words[end - 1] = slot.length - (total - 1) * slot.room
-        return self._burst.send(descriptor, name, self._iovec_at, total, RELAY_BYTES + slot.size,
-                                slot.length + total * (RELAY_BYTES + HEADER_BYTES))
+        return self._burst.send(
+            descriptor,
+            name,
+            self._iovec_at,
+            total,
+            RELAY_BYTES + slot.size,
+            slot.length + total * (RELAY_BYTES + HEADER_BYTES),
+        )

@@ -51,18 +51,31 @@ class _SlowPath(IntEnum):
 class _Leftover(ctypes.Structure):
     """The first fields of the C `struct path`: the event deferred to Python, and the recently active peers."""
 
-    _fields_ = [("header", ctypes.c_void_p), ("data", ctypes.c_void_p), ("length", ctypes.c_uint32),
-                ("size", ctypes.c_uint32), ("descriptor", ctypes.c_int32), ("name", ctypes.c_uint8 * 28),
-                ("active", ctypes.c_uint64)]
+    _fields_ = [
+        ("header", ctypes.c_void_p),
+        ("data", ctypes.c_void_p),
+        ("length", ctypes.c_uint32),
+        ("size", ctypes.c_uint32),
+        ("descriptor", ctypes.c_int32),
+        ("name", ctypes.c_uint8 * 28),
+        ("active", ctypes.c_uint64),
+    ]
 
 
 class _Activity(ctypes.Structure):
     """The traffic counters of one peer's fast-path cache entry (`struct activity`)."""
 
-    _fields_ = [("sent", ctypes.c_uint64), ("received", ctypes.c_uint64), ("frames_at", ctypes.c_double),
-                ("received_at", ctypes.c_double), ("unanswered_since", ctypes.c_double),
-                ("undelivered", ctypes.c_uint32), ("unsent", ctypes.c_uint32),
-                ("undelivered_error", ctypes.c_int32), ("unsent_error", ctypes.c_int32)]
+    _fields_ = [
+        ("sent", ctypes.c_uint64),
+        ("received", ctypes.c_uint64),
+        ("frames_at", ctypes.c_double),
+        ("received_at", ctypes.c_double),
+        ("unanswered_since", ctypes.c_double),
+        ("undelivered", ctypes.c_uint32),
+        ("unsent", ctypes.c_uint32),
+        ("undelivered_error", ctypes.c_int32),
+        ("unsent_error", ctypes.c_int32),
+    ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,8 +94,18 @@ class FastPath:
     """Wraps the state of the native fast-path library for one sleeve process."""
 
     @classmethod
-    def create(cls, core: SleeveCore, sockets: UdpSockets, sender: Sender, receivers: Mapping[int, Receiver], *,
-               tap: int, poll: int, most: int, merges: bool) -> "FastPath | None":
+    def create(
+        cls,
+        core: SleeveCore,
+        sockets: UdpSockets,
+        sender: Sender,
+        receivers: Mapping[int, Receiver],
+        *,
+        tap: int,
+        poll: int,
+        most: int,
+        merges: bool,
+    ) -> "FastPath | None":
         """Return a new fast path; None if the C library or OpenSSL is missing."""
         library = _load()
         path = None if library is None else library.create(tap, poll, most, merges)
@@ -90,8 +113,15 @@ class FastPath:
             return None
         return cls(library, path, core, sockets, sender, receivers)
 
-    def __init__(self, library: ctypes.CDLL, path: int, core: SleeveCore, sockets: UdpSockets, sender: Sender,
-                 receivers: Mapping[int, Receiver]) -> None:
+    def __init__(
+        self,
+        library: ctypes.CDLL,
+        path: int,
+        core: SleeveCore,
+        sockets: UdpSockets,
+        sender: Sender,
+        receivers: Mapping[int, Receiver],
+    ) -> None:
         self.paused_until = 0.0
         """The time until which `Sender` and `Receiver` forward all frames."""
         self._library = library
@@ -165,7 +195,7 @@ class FastPath:
         return ctypes.string_at(self._leftover.data, self._leftover.length)
 
     def _sender_name(self) -> bytes:
-        return bytes(self._leftover.name)[:self._sockets.name_bytes(self._leftover.descriptor)]
+        return bytes(self._leftover.name)[: self._sockets.name_bytes(self._leftover.descriptor)]
 
     def _send(self, frame: bytes, now: float) -> None:
         self._sender.pump(now, frame)
@@ -192,7 +222,7 @@ class FastPath:
         data, sender = self._data(), self._sender_name()
         receiver.split(data, self._leftover.size, sender, now)
         # Unknown sources and probes do not set `relayed_at`.
-        if receiver.relayed_at == now and not self._add_route(data[:RELAY_BYTES + 1], sender, now):
+        if receiver.relayed_at == now and not self._add_route(data[: RELAY_BYTES + 1], sender, now):
             self.paused_until = now + _RELAYED_BYPASS_S
 
     def _find_sent(self, receiver: int, counter: int) -> list[bytes]:
@@ -200,7 +230,7 @@ class FastPath:
         length, size = ctypes.c_uint32(), ctypes.c_uint32()
         found = self._library.find_unit(self._path, receiver, counter, ctypes.byref(length), ctypes.byref(size))
         data = ctypes.string_at(found, length.value) if found else b""
-        return [data[at:at + size.value] for at in range(0, len(data), size.value or 1)]
+        return [data[at : at + size.value] for at in range(0, len(data), size.value or 1)]
 
     # -- routes ---------------------------------------------------------------------------------------------------
 
@@ -228,9 +258,13 @@ class FastPath:
 
     def _check_routes(self, now: float) -> None:
         """Flush the route cache if it has expired, or if `Relaying` no longer chooses one of its routes."""
-        if self._routes and (now >= self._routes_until or any(
+        if self._routes and (
+            now >= self._routes_until
+            or any(
                 self._core.relaying.route(head, source, count=0) != next_hop
-                for (head, source), next_hop in self._routes.items())):
+                for (head, source), next_hop in self._routes.items()
+            )
+        ):
             self._routes.clear()
             self._library.forget_routes(self._path)
 
@@ -249,8 +283,18 @@ class FastPath:
                 self._close_lane(other)
         at = min(set(range(LANES)) - {lane.at for lane in self._lanes.values()})
         session, name = peer.current.session, destination.name.raw.raw
-        if not self._library.open_lane(self._path, at, ctypes.byref(session.counters), session.local, session.remote,
-                                       *session.keys, destination.descriptor, name, len(name), peer.sizes.size):
+        if not self._library.open_lane(
+            self._path,
+            at,
+            ctypes.byref(session.counters),
+            session.local,
+            session.remote,
+            *session.keys,
+            destination.descriptor,
+            name,
+            len(name),
+            peer.sizes.size,
+        ):
             return None
         lane = self._lanes[peer] = _Lane(at, peer.current, peer.address, peer.sizes.size, destination.descriptor)
         return lane
@@ -260,8 +304,12 @@ class FastPath:
         inboxes, incomplete, held = self._core.inboxes, self._core.incomplete, 0
         for peer, lane in list(self._lanes.items()):
             number = lane.inbox.session.local
-            if (peer.current is not lane.inbox or inboxes.get(number) is not lane.inbox or peer.address != lane.address
-                    or peer.sizes.size != lane.size):
+            if (
+                peer.current is not lane.inbox
+                or inboxes.get(number) is not lane.inbox
+                or peer.address != lane.address
+                or peer.sizes.size != lane.size
+            ):
                 self._close_lane(peer)
             elif number in incomplete and (lane.inbox.recovery.gaps or lane.inbox.reorder_buffer.waiting):
                 held |= 1 << lane.at
@@ -298,23 +346,46 @@ def _load() -> ctypes.CDLL | None:
         return None
     pointer, number = ctypes.c_void_p, ctypes.c_uint32
     for name, result, *arguments in (
-            ("create", pointer, ctypes.c_int, ctypes.c_int, number, ctypes.c_bool),
-            ("destroy", None, pointer),
-            ("add_socket", None, pointer, ctypes.c_int),
-            ("open_lane", ctypes.c_bool, pointer, number, pointer, number, number, ctypes.c_char_p, ctypes.c_char_p,
-             ctypes.c_int, ctypes.c_char_p, number, number),
-            ("close_lane", None, pointer, number),
-            ("hold_lanes", None, pointer, ctypes.c_uint64),
-            ("lead_to", None, pointer, ctypes.c_char_p, number),
-            ("forget_macs", None, pointer),
-            ("add_route", ctypes.c_bool, pointer, ctypes.c_char_p, ctypes.c_char_p, number, ctypes.c_int,
-             ctypes.c_char_p, number),
-            ("forget_routes", None, pointer),
-            ("collect", None, pointer, number, pointer),
-            ("split_unit", None, pointer),
-            ("find_unit", pointer, pointer, number, ctypes.c_uint64, pointer, pointer),
-            ("turn", ctypes.c_int, pointer, ctypes.c_double),
-            ("forward", ctypes.c_int, pointer, ctypes.c_double)):
+        ("create", pointer, ctypes.c_int, ctypes.c_int, number, ctypes.c_bool),
+        ("destroy", None, pointer),
+        ("add_socket", None, pointer, ctypes.c_int),
+        (
+            "open_lane",
+            ctypes.c_bool,
+            pointer,
+            number,
+            pointer,
+            number,
+            number,
+            ctypes.c_char_p,
+            ctypes.c_char_p,
+            ctypes.c_int,
+            ctypes.c_char_p,
+            number,
+            number,
+        ),
+        ("close_lane", None, pointer, number),
+        ("hold_lanes", None, pointer, ctypes.c_uint64),
+        ("lead_to", None, pointer, ctypes.c_char_p, number),
+        ("forget_macs", None, pointer),
+        (
+            "add_route",
+            ctypes.c_bool,
+            pointer,
+            ctypes.c_char_p,
+            ctypes.c_char_p,
+            number,
+            ctypes.c_int,
+            ctypes.c_char_p,
+            number,
+        ),
+        ("forget_routes", None, pointer),
+        ("collect", None, pointer, number, pointer),
+        ("split_unit", None, pointer),
+        ("find_unit", pointer, pointer, number, ctypes.c_uint64, pointer, pointer),
+        ("turn", ctypes.c_int, pointer, ctypes.c_double),
+        ("forward", ctypes.c_int, pointer, ctypes.c_double),
+    ):
         function = getattr(library, name)
         function.restype, function.argtypes = result, arguments
     return library

@@ -60,16 +60,16 @@ def merged(unit: memoryview) -> Iterator[Sequence[bytes | memoryview]]:
         stride = at - start
         count, family = _run(unit, start, stride)
         if family is None:
-            yield (unit[start + RECORD_HEAD:at],)
+            yield (unit[start + RECORD_HEAD : at],)
             continue
         at = start + count * stride
-        head = _head(family, unit[start:start + family.payload_at], stride - family.payload_at, count)
-        yield [head, *(unit[place + family.payload_at:place + stride] for place in range(start, at, stride))]
+        head = _head(family, unit[start : start + family.payload_at], stride - family.payload_at, count)
+        yield [head, *(unit[place + family.payload_at : place + stride] for place in range(start, at, stride))]
 
 
 def _run(unit: memoryview, start: int, stride: int) -> tuple[int, _Family | None]:
     """Return how many consecutive UDP frames can be coalesced, and their header layout."""
-    virtio = unit[start + RECORD_HEAD:start + RECORD_HEAD + TAP_HEADER]
+    virtio = unit[start + RECORD_HEAD : start + RECORD_HEAD + TAP_HEADER]
     family = _V4 if virtio == _V4.alone else _V6 if virtio == _V6.alone else None
     if family is None or stride <= family.payload_at:
         return 1, None
@@ -90,8 +90,12 @@ def _is_plain(family: _Family, fields: tuple[bytes, ...], size: int) -> bool:
         return False
     if family is _V6:
         return length == udp_length and second[0] == _UDP
-    return (length == _two(size + _UDP_BYTES + family.ip_bytes) and first[_ETHERNET_BYTES] == _V4_PLAIN
-            and second[:2] in _WHOLE and second[3] == _UDP)
+    return (
+        length == _two(size + _UDP_BYTES + family.ip_bytes)
+        and first[_ETHERNET_BYTES] == _V4_PLAIN
+        and second[:2] in _WHOLE
+        and second[3] == _UDP
+    )
 
 
 def _head(family: _Family, head: memoryview, size: int, count: int) -> bytes:

@@ -78,12 +78,18 @@ class ReceiveBuffers(Area):
         messages = (Mmsghdr * limits.MAX_FRAGMENTS)()
         for index in range(limits.MAX_FRAGMENTS):
             messages[index].message = Msghdr(
-                names_at + index * NAME_BYTES, name_bytes, self._triples_at + index * 8 * _TRIPLE_WORDS, 3,
-                controls_at + index * CONTROL_BYTES, CONTROL_BYTES, 0)
+                names_at + index * NAME_BYTES,
+                name_bytes,
+                self._triples_at + index * 8 * _TRIPLE_WORDS,
+                3,
+                controls_at + index * CONTROL_BYTES,
+                CONTROL_BYTES,
+                0,
+            )
         self._array, self._array_at = memoryview(messages).cast("B").cast("I"), ctypes.addressof(messages)
         self._pristine = memoryview(self._array.tobytes()).cast("I")
-        self._lengths = self._array[LENGTH_WORD::MMSGHDR_BYTES // 4]
-        self._control_lengths = self._array[_CONTROLLEN_WORD::MMSGHDR_BYTES // 4]
+        self._lengths = self._array[LENGTH_WORD :: MMSGHDR_BYTES // 4]
+        self._control_lengths = self._array[_CONTROLLEN_WORD :: MMSGHDR_BYTES // 4]
         self._dirty = 0
         """Number of message headers that the kernel has written since they were last reset."""
         self._joined = Msghdr(names_at, name_bytes, 0, 0, controls_at, CONTROL_BYTES, 0)
@@ -99,9 +105,17 @@ class ReceiveBuffers(Area):
         self.lay_out_for(self.most)
         words = self._triples.cast("Q")
         for index in range(self.most):
-            words[index * _TRIPLE_WORDS:(index + 1) * _TRIPLE_WORDS] = array("Q", (
-                self.headers_at + index * HEADER_BYTES, HEADER_BYTES, self.payload_at + index * self.room, self.room,
-                self._spill_at + index % limits.SPILLS * limits.MAX_DATAGRAM, limits.MAX_DATAGRAM))
+            words[index * _TRIPLE_WORDS : (index + 1) * _TRIPLE_WORDS] = array(
+                "Q",
+                (
+                    self.headers_at + index * HEADER_BYTES,
+                    HEADER_BYTES,
+                    self.payload_at + index * self.room,
+                    self.room,
+                    self._spill_at + index % limits.SPILLS * limits.MAX_DATAGRAM,
+                    limits.MAX_DATAGRAM,
+                ),
+            )
 
     # -- one datagram, or several that the kernel joined ----------------------------------------------------------
 
@@ -126,11 +140,11 @@ class ReceiveBuffers(Area):
         for index in range(first, self.most):
             if length <= 0:
                 break
-            parts.append(self.headers[index * HEADER_BYTES:index * HEADER_BYTES + min(length, HEADER_BYTES)])
+            parts.append(self.headers[index * HEADER_BYTES : index * HEADER_BYTES + min(length, HEADER_BYTES)])
             length -= HEADER_BYTES
             if length > 0:
                 at = index * self.room
-                parts.append(self.payload[at:at + min(length, self.room)])
+                parts.append(self.payload[at : at + min(length, self.room)])
                 length -= self.room
         return b"".join(parts)
 
@@ -164,9 +178,9 @@ class ReceiveBuffers(Area):
         last = first + count - 1
         if not self.are_full(first, last) or self._lengths[last] > self.size:
             return False
-        if any(self._control_lengths[first:last + 1].tolist()):
+        if any(self._control_lengths[first : last + 1].tolist()):
             return False
-        names = bytes(self._names[first * NAME_BYTES:(last + 1) * NAME_BYTES])
+        names = bytes(self._names[first * NAME_BYTES : (last + 1) * NAME_BYTES])
         return names == names[:NAME_BYTES] * count
 
     def joined_size(self, at: int) -> int:
@@ -182,9 +196,11 @@ class ReceiveBuffers(Area):
         Check that with `is_whole`.
         """
         length, place, spill = self._lengths[at], at * self.room, at % limits.SPILLS * limits.MAX_DATAGRAM
-        return (bytes(self.headers[at * HEADER_BYTES:at * HEADER_BYTES + min(length, HEADER_BYTES)])
-                + bytes(self.payload[place:place + max(0, min(length - HEADER_BYTES, self.room))])
-                + bytes(self._spill[spill:spill + max(0, length - self.size)]))
+        return (
+            bytes(self.headers[at * HEADER_BYTES : at * HEADER_BYTES + min(length, HEADER_BYTES)])
+            + bytes(self.payload[place : place + max(0, min(length - HEADER_BYTES, self.room))])
+            + bytes(self._spill[spill : spill + max(0, length - self.size)])
+        )
 
     def is_whole(self, at: int, end: int) -> bool:
         """Return whether the oversized datagram in slot `at` is intact.
@@ -196,8 +212,8 @@ class ReceiveBuffers(Area):
     def move(self, at: int, count: int) -> None:
         """Move `count` datagrams from buffer slot `at` to the start of the receive buffers."""
         if at:
-            self.headers[:count * HEADER_BYTES] = self.headers[at * HEADER_BYTES:(at + count) * HEADER_BYTES]
-            self.payload[:count * self.room] = self.payload[at * self.room:(at + count) * self.room]
+            self.headers[: count * HEADER_BYTES] = self.headers[at * HEADER_BYTES : (at + count) * HEADER_BYTES]
+            self.payload[: count * self.room] = self.payload[at * self.room : (at + count) * self.room]
 
     # -- both modes ----------------------------------------------------------------------------------------------
 

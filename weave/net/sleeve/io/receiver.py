@@ -43,8 +43,9 @@ _nonce = NONCE.pack
 class Receiver:
     """Receive the datagrams of one socket."""
 
-    def __init__(self, core: SleeveCore, sockets: UdpSockets, descriptor: int, tap: int, size: int, *,
-                 merges: bool) -> None:
+    def __init__(
+        self, core: SleeveCore, sockets: UdpSockets, descriptor: int, tap: int, size: int, *, merges: bool
+    ) -> None:
         self.counters: Counter[str] = Counter()
         self.held_until = FAR
         """When to stop waiting for the rest of an incomplete frame batch."""
@@ -87,7 +88,7 @@ class Receiver:
         if inbox is None:
             return
         for index in range(held):
-            piece = bytes(buffers.payload[index * buffers.room:(index + 1) * buffers.room])
+            piece = bytes(buffers.payload[index * buffers.room : (index + 1) * buffers.room])
             inbox.reassembly.add(counter, total, index, piece, now)
         self._core.incomplete[receiver] = inbox
 
@@ -113,8 +114,8 @@ class Receiver:
                 at += run
             elif total == 1:
                 offset = at * room
-                sealed = buffers.payload[offset:offset + length - HEADER_BYTES]
-                header = buffers.headers[at * HEADER_BYTES:(at + 1) * HEADER_BYTES]
+                sealed = buffers.payload[offset : offset + length - HEADER_BYTES]
+                header = buffers.headers[at * HEADER_BYTES : (at + 1) * HEADER_BYTES]
                 inbox = self._inboxes.get(receiver)
                 if not self._open(inbox, counter, sealed, header, self._sockets.address(buffers.sender(at)), now):
                     if buffers.joined_size(at) < length:
@@ -132,8 +133,11 @@ class Receiver:
         buffers, held = self._buffers, self._held
         have = min(buffers.header(start)[1], end - start)
         last = start + have - 1
-        if have > 0 and buffers.are_full(max(start, held), last) and self._unit(
-                start, have, buffers.length(last), last, now):
+        if (
+            have > 0
+            and buffers.are_full(max(start, held), last)
+            and self._unit(start, have, buffers.length(last), last, now)
+        ):
             return start + have
         if held and not start:
             self.flush_partial(now)
@@ -189,16 +193,17 @@ class Receiver:
             self._held, self.held_until = have, min(now + limits.NACK_TAIL_S, self._relay_forwarder.until)
             return True
         offset = start * buffers.room
-        sealed = buffers.payload[offset:offset + (have - 1) * buffers.room + last - HEADER_BYTES]
-        header = buffers.headers[start * HEADER_BYTES:(start + 1) * HEADER_BYTES]
+        sealed = buffers.payload[offset : offset + (have - 1) * buffers.room + last - HEADER_BYTES]
+        header = buffers.headers[start * HEADER_BYTES : (start + 1) * HEADER_BYTES]
         address = self._sockets.address(buffers.sender(named))
         if not self._open(self._inboxes.get(receiver), counter, sealed, header, address, now):
             return False
         self._held, self._misses, self.held_until = 0, 0, self._relay_forwarder.until
         return True
 
-    def _open(self, inbox: Inbox | None, counter: int, sealed: Buffer, header: Buffer, address: Address,
-              now: float) -> bool:
+    def _open(
+        self, inbox: Inbox | None, counter: int, sealed: Buffer, header: Buffer, address: Address, now: float
+    ) -> bool:
         """Decrypt and deliver a frame batch. Return False only if authentication fails."""
         if inbox is None:
             self.counters["units of no session"] += 1
@@ -287,13 +292,13 @@ class Receiver:
         """Split a GRO batch and dispatch each datagram. `sender` is the raw source sockaddr."""
         address = self._sockets.address(sender)
         for at in range(0, max(1, len(arrived)), size):
-            datagram = arrived[at:at + size]
+            datagram = arrived[at : at + size]
             if len(datagram) <= HEADER_BYTES:
                 self.counters["datagrams too short"] += 1
                 continue
             kind, total, index = datagram[:3]
             if kind == _RELAYED and len(datagram) > RELAY_BYTES + HEADER_BYTES:
-                kind, total, index = datagram[RELAY_BYTES:RELAY_BYTES + 3]
+                kind, total, index = datagram[RELAY_BYTES : RELAY_BYTES + 3]
             if kind == _FRAGMENT and index + 1 < total and len(datagram) != self._buffers.size:
                 self._misses, self._missed = self._misses + 1, len(datagram)
             self._dispatch(datagram, address, now)
@@ -326,7 +331,8 @@ class Receiver:
             return
         sealed = self._reassemble(inbox, counter, total, index, datagram[HEADER_BYTES:], now)
         if sealed is not None and not self._open(
-                inbox, counter, sealed, unit_header(receiver, counter, total), address, now):
+            inbox, counter, sealed, unit_header(receiver, counter, total), address, now
+        ):
             self._note_forged(inbox, counter, now)
 
     def _reassemble(self, inbox: Inbox, counter: int, total: int, index: int, piece: bytes, now: float) -> bytes | None:

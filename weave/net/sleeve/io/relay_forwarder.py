@@ -49,8 +49,15 @@ class _PartialUnit:
 class RelayForwarder:
     """Forwards or decrypts the relayed datagrams that one socket receives."""
 
-    def __init__(self, core: SleeveCore, sockets: UdpSockets, buffers: ReceiveBuffers, counters: Counter[str],
-                 open_unit: Open, fragment: Callable[[bytes, Address, float], None]) -> None:
+    def __init__(
+        self,
+        core: SleeveCore,
+        sockets: UdpSockets,
+        buffers: ReceiveBuffers,
+        counters: Counter[str],
+        open_unit: Open,
+        fragment: Callable[[bytes, Address, float], None],
+    ) -> None:
         self.until = FAR
         """When to stop waiting for the rest of an incomplete frame batch."""
         self._core = core
@@ -117,13 +124,13 @@ class RelayForwarder:
         """
         buffers, room = self._buffers, self._buffers.room
         offset, end = first * room, (first + count - 1) * room
-        heads = bytes(buffers.headers[first * HEADER_BYTES:(first + count) * HEADER_BYTES])
-        head, rest = heads[:HEADER_BYTES], bytes(buffers.payload[offset:offset + _REST + 1])
+        heads = bytes(buffers.headers[first * HEADER_BYTES : (first + count) * HEADER_BYTES])
+        head, rest = heads[:HEADER_BYTES], bytes(buffers.payload[offset : offset + _REST + 1])
         if count > 1:
             if heads != head * count:
                 return None
             for at in range(_REST + 1):
-                if bytes(buffers.payload[offset + at:end + at + 1:room]) != rest[at:at + 1] * count:
+                if bytes(buffers.payload[offset + at : end + at + 1 : room]) != rest[at : at + 1] * count:
                     return None
         return None if head[_ZEROS] != b"\0\0" else head + rest
 
@@ -132,7 +139,7 @@ class RelayForwarder:
         destination = self._sockets.destinations.get(where) or self._sockets.destination(where)
         if destination is None:
             return True
-        hops_left = buffers.headers[first * HEADER_BYTES + _HOPS:(first + count) * HEADER_BYTES:HEADER_BYTES]
+        hops_left = buffers.headers[first * HEADER_BYTES + _HOPS : (first + count) * HEADER_BYTES : HEADER_BYTES]
         hops_left[:] = bytes((hops - 1,)) * count
         error = buffers.send_places(destination.descriptor, destination.name, first, count, last - HEADER_BYTES)
         if not error:
@@ -187,8 +194,8 @@ class RelayForwarder:
         payload, room, most = self._buffers.payload, self._buffers.room, self._buffers.most
         if self._laid_out != room:
             self._laid_out = room
-            self._full = [payload[at + RELAY_BYTES:at + room] for at in range(0, most * room, room)]
-        pieces: list[memoryview | bytes] = [*self._full[first:first + count - 1]]
+            self._full = [payload[at + RELAY_BYTES : at + room] for at in range(0, most * room, room)]
+        pieces: list[memoryview | bytes] = [*self._full[first : first + count - 1]]
         at = (first + count - 1) * room + RELAY_BYTES
-        pieces.append(payload[at:at + last - _BOTH_BYTES])
+        pieces.append(payload[at : at + last - _BOTH_BYTES])
         return pieces

@@ -78,7 +78,7 @@ class Sender:
         room = self._first
         # While frames arrive singly, send the first one without checking for another.
         enough = 0 if self._is_quiet else limits.AGGREGATE
-        room[:len(first)] = first
+        room[: len(first)] = first
         while units < limits.BURST:
             try:
                 if first:
@@ -88,8 +88,10 @@ class Sender:
             except BlockingIOError:
                 break
             except OSError as exc:
-                raise EnvironmentFailure(f"cannot read from the sleeve's TAP device: {exc.strerror}; the router will "
-                                         "recreate the device and restart the sleeve process") from exc
+                raise EnvironmentFailure(
+                    f"cannot read from the sleeve's TAP device: {exc.strerror}; the router will "
+                    "recreate the device and restart the sleeve process"
+                ) from exc
             frames += 1
             owner = macs.get(_mac(plain, filled + _MAC_AT)[0])
             destination = ALL_PEERS if owner is None else peers.get(owner)
@@ -98,11 +100,11 @@ class Sender:
             if filled and (destination is not target or end > _MAX_PLAIN_BYTES):
                 self._dispatch(target, plain[:filled], now)
                 units += 1
-                plain[:end - filled] = plain[filled:end]
+                plain[: end - filled] = plain[filled:end]
                 end -= filled
             target, filled = destination, end
             if filled < enough:
-                room = plain[filled + RECORD_HEAD:]
+                room = plain[filled + RECORD_HEAD :]
                 continue
             self._dispatch(target, plain[:filled], now)
             units, filled, room, enough = units + 1, 0, self._first, limits.AGGREGATE
@@ -130,7 +132,8 @@ class Sender:
                 self._retransmit(slot, unit.missing, head, destination)
                 continue
             datagrams = self._small_unit(desired.receiver, unit.counter) or self.find_elsewhere(
-                desired.receiver, unit.counter)
+                desired.receiver, unit.counter
+            )
             self.counters["units sent again" if datagrams else "asked for too late"] += 1
             for index, datagram in enumerate(datagrams):
                 if not unit.missing or unit.missing >> index & 1:
@@ -187,8 +190,9 @@ class Sender:
         if peer.note_sent(now):
             self._core.schedule(peer, now)
 
-    def _send_small(self, session: SleeveSession, plain: memoryview, head: bytes,
-                    destination: Destination | None) -> None:
+    def _send_small(
+        self, session: SleeveSession, plain: memoryview, head: bytes, destination: Destination | None
+    ) -> None:
         counter = session.next_unit()
         header = _header(_FRAGMENT, 1, 0, session.remote, counter)
         datagram = header + session.sealer.encrypt(_nonce(DATA, counter), plain, header)
@@ -196,8 +200,15 @@ class Sender:
             destination.send(head + datagram if head else datagram)
         self._small.append(datagram)
 
-    def _send_large(self, peer: Peer, session: SleeveSession, plain: memoryview, head: bytes,
-                    destination: Destination | None, now: float) -> None:
+    def _send_large(
+        self,
+        peer: Peer,
+        session: SleeveSession,
+        plain: memoryview,
+        head: bytes,
+        destination: Destination | None,
+        now: float,
+    ) -> None:
         counter, length = session.next_unit(), len(plain) + TAG_BYTES
         slot = self._next_slot(peer.sizes.size)
         slot.fill(session.remote, counter, length, -(-length // slot.room))

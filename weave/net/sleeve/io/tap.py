@@ -70,11 +70,12 @@ def _open(name: str) -> int:
     try:
         descriptor = os.open(DEVICE, os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK)
     except OSError as exc:
-        raise EnvironmentFailure(f"cannot open {DEVICE}: {exc.strerror}; load the kernel module tun, or give the "
-                                 "router's container access to the device") from exc
+        raise EnvironmentFailure(
+            f"cannot open {DEVICE}: {exc.strerror}; load the kernel module tun, or give the "
+            "router's container access to the device"
+        ) from exc
     try:
-        fcntl.ioctl(descriptor, _TUNSETIFF,
-                    struct.pack("16sH22x", name.encode(), _FLAGS))
+        fcntl.ioctl(descriptor, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _FLAGS))
     except OSError as exc:
         os.close(descriptor)
         busy = "; another process has it open" if exc.errno == errno.EBUSY else ""

@@ -41,23 +41,26 @@ class Destination:
             log.debug("cannot send a datagram", extra=fields(address=self._address, reason=exc.strerror))
 
 
-
 class UdpSockets:
     """Owns the sleeve's UDP sockets, and caches converted socket addresses."""
 
     def __init__(self, listen: IPAddress | None, port: int) -> None:
         self.by_family: dict[int, socket.socket] = {}
         binds: Sequence[tuple[int, str]] = (
-            ((socket.AF_INET, "0.0.0.0"), (socket.AF_INET6, "::")) if listen is None  # noqa: S104 - peers are anywhere
-            else ((socket.AF_INET if listen.version == 4 else socket.AF_INET6, str(listen)),))
+            ((socket.AF_INET, "0.0.0.0"), (socket.AF_INET6, "::"))  # noqa: S104 - peers are anywhere
+            if listen is None
+            else ((socket.AF_INET if listen.version == 4 else socket.AF_INET6, str(listen)),)
+        )
         for family, where in binds:
             try:
                 self.by_family[family] = _open(family, where, port)
             except OSError as exc:
                 if exc.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL) and len(binds) > 1:
                     continue
-                raise EnvironmentFailure(f"cannot listen on UDP port {port}: {exc.strerror}; is another router or "
-                                         "sleeve process running in this network namespace?") from exc
+                raise EnvironmentFailure(
+                    f"cannot listen on UDP port {port}: {exc.strerror}; is another router or "
+                    "sleeve process running in this network namespace?"
+                ) from exc
         self.destinations: dict[Address, Destination] = {}
         """The known destinations; `destination` adds new ones."""
         self._addresses: dict[bytes, Address] = {}

@@ -18,7 +18,7 @@ _INSPECTED_BYTES = _ETHERNET_BYTES + _IPV6_BYTES + _ROUTER_ALERT_BYTES + 1
 
 def stays_in_cluster(batch: memoryview) -> bool:
     """Return whether a frame batch contains only IGMP, MLD and router solicitations."""
-    return all(_is_periodic(bytes(frame[limits.TAP_HEADER:][:_INSPECTED_BYTES])) for frame in records(batch))
+    return all(_is_periodic(bytes(frame[limits.TAP_HEADER :][:_INSPECTED_BYTES])) for frame in records(batch))
 
 
 def _is_periodic(frame: bytes) -> bool:

@@ -52,11 +52,19 @@ class Opened:
     state: HandshakeState
 
 
-def initiate(static: KeyPair, receiver: Key, psk: bytes, *, local: int, ephemeral: bytes, cookie: bytes | None,
-             now: float) -> Initiation:
+def initiate(
+    static: KeyPair, receiver: Key, psk: bytes, *, local: int, ephemeral: bytes, cookie: bytes | None, now: float
+) -> Initiation:
     """Start a handshake. The ephemeral private key (`ephemeral`) must never be used again."""
-    state = HandshakeState(PROTOCOL, initiator=True, prologue=PROLOGUE, static=static, ephemeral=ephemeral,
-                           psks=[psk], remote_static=receiver)
+    state = HandshakeState(
+        PROTOCOL,
+        initiator=True,
+        prologue=PROLOGUE,
+        static=static,
+        ephemeral=ephemeral,
+        psks=[psk],
+        remote_static=receiver,
+    )
     body = INITIATION_HEAD.pack(Kind.INITIATION, local) + state.write_message()
     key = tag_key(psk, receiver)
     first = tag(key, body)
@@ -69,15 +77,14 @@ def initiation_parts(datagram: bytes) -> tuple[int, bytes, bytes, bytes]:
     if len(datagram) != INITIATION_BYTES:
         raise SleeveError(DropReason.INITIATION_LENGTH)
     sender = INITIATION_HEAD.unpack_from(datagram)[1]
-    return sender, datagram[:_TAGGED], datagram[_TAGGED:_TAGGED + TAG_BYTES], datagram[_TAGGED + TAG_BYTES:]
+    return sender, datagram[:_TAGGED], datagram[_TAGGED : _TAGGED + TAG_BYTES], datagram[_TAGGED + TAG_BYTES :]
 
 
 def read_initiation(static: KeyPair, psk: bytes, datagram: bytes, ephemeral: bytes) -> Opened:
     """Decrypt a handshake initiation that passed rate limiting; raise `RemoteError` if it does not authenticate."""
-    state = HandshakeState(PROTOCOL, initiator=False, prologue=PROLOGUE, static=static, ephemeral=ephemeral,
-                           psks=[psk])
+    state = HandshakeState(PROTOCOL, initiator=False, prologue=PROLOGUE, static=static, ephemeral=ephemeral, psks=[psk])
     at = INITIATION_HEAD.size
-    state.read_message(datagram[at:at + NOISE_1_BYTES])
+    state.read_message(datagram[at : at + NOISE_1_BYTES])
     assert state.remote_static is not None, "message 1 of IK contains the initiator's key"
     return Opened(INITIATION_HEAD.unpack_from(datagram)[1], Key(state.remote_static), state)
 
@@ -88,8 +95,9 @@ def respond(opened: Opened, psk: bytes, *, local: int, now: float) -> tuple[byte
     The responder must not send on this session until it has received a datagram from the initiator.
     """
     body = RESPONSE_HEAD.pack(Kind.RESPONSE, local, opened.remote) + opened.state.write_message()
-    session = SleeveSession(local=local, remote=opened.remote, keys=opened.state.split_keys(), is_initiator=False,
-                            now=now)
+    session = SleeveSession(
+        local=local, remote=opened.remote, keys=opened.state.split_keys(), is_initiator=False, now=now
+    )
     return body + tag(tag_key(psk, opened.initiator), body), session
 
 
@@ -108,6 +116,12 @@ def complete(initiation: Initiation, datagram: bytes, now: float) -> SleeveSessi
     """
     _, remote, _ = RESPONSE_HEAD.unpack_from(datagram)
     at = RESPONSE_HEAD.size
-    initiation.state.read_message(datagram[at:at + NOISE_2_BYTES])
-    return SleeveSession(local=initiation.local, remote=remote, keys=initiation.state.split_keys(), is_initiator=True,
-                         now=now, initiated_at=initiation.started_at)
+    initiation.state.read_message(datagram[at : at + NOISE_2_BYTES])
+    return SleeveSession(
+        local=initiation.local,
+        remote=remote,
+        keys=initiation.state.split_keys(),
+        is_initiator=True,
+        now=now,
+        initiated_at=initiation.started_at,
+    )

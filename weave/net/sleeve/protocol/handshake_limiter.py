@@ -77,8 +77,9 @@ class HandshakeLimiter:
 
     def _is_proven(self, signed: bytes, second: bytes, address: Address, now: float) -> bool:
         self._renew(now)
-        return any(compare_digest(tag(_cookie(secret, address), signed), second)
-                   for secret in self._secrets) and self._proven.take(now)
+        return any(
+            compare_digest(tag(_cookie(secret, address), signed), second) for secret in self._secrets
+        ) and self._proven.take(now)
 
     def _renew(self, now: float) -> None:
         if now - self._renewed >= limits.COOKIE_LIFE_S:

@@ -67,8 +67,11 @@ class Reassembly:
             self._held_bytes -= unit.length
 
     def _is_acceptable(self, counter: int, total: int) -> bool:
-        return (0 < total <= limits.MAX_FRAGMENTS and counter <= max(self._seen.highest, self.reach) + limits.MAX_AHEAD
-                and self._seen.is_new(counter))
+        return (
+            0 < total <= limits.MAX_FRAGMENTS
+            and counter <= max(self._seen.highest, self.reach) + limits.MAX_AHEAD
+            and self._seen.is_new(counter)
+        )
 
     def _shrink(self) -> None:
         while len(self.partial) > limits.MAX_PARTIAL or self._held_bytes > limits.MAX_PARTIAL_BYTES:

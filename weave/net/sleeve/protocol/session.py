@@ -37,8 +37,16 @@ class SleeveSession:
         "seen",
     )
 
-    def __init__(self, *, local: int, remote: int, keys: tuple[bytes, bytes], is_initiator: bool, now: float,
-                 initiated_at: float | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        local: int,
+        remote: int,
+        keys: tuple[bytes, bytes],
+        is_initiator: bool,
+        now: float,
+        initiated_at: float | None = None,
+    ) -> None:
         self.local = local
         """The session index in datagrams to this host."""
         self.remote = remote
@@ -102,8 +110,7 @@ class SleeveSession:
         if not self.control_seen.is_new(counter):
             raise SleeveError(DropReason.CONTROL_REPLAYED)
         try:
-            body = self.opener.decrypt(NONCE.pack(_CONTROL, counter), datagram[HEADER_BYTES:],
-                                       datagram[:HEADER_BYTES])
+            body = self.opener.decrypt(NONCE.pack(_CONTROL, counter), datagram[HEADER_BYTES:], datagram[:HEADER_BYTES])
         except (InvalidTag, ValueError) as exc:
             raise SleeveError(DropReason.CONTROL_MAC) from exc
         is_newest = counter > self.control_seen.highest

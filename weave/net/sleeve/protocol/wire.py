@@ -197,12 +197,19 @@ def decode_control(body: bytes) -> Control | None:
         match body[0]:
             case ControlType.PROBE:
                 _, flags, size, number, sent = _PROBE.unpack_from(body)
-                return Probe(size, number, sent, bool(flags & _TRIAL), bool(flags & _SUPPORTS_TRIALS),
-                             bool(flags & _IDLE))
+                return Probe(
+                    size, number, sent, bool(flags & _TRIAL), bool(flags & _SUPPORTS_TRIALS), bool(flags & _IDLE)
+                )
             case ControlType.ECHO:
                 _, flags, size, number, packed, port = _ECHO.unpack_from(body)
-                return Echo(size, number, _unpack_address(packed, port), bool(flags & _TRIAL),
-                            bool(flags & _SUPPORTS_TRIALS), bool(flags & _IDLE))
+                return Echo(
+                    size,
+                    number,
+                    _unpack_address(packed, port),
+                    bool(flags & _TRIAL),
+                    bool(flags & _SUPPORTS_TRIALS),
+                    bool(flags & _IDLE),
+                )
             case ControlType.NACK:
                 return Nack(tuple(_unpack_missing_units(body)))
             case ControlType.LOCATE:
@@ -225,7 +232,7 @@ def via(relay: str) -> Address:
 
 def relay_of(address: Address) -> str | None:
     """Return the relay's name from the pseudo-address of a relayed path; None for a direct address."""
-    return address[0][len(_VIA):] if address[0].startswith(_VIA) else None
+    return address[0][len(_VIA) :] if address[0].startswith(_VIA) else None
 
 
 def short(key: Key) -> bytes:
@@ -300,6 +307,6 @@ def _unpack_missing_units(body: bytes) -> list[MissingUnit]:
         at += _NACK_ITEM.size
         if length > limits.MAX_FRAGMENTS // 8 or at + length > len(body):
             raise SleeveError(DropReason.NACK_BITMAP_TOO_LONG)
-        units.append(MissingUnit(counter, int.from_bytes(body[at:at + length], "little")))
+        units.append(MissingUnit(counter, int.from_bytes(body[at : at + length], "little")))
         at += length
     return units
