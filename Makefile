@@ -19,7 +19,7 @@ SUITES ?= bookworm trixie
 SANITIZE := -g -U_FORTIFY_SOURCE -fsanitize=address,undefined -fno-sanitize-recover=all
 HELM = $(firstword $(wildcard build/helm/bin/helm) $(shell command -v helm))
 LOCK := uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-header --no-annotate --no-emit-index-url
-.PHONY: help setup setup-check demo check test test-labs test-background test-without-labs test-fast test-compat test-sanitizers bytecode test-bytecode test-system test-vm test-docker test-chart test-kubernetes manifests test-fresh test-install wheel deb lint lint-fast lint-web bench fuzz cni image clean lock
+.PHONY: help setup setup-check demo check test test-labs test-background test-without-labs test-fast test-compat test-sanitizers bytecode test-bytecode test-system test-vm test-docker test-chart test-kubernetes manifests test-fresh test-install wheel deb format lint lint-fast lint-web bench fuzz cni image clean lock
 
 help:            ## show this list
 	@grep -hE '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t18
@@ -111,9 +111,14 @@ lint: lint-fast  ## style, types, import rules, rules for async code; the Helm c
 	@$(if $(HELM),$(HELM) lint --quiet --strict deploy/helm/weave)
 
 lint-fast: setup-check
+	@$(PY) -m ruff format --check --quiet .
 	@$(PY) -m ruff check .
 	@$(PY) -m mypy
 	@.venv/bin/lint-imports --no-logo
+
+format: setup-check  ## format the code, and sort its imports
+	@$(PY) -m ruff check --select I --fix --quiet .
+	@$(PY) -m ruff format --quiet .
 
 lint-web:        ## lint and type-check the web UI's script (installs npm)
 	@scripts/lint-web.sh
