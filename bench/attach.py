@@ -65,10 +65,10 @@ class Host:
 
     def seconds(self, words: Sequence[str], environment: dict[str, str], stdin: str = "") -> float:
         """Run a command on this host and return how long it took, from before the fork to after the wait."""
-        from weave.net.host.namespace import run_there
+        from weave.net.host.namespace import run_in_netns
 
         with (kernel.NETNS_DIR / self.namespace).open("rb") as where:
-            took, done = run_there(where.fileno(), lambda: _timed_process(words, environment, stdin))
+            took, done = run_in_netns(where.fileno(), lambda: _timed_process(words, environment, stdin))
         if done.returncode:
             output = (done.stderr or done.stdout).strip()[-200:]
             raise CannotMeasure(f"`{' '.join(words)[:80]}`: {output or f'exit status {done.returncode}'}")

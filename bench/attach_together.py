@@ -9,7 +9,7 @@ from pathlib import Path
 
 from bench.harness import CannotMeasure
 from weave.lab import kernel
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 
 DEADLINE_S = 60.0
 
@@ -17,7 +17,7 @@ DEADLINE_S = 60.0
 def together(host: str, program: Path, environments: Sequence[dict[str, str]], configuration: str) -> float:
     """Start a plugin once with each environment, all at the same time; return the containers per second."""
     with (kernel.NETNS_DIR / host).open("rb") as where, tempfile.TemporaryFile("w+") as output:
-        took, failed = run_there(where.fileno(), lambda: _run(program, environments, configuration, output.fileno()))
+        took, failed = run_in_netns(where.fileno(), lambda: _run(program, environments, configuration, output.fileno()))
         if failed:
             output.seek(0)
             error = re.search(r'"msg": ".*?"', output.read())

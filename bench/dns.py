@@ -212,17 +212,17 @@ def serve() -> None:
     """Be our side: a server that knows the services, until terminated."""
     import trio
 
-    from weave.dns import Catalogue, DnsConfig, DnsServer
+    from weave.dns import DnsConfig, DnsServer, RecordStore
     from weave.dns.cluster.services import ClusterService
     from weave.dns.cluster.zone import ClusterZone
     from weave.names import PeerName
 
-    catalogue = Catalogue(me=PeerName("7a:00:00:00:00:01"), ranges=[ip_network("10.32.0.0/12")])
-    catalogue.cluster = ClusterZone(DOMAIN, [])
+    record_store = RecordStore(me=PeerName("7a:00:00:00:00:01"), ranges=[ip_network("10.32.0.0/12")])
+    record_store.cluster = ClusterZone(DOMAIN, [])
     for name, address in NAMES.items():
         service, namespace, *_ = name.split(".")
-        catalogue.cluster.put(name, ClusterService(namespace, service, (ip_address(address),)))
-    catalogue.cluster_changed()
-    server = DnsServer(catalogue, DnsConfig(port=PORTS["weave"], resolv_conf=Path("/dev/null")))
+        record_store.cluster.put(name, ClusterService(namespace, service, (ip_address(address),)))
+    record_store.cluster_changed()
+    server = DnsServer(record_store, DnsConfig(port=PORTS["weave"], resolv_conf=Path("/dev/null")))
     server.listen([ip_address(HOST)])
     trio.run(server.run)

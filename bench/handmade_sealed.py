@@ -10,7 +10,7 @@ from ipaddress import ip_address, ip_network
 from bench.handmade import VNI
 from weave.lab import kernel
 from weave.lab.names import underlay_address
-from weave.net.host.namespace import open_namespace, run_there
+from weave.net.host.namespace import open_namespace, run_in_netns
 from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink
 from weave.netlink.generic import get_family, read_family
@@ -36,7 +36,7 @@ def wireguard(host: str, number: int, other: int) -> tuple[str, str]:
         endpoint=(ip_address(str(underlay_address(other))), PORT),
         allowed=frozenset({ip_network(inner[1])}),
     )
-    with closing(run_there(open_namespace(kernel.NETNS_DIR / host), lambda: Netlink(nl.NETLINK_GENERIC))) as generic:
+    with closing(run_in_netns(open_namespace(kernel.NETNS_DIR / host), lambda: Netlink(nl.NETLINK_GENERIC))) as generic:
         family = read_family(generic.query(get_family(FAMILY), "find WireGuard"))
         generic.run(
             [set_device(family, DEVICE, _key(number).private, PORT), *set_peers(family, DEVICE, [peer])],

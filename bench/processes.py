@@ -15,7 +15,7 @@ from bench.harness import REPOSITORY, CannotMeasure
 from weave.lab import kernel
 from weave.lab.lab import Lab
 from weave.lab.names import namespace
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 
 END_DEADLINE_S = 10.0
 READY_DEADLINE_S = 60.0
@@ -151,7 +151,7 @@ def _ready(process: "subprocess.Popen[str]", began: float) -> Ready:
 def _spawn(command: Sequence[str], namespace: str) -> "subprocess.Popen[str]":
     environment = {**os.environ, "PYTHONPATH": str(REPOSITORY), "PYTHONDONTWRITEBYTECODE": ""}
     with (kernel.NETNS_DIR / namespace).open("rb") as where:
-        return run_there(
+        return run_in_netns(
             where.fileno(),
             lambda: subprocess.Popen(
                 command,

@@ -18,7 +18,7 @@ from bench.stats import paired_ratio, turns
 from weave.lab import kernel
 from weave.lab.names import SWITCH, namespace
 from weave.net.host.namespace import namespace as opened
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 
 NAME = "sleeve-loss"
 MEASURED = "TCP pod to pod, encrypted ÷ raw veth, each with 0.1% and 1% of packets lost"
@@ -97,7 +97,7 @@ def _segment_on_the_wire(host: str) -> None:
     """Switch the segmentation offloads of a host's eth0 off."""
 
     with opened(kernel.NETNS_DIR / host) as descriptor:
-        run_there(descriptor, _switch_off)
+        run_in_netns(descriptor, _switch_off)
 
 
 def _switch_off() -> None:

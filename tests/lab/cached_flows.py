@@ -33,7 +33,7 @@ class Sockets:
     def open(self, place: Sequence[str], family: int, kind: int) -> socket.socket:
         """Open a socket on a host, such as `["h1"]`, or in a container, such as `["h1", "web"]`."""
         with namespaces.namespace(kernel.NETNS_DIR / namespace(self.world.lab.name, *place)) as descriptor:
-            made = self.stack.enter_context(namespaces.run_there(descriptor, lambda: socket.socket(family, kind)))
+            made = self.stack.enter_context(namespaces.run_in_netns(descriptor, lambda: socket.socket(family, kind)))
         made.settimeout(SETTLE_S)
         if kind != socket.SOCK_STREAM:
             made.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, BUFFER_BYTES)

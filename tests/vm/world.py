@@ -18,7 +18,7 @@ from typing import TypeVar
 import trio
 
 from weave.errors import WeaveError
-from weave.net.host.namespace import new_namespace, run_there
+from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.net.model import WIREGUARD_DEVICE
 from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink
@@ -68,7 +68,7 @@ def has_other_keys(host: int, before: set[str]) -> bool:
 
 def wireguard(host: int) -> WireGuardDevice:
     """Return the WireGuard device in a namespace."""
-    with closing(run_there(host, lambda: Netlink(nl.NETLINK_GENERIC))) as generic:
+    with closing(run_in_netns(host, lambda: Netlink(nl.NETLINK_GENERIC))) as generic:
         number = read_family(generic.query(get_family(FAMILY), "find WireGuard"))
         found = merge_devices(map(read_device, generic.dump(get_device(number, WIREGUARD_DEVICE), "look at WireGuard")))
     assert found is not None, "there is no WireGuard device"
@@ -88,7 +88,7 @@ class Traffic:
         self.sent: list[int] = [0, 0]
         self.got: list[set[int]] = [set(), set()]
         self._addresses = addresses
-        self._sockets = [run_there(container, _socket) for container in containers]
+        self._sockets = [run_in_netns(container, _socket) for container in containers]
 
     async def run(self) -> None:
         """Send and receive until cancelled."""

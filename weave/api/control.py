@@ -1,7 +1,7 @@
 """The interface between the control API and the router, and the values that they exchange.
 
 The API accesses the router only through `Control`, which `weave.router` implements. A request that involves several
-controllers has a `Control` method. Other requests call one controller through `Control.parts`.
+controllers has a `Control` method. Other requests call one controller through `Control.components`.
 
 A method that only reads memory is synchronous; a method that waits for the disk, the kernel or other peers is async.
 Methods have no deadlines; the API sets them. A cancelled call leaves no partial change. To refuse a request, a
@@ -156,7 +156,7 @@ class Allocator(Protocol):
         """Return the IPs allocated on this host, keyed by container id or reserved id."""
 
 
-class Addressing(Protocol):
+class AddressManager(Protocol):
     """Validates requests for IP addresses before they reach the IPAM allocator."""
 
     @property
@@ -174,7 +174,7 @@ class Containers(Protocol):
         """Return the attachments of the containers on this host's bridge."""
 
 
-class ExtraInterfaces(Protocol):
+class SecondaryInterfaces(Protocol):
     """Attaches containers to secondary networks."""
 
     async def attach(self, container: str, netns: Path, description: bytes) -> ExtraAttachment:
@@ -216,7 +216,7 @@ class CniServer(Protocol):
         """
 
 
-class Naming(Protocol):
+class NameRegistrar(Protocol):
     """Registers and resolves the DNS names of containers."""
 
     async def add(self, container: str, fqdn: str, address: IPAddress) -> None:
@@ -277,11 +277,11 @@ class Flows(Protocol):
         """Return the recent connections on all hosts."""
 
 
-class ApiParts(Protocol):
+class ApiComponents(Protocol):
     """The controllers that `weave.api.routes` and the web UI call."""
 
     @property
-    def addressing(self) -> Addressing:
+    def address_manager(self) -> AddressManager:
         """Return the controller that validates requests for IP addresses and passes them to IPAM."""
 
     @property
@@ -289,7 +289,7 @@ class ApiParts(Protocol):
         """Return the container controller."""
 
     @property
-    def extras(self) -> ExtraInterfaces:
+    def secondary_interfaces(self) -> SecondaryInterfaces:
         """Return the controller of secondary networks."""
 
     @property
@@ -305,7 +305,7 @@ class ApiParts(Protocol):
         """Return the CNI server."""
 
     @property
-    def naming(self) -> Naming:
+    def name_registrar(self) -> NameRegistrar:
         """Return the DNS name registry."""
 
     @property
@@ -333,7 +333,7 @@ class Control(Protocol):
         """Return whether peers can connect and containers can be attached."""
 
     @property
-    def parts(self) -> ApiParts:
+    def components(self) -> ApiComponents:
         """Return the router's controllers."""
 
     def report(self) -> Report:

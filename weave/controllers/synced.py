@@ -6,7 +6,7 @@ backends, names or egress clients from the kernel. So it leaves the kernel state
 
 import trio
 
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.names import PeerName
 
 CATCH_UP_S = 1.0
@@ -27,9 +27,9 @@ class Synced:
             self._event.set()
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(name="initial sync", tasks=(self.run,), peers_changed=self.peers_changed)
+        return Component(name="initial sync", tasks=(self.run,), peers_changed=self.peers_changed)
 
     def is_set(self) -> bool:
         """Return whether this router has finished waiting for its peers' state after start-up."""

@@ -7,8 +7,10 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from weave.dns.catalogue import Catalogue, CatalogueEntry
     from weave.dns.entry import NameEntry, decode_name_entry, encode_name_entry
+    from weave.dns.record_store import NameRecord, RecordStore
+    from weave.dns.record_store import NameRecord as CatalogueEntry
+    from weave.dns.record_store import RecordStore as Catalogue
     from weave.dns.server import DnsConfig, DnsServer
 
 __all__ = [
@@ -17,19 +19,24 @@ __all__ = [
     "DnsConfig",
     "DnsServer",
     "NameEntry",
+    "NameRecord",
+    "RecordStore",
     "decode_name_entry",
     "encode_name_entry",
 ]
 
 _HOMES = {
-    **dict.fromkeys(("Catalogue", "CatalogueEntry"), "catalogue"),
+    **dict.fromkeys(("RecordStore", "NameRecord"), "record_store"),
     **dict.fromkeys(("DnsConfig", "DnsServer"), "server"),
     **dict.fromkeys(("NameEntry", "decode_name_entry", "encode_name_entry"), "entry"),
 }
+_RENAMED = {"Catalogue": "RecordStore", "CatalogueEntry": "NameRecord"}
+"""Backward-compatible aliases, each mapped to its current name."""
 
 
 def __getattr__(name: str) -> object:
     """Import an exported name from its module at its first use."""
+    name = _RENAMED.get(name, name)
     if name not in _HOMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)

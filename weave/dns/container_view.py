@@ -11,10 +11,10 @@ from itertools import count
 
 from weave.addresses import IPAddress
 from weave.dns import rtypes
-from weave.dns.catalogue import COMMON, Catalogue
 from weave.dns.finding import LookupOutcome, LookupResult
 from weave.dns.labels import Labels, wire_of
 from weave.dns.message import OWNER_IS_QUESTION, BadQuery, NotAQuery, Query, Reply, encode_reply, parse_query, record
+from weave.dns.record_store import COMMON, RecordStore
 
 VERSIONS = {rtypes.A: 4, rtypes.AAAA: 6}
 ARPA = b"arpa"
@@ -24,8 +24,8 @@ TC_AT, TC_BIT = 2, 0x02
 class ContainerView:
     """Answers a container's DNS queries with the names that are visible in the container's Docker networks."""
 
-    def __init__(self, catalogue: Catalogue) -> None:
-        self._catalogue = catalogue
+    def __init__(self, record_store: RecordStore) -> None:
+        self._record_store = record_store
         self._turns = count()
 
     def reply(self, data: bytes, networks: Collection[str]) -> bytes | None:
@@ -39,12 +39,14 @@ class ContainerView:
         name = query.folded
         if name[-1] == ARPA:
             return self._reverse(query, name)
-        clusterset = self._catalogue.clusterset
+        clusterset = self._record_store.clusterset
         if clusterset is not None and COMMON in networks and name[-len(clusterset.apex) :] == clusterset.apex:
-            return self._exported(query, self._catalogue.lookup(name, query.qtype))
-        apex = self._catalogue.apex
+            return self._exported(query, self._record_store.lookup(name, query.qtype))
+        apex = self._record_store.apex
         is_weave = name[-len(apex) :] == apex
-        found = self._catalogue.in_networks(name if is_weave else name + apex, networks, None if is_weave else networks)
+        found = self._record_store.in_networks(
+            name if is_weave else name + apex, networks, None if is_weave else networks
+        )
         here = {item.address for item in found if item.is_here}
         addresses = sorted(here or {item.address for item in found}, key=lambda a: (a.version, a))
         if addresses:
@@ -57,14 +59,14 @@ class ContainerView:
         """Build the reply for an existing name, with its addresses rotated round-robin."""
         fitting = [address.packed for address in addresses if address.version == VERSIONS.get(query.qtype)]
         turn = next(self._turns) % len(fitting) if fitting else 0
-        ttl = self._catalogue.ttl
+        ttl = self._record_store.ttl
         answers = [record(OWNER_IS_QUESTION, query.qtype, ttl, rdata) for rdata in fitting[turn:] + fitting[:turn]]
         return self._encode(query, Reply(is_authoritative=True, answers=answers) if answers else self._nothing())
 
     def _of_domain(self, query: Query, name: Labels) -> bytes:
         """Answer a query that matches no container: the zone's own records, or a negative reply."""
-        found = self._catalogue.lookup(name, query.qtype)
-        if name in (self._catalogue.apex, self._catalogue.name_server) and found.outcome is LookupOutcome.RECORDS:
+        found = self._record_store.lookup(name, query.qtype)
+        if name in (self._record_store.apex, self._record_store.name_server) and found.outcome is LookupOutcome.RECORDS:
             return self._encode(query, self._records(found))
         return self._encode(query, self._nothing(found.outcome))
 
@@ -77,20 +79,22 @@ class ContainerView:
 
     def _reverse(self, query: Query, name: Labels) -> bytes | None:
         """Return the reply to a reverse (PTR) query; None if there is no record for the address."""
-        found = self._catalogue.lookup(name, query.qtype)
+        found = self._record_store.lookup(name, query.qtype)
         return self._encode(query, self._records(found)) if found.outcome is LookupOutcome.RECORDS else None
 
     def _records(self, found: LookupResult) -> Reply:
         return Reply(
             is_authoritative=True,
-            answers=[record(OWNER_IS_QUESTION, found.rtype, self._catalogue.ttl, rdata) for rdata in found.rdatas],
+            answers=[record(OWNER_IS_QUESTION, found.rtype, self._record_store.ttl, rdata) for rdata in found.rdatas],
         )
 
     def _nothing(self, outcome: LookupOutcome = LookupOutcome.NODATA, zone: Labels = ()) -> Reply:
         if outcome is LookupOutcome.SERVFAIL:
             return Reply(rtypes.SERVFAIL)
         rcode = rtypes.NXDOMAIN if outcome is LookupOutcome.NXDOMAIN else rtypes.NOERROR
-        soa = record(wire_of(zone or self._catalogue.apex), rtypes.SOA, self._catalogue.ttl, self._catalogue.soa())
+        soa = record(
+            wire_of(zone or self._record_store.apex), rtypes.SOA, self._record_store.ttl, self._record_store.soa()
+        )
         return Reply(rcode, is_authoritative=True, authority=(soa,))
 
     def _encode(self, query: Query, reply: Reply) -> bytes:

@@ -1,7 +1,7 @@
 """The DNS names of containers in joined clusters.
 
 `db.east.weave.local` is the name `db` of the cluster `east`. `db.weave.local` resolves to the containers of all joined
-clusters, but only if the local cluster has no such name; `Catalogue` decides that. Answers omit unreachable hosts,
+clusters, but only if the local cluster has no such name; `RecordStore` decides that. Answers omit unreachable hosts,
 unless a name has only hosts that were reachable a moment ago: their router or the relay is probably restarting. An
 imported weave service resolves to the IP that the local cluster has allocated for it, and hides the containers of the
 same name.

@@ -14,7 +14,6 @@ from itertools import cycle
 from weave.addresses import IPNetwork, ip_address, ip_network
 from weave.dns import rtypes
 from weave.dns.alias import Alias
-from weave.dns.catalogue import Catalogue
 from weave.dns.finding import LookupOutcome, LookupResult
 from weave.dns.labels import wire_of
 from weave.dns.limits import (
@@ -38,6 +37,7 @@ from weave.dns.message import (
     record,
 )
 from weave.dns.prebuilt import FORWARDED, Kind, PrebuiltTable
+from weave.dns.record_store import RecordStore
 
 LOOPBACK: tuple[IPNetwork, ...] = (ip_network("127.0.0.0/8"), ip_network("::1/128"))
 _ABOUT_A_ZONE = frozenset((rtypes.NS, rtypes.SOA, rtypes.DS, rtypes.DNSKEY))
@@ -77,12 +77,12 @@ class Responder:
     """Decides whether to answer, refuse or forward each DNS query. All sockets of a server share one responder."""
 
     def __init__(
-        self, catalogue: Catalogue, *, clients: Sequence[IPNetwork] = (), table: PrebuiltTable | None = None
+        self, record_store: RecordStore, *, clients: Sequence[IPNetwork] = (), table: PrebuiltTable | None = None
     ) -> None:
         self.table = table
         """The native reply cache, which answers repeated UDP queries before the responder. Call `refresh` first."""
-        self._catalogue = catalogue
-        self._generation = catalogue.generation
+        self._record_store = record_store
+        self._generation = record_store.generation
         self._prebuilt: dict[bytes, Prebuilt] = {}
         self._prebuilt_bytes = 0
         self._clients: tuple[IPNetwork, ...] = ()
@@ -103,7 +103,7 @@ class Responder:
 
     def refresh(self) -> None:
         """Flush the cache of encoded replies if any DNS record has changed."""
-        if self._generation != self._catalogue.generation:
+        if self._generation != self._record_store.generation:
             self._drop_prebuilt()
 
     def datagram(self, data: bytes, source: str) -> bytes | AskUpstream | None:
@@ -168,7 +168,7 @@ class Responder:
         if finding.outcome is LookupOutcome.SERVFAIL:
             return self._counted(query, Reply(rtypes.SERVFAIL), limit)
         if finding.rtype == rtypes.CNAME:
-            return self._follow(Alias(query, limit, finding.rdatas[0], self._catalogue.ttl))
+            return self._follow(Alias(query, limit, finding.rdatas[0], self._record_store.ttl))
         if is_datagram and self._is_keepable(query, data):
             return self._prebuild(query, finding, data)
         return self._counted(query, self._authoritative(finding, self._next_turn()), limit)
@@ -189,10 +189,10 @@ class Responder:
 
     def _find(self, query: Query) -> LookupResult:
         name = query.folded
-        finding = self._catalogue.lookup(name, query.qtype)
+        finding = self._record_store.lookup(name, query.qtype)
         if finding.outcome is not LookupOutcome.FOREIGN or len(name) != 1 or query.qtype in _ABOUT_A_ZONE:
             return finding
-        ours = self._catalogue.single_label(name, query.qtype)
+        ours = self._record_store.single_label(name, query.qtype)
         # Do not answer NXDOMAIN for `com`: resolvers would conclude that no name below it exists (RFC 8020).
         return finding if ours.outcome is LookupOutcome.NXDOMAIN else ours
 
@@ -215,9 +215,9 @@ class Responder:
 
     def _authoritative(self, finding: LookupResult, turn: int) -> Reply:
         """Return the authoritative reply, with its records rotated round-robin by `turn`."""
-        ttl = self._catalogue.ttl
+        ttl = self._record_store.ttl
         if finding.outcome is not LookupOutcome.RECORDS:
-            soa = record(wire_of(finding.zone), rtypes.SOA, ttl, self._catalogue.soa())
+            soa = record(wire_of(finding.zone), rtypes.SOA, ttl, self._record_store.soa())
             rcode = rtypes.NXDOMAIN if finding.outcome is LookupOutcome.NXDOMAIN else rtypes.NOERROR
             return Reply(rcode, is_authoritative=True, authority=(soa,))
         turn %= len(finding.rdatas)
@@ -283,4 +283,4 @@ class Responder:
         self._prebuilt_bytes = 0
         if self.table is not None:
             self.table.forget()
-        self._generation = self._catalogue.generation
+        self._generation = self._record_store.generation

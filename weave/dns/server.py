@@ -16,10 +16,10 @@ from random import Random, SystemRandom
 import trio
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.dns.catalogue import Catalogue
 from weave.dns.limits import MAX_FORWARDED
 from weave.dns.listen_address import ListenAddress, Sockets
 from weave.dns.prebuilt import PrebuiltTable
+from weave.dns.record_store import RecordStore
 from weave.dns.relay import servfail
 from weave.dns.responder import AskUpstream, Responder
 from weave.dns.tcp import TcpListener
@@ -49,14 +49,14 @@ class DnsServer:
 
     def __init__(
         self,
-        catalogue: Catalogue,
+        catalogue: RecordStore,
         config: DnsConfig,
         *,
         on_problem: Callable[[IPAddress, str | None], None] = lambda _address, _problem: None,
         rng: Random | None = None,
     ) -> None:
         """Create the server. `on_problem` gets the error when a listen address fails, and None when it recovers."""
-        self._catalogue = catalogue
+        self._record_store = catalogue
         self._config = config
         self._on_problem = on_problem
         table = PrebuiltTable.create()
@@ -81,7 +81,7 @@ class DnsServer:
         """Set the listen addresses: the local addresses, and the `shared` addresses that other hosts also serve."""
         self._wanted = tuple(sorted({*addresses, *shared}, key=lambda a: (a.version, a)))
         self._upstream.avoid({str(address) for address in self._wanted})
-        self._catalogue.serve_at(addresses or shared)
+        self._record_store.serve_at(addresses or shared)
         self._changed.set()
 
     def set_rewritten(self, is_rewritten: bool) -> None:
@@ -123,7 +123,7 @@ class DnsServer:
             totals[f"replies_{rcode}"] += number
         totals["prebuilt"] = self._responder.prebuilt_hits
         totals["ignored"] = self._responder.ignored.total()
-        totals["refused_entries"] = self._catalogue.refused.total()
+        totals["refused_entries"] = self._record_store.refused.total()
         totals["upstream_latency_ms"] = int(self._upstream.latency_s * 1000)
         totals.update(self._upstream.counts)
         totals["upstream_cached"] += self._responder.forwarded_hits

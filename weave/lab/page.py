@@ -12,7 +12,7 @@ from weave.lab import kernel
 from weave.lab.lab import Lab
 from weave.lab.names import namespace
 from weave.mesh.dialing.dial_address import split_key
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 
 CHUNK = 1 << 16
 CONNECT_DEADLINE_S = 5.0
@@ -38,7 +38,9 @@ async def _serve(netns: str, upstream: tuple[str, int], notify: Callable[[str], 
 async def _forward(netns: str, upstream: tuple[str, int], client: trio.SocketStream) -> None:
     try:
         with (kernel.NETNS_DIR / netns).open("rb") as netns_file:
-            connection = run_there(netns_file.fileno(), partial(socket.create_connection, upstream, CONNECT_DEADLINE_S))
+            connection = run_in_netns(
+                netns_file.fileno(), partial(socket.create_connection, upstream, CONNECT_DEADLINE_S)
+            )
     except OSError:  # the router is down; the browser will retry
         await client.aclose()
         return

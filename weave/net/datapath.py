@@ -33,7 +33,7 @@ from weave.net.firewall.port_guard import port_of
 from weave.net.firewall.port_guard_table import PortGuard
 from weave.net.firewall.tables import Firewall, nftables_in
 from weave.net.host import inspection, sysctl
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 from weave.net.host_firewall.service import HostFirewall
 from weave.net.model import (
     DIRECT_DEVICE,
@@ -127,7 +127,7 @@ class Datapath:
         open. Raise `EnvironmentFailure` if the host lacks permissions, kernel features or `nft`.
         """
         nft.require_nft("drop VXLAN packets from unknown hosts", elsewhere=netns is not None)
-        with run_there(netns, Netlink) as netlink:
+        with run_in_netns(netns, Netlink) as netlink:
             carries = mtu = max(config.mtu or inspection.segment_mtu(netlink, config), config.least_mtu)
             if not config.mtu:
                 bridge = devices.find(netlink, config.bridge)
@@ -492,7 +492,7 @@ class Datapath:
             link.mac,
             link.mtu,
             tuple(inspection.interface_addresses(self._netlink, link.index)),
-            run_there(self._namespace, sysctl.bridge_is_filtered),
+            run_in_netns(self._namespace, sysctl.bridge_is_filtered),
         )
 
     def counters(self) -> Mapping[str, int]:

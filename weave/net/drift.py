@@ -18,7 +18,7 @@ from weave.clock import sleep_about
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net.altered_entries import AlteredEntries, Entries
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 from weave.net.host_firewall.service import HostFirewall
 from weave.net.limits import DRIFT_DEBOUNCE_S, LEGACY_INTERVAL_S, NOTIFICATION_BATCH, NOTIFICATION_DELAY_S
 from weave.net.notifications import (
@@ -84,7 +84,7 @@ class DriftMonitor:
     def listening(self) -> Iterator[None]:
         """Subscribe to the kernel's notifications for the duration of the `with` block."""
         with (
-            run_there(self._nftables.namespace, partial(listen, NETLINK_ROUTE, _ROUTE_GROUPS)) as self._route,
+            run_in_netns(self._nftables.namespace, partial(listen, NETLINK_ROUTE, _ROUTE_GROUPS)) as self._route,
             self._nftables.subscribed(self._ruleset_changed),
         ):
             yield

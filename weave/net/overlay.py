@@ -25,7 +25,7 @@ from weave.net.containers.frames import announcement
 from weave.net.containers.gratuitous import announce
 from weave.net.firewall.tables import Firewall
 from weave.net.host import inspection, sysctl
-from weave.net.host.namespace import run_there, run_there_async
+from weave.net.host.namespace import run_in_netns, run_there_async
 from weave.net.limits import MAX_ANNOUNCED_GROUPS, MEMBERSHIP_DEBOUNCE_S
 from weave.net.model import SLEEVE, SLEEVE_VERSION, DatapathConfig, Endpoint, Forwarding, Mac, NextHop, Packed, Remote
 from weave.net.notifications import OverlayDevices, is_membership_change
@@ -53,7 +53,7 @@ class Snooping:
     def __init__(self, netlink: Netlink, namespace: int | None) -> None:
         """Subscribe to the MDB notifications of a network namespace."""
         self._netlink = netlink
-        self._socket: socket.socket = run_there(namespace, lambda: listen(NETLINK_ROUTE, (RTNLGRP_MDB,)))
+        self._socket: socket.socket = run_in_netns(namespace, lambda: listen(NETLINK_ROUTE, (RTNLGRP_MDB,)))
 
     def close(self) -> None:
         """Close the socket that receives the bridge's multicast (MDB) notifications."""
@@ -323,7 +323,7 @@ class Overlay:
         if tunnels != self._tunnels:
             self._tunnels, self._stale = tunnels, True
         try:
-            ipv6 = run_there(self._namespace, lambda: sysctl.prepare(self._config.bridge, ipv6=self._config.ipv6))
+            ipv6 = run_in_netns(self._namespace, lambda: sysctl.prepare(self._config.bridge, ipv6=self._config.ipv6))
         except OSError as exc:
             raise EnvironmentFailure(
                 f"cannot write {exc.filename}: {exc.strerror}; mount /proc/sys writable for the router"
@@ -337,7 +337,7 @@ class Overlay:
         self._stale, self._compared_at = False, trio.current_time()
 
     async def _read_into(self, table: ForwardingTable) -> None:
-        with run_there(self._namespace, Netlink) as netlink:
+        with run_in_netns(self._namespace, Netlink) as netlink:
             for _ in table.read(netlink, self.bridge, self._tunnels):
                 await trio.lowlevel.checkpoint()
 

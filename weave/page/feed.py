@@ -61,20 +61,20 @@ def parts_of(control: Control) -> Mapping[str, PagePart]:
     overview = Overview(to_json)
 
     async def report() -> Latest:
-        return Latest(*overview.render(control.report(), control.parts.networks.reports()))
+        return Latest(*overview.render(control.report(), control.components.networks.reports()))
 
     async def flows() -> Latest:
-        found = await control.parts.flows.report(FlowQuery())
+        found = await control.components.flows.report(FlowQuery())
         rows = sorted(found["Flows"], key=lambda row: row["Verdict"] != "denied")
         return Latest(
             to_json({**found, "Flows": rows[:MAX_FLOWS], "LeftOut": found["LeftOut"] + max(0, len(rows) - MAX_FLOWS)})
         )
 
     async def pairs() -> Latest:
-        return Latest(to_json(compact(await control.parts.flows.report(FlowQuery()), overview)))
+        return Latest(to_json(compact(await control.components.flows.report(FlowQuery()), overview)))
 
     async def check() -> Latest:
-        found = await control.parts.diagnosis.check(None, None, None)
+        found = await control.components.diagnosis.check(None, None, None)
         return Latest(to_json({key: found[key] for key in ("Verdict", "Findings", "Summary")}))
 
     return {

@@ -42,11 +42,11 @@ def query_routes(control: Control, access: Access) -> Sequence[Route]:
         source, destination = _container_ip(report, query.get("from", "")), query.get("to", "")
         if not any(destination in service["Addresses"] for service in report["Services"]):
             _container_ip(report, destination)
-        return await control.parts.diagnosis.check(source, destination, query.get("port") or None, repair=False)
+        return await control.components.diagnosis.check(source, destination, query.get("port") or None, repair=False)
 
     async def policies(query: Mapping[str, str]) -> object:
         address = _container_ip(control.report(), query.get("address", ""))
-        return {"Policies": await control.parts.diagnosis.policies(address)}
+        return {"Policies": await control.components.diagnosis.policies(address)}
 
     return [
         Route("/ui/check", _Query("check the path", check, access, CHECKS_PER_MINUTE).respond, methods=["POST"]),

@@ -12,8 +12,8 @@ from weave.api.clusters import ClusterReport
 from weave.api.control import ContainerAttachment
 from weave.api.report import MODE_NONE, MODE_SLEEVE
 from weave.controllers.change_counter import ChangeCounter
+from weave.controllers.component import Component
 from weave.controllers.containers import endpoints, names
-from weave.controllers.part import Part
 from weave.features.docker.networks import Networks
 from weave.features.networks.pods import PodInterfaces
 from weave.features.services.controller import Services
@@ -35,26 +35,29 @@ class JoinedClusters:
     that cleans up, and only if the state file still has rows of the inter-cluster mesh.
     """
 
-    def __init__(self, router: Controllers, state: SelfState, networks: Networks, balancer: Services) -> None:
+    def __init__(self, router: Controllers, state: SelfState, networks: Networks, services: Services) -> None:
         self.controller: Clusters | None = None
         self.exports: Exports | None = None
         self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
         """Counts the changes of the endpoints of other clusters."""
-        self.base_parts: list[Part] = []
-        self.parts: list[Part] = []
+        self.base_components: list[Component] = []
+        self.components: list[Component] = []
         self._routes: ClusterRoutes | None = None
         if router.settings.cluster is not None:
             self._routes = _cluster_routes(router)
-            self.controller = _controller(router, self._routes, networks, self.endpoint_watch, balancer)
-            self.exports = _exports(router, self.controller, balancer)
-            self.base_parts, self.parts = [self.controller.base_part], [self.controller.part, self.exports.part]
+            self.controller = _controller(router, self._routes, networks, self.endpoint_watch, services)
+            self.exports = _exports(router, self.controller, services)
+            self.base_components, self.components = (
+                [self.controller.base_component],
+                [self.controller.component, self.exports.component],
+            )
         elif any(state.inter_cluster_rows.values()):
-            from weave.features.clusters.cleanup import cleanup_part
+            from weave.features.clusters.cleanup import cleanup_component
             from weave.features.exports import cleanup
 
-            self.parts = [
-                cleanup.cleanup_part(_clusterset_ips(router), router.disk),
-                cleanup_part(_cluster_routes(router), router.disk, state.inter_cluster_rows),
+            self.components = [
+                cleanup.cleanup_component(_clusterset_ips(router), router.disk),
+                cleanup_component(_cluster_routes(router), router.disk, state.inter_cluster_rows),
             ]
 
     def containers_changed(self) -> None:
@@ -103,7 +106,7 @@ def _dead_links(router: Controllers) -> set[PeerName]:
 
 
 def _controller(
-    router: Controllers, routes: "ClusterRoutes", networks: Networks, watch: ChangeCounter, balancer: Services
+    router: Controllers, routes: "ClusterRoutes", networks: Networks, watch: ChangeCounter, services: Services
 ) -> "Clusters":
     from weave.features.clusters.controller import ClusterHost, Clusters
     from weave.features.clusters.exchange import Imports
@@ -111,7 +114,7 @@ def _controller(
     def endpoints_changed() -> None:
         links.peers_changed()
         watch.advance()
-        balancer.endpoints_changed()
+        services.endpoints_changed()
 
     settings, links = router.settings, router.link_manager
     assert settings.cluster is not None
@@ -129,7 +132,9 @@ def _controller(
             linked=router.linked,
             routes=routes,
             network_of=networks.network_of,
-            imports=Imports(links.joined_table, router.catalogue, router.multicast.entries_changed, endpoints_changed),
+            imports=Imports(
+                links.joined_table, router.record_store, router.multicast.entries_changed, endpoints_changed
+            ),
             routes_into=router.datapath.routes_into,
             dead_links=lambda: _dead_links(router),
             joined_subnets=() if settings.route_subnets else settings.ipalloc_default_subnet,
@@ -143,10 +148,12 @@ def _controller(
 def _clusterset_ips(router: Controllers) -> "ClusterSetIps":
     from weave.features.exports.addresses import ClusterSetIps
 
-    return ClusterSetIps(router.mesh, router.me, router.disk, router.addressing, router.announced_addresses_changed)
+    return ClusterSetIps(
+        router.mesh, router.me, router.disk, router.address_manager, router.announced_addresses_changed
+    )
 
 
-def _exports(router: Controllers, clusters: "Clusters", balancer: Services) -> "Exports":
+def _exports(router: Controllers, clusters: "Clusters", services: Services) -> "Exports":
     from weave.features.exports.controller import ExportHost, Exports
     from weave.mesh.inter_cluster import EXPORTS_CHANNEL
 
@@ -167,17 +174,19 @@ def _exports(router: Controllers, clusters: "Clusters", balancer: Services) -> "
             default_subnets=router.settings.ipalloc_default_subnet,
             inter_cluster=router.inter_cluster,
             store=router.disk,
-            catalogue=router.catalogue,
+            record_store=router.record_store,
             members=clusters.members,
             joined=lambda: clusters.state.joined,
             reachable=router.linked.reachable,
-            attached=lambda: [address.ip for endpoint in router.announcer.local() for address in endpoint.addresses],
-            services=balancer.local_services,
-            set_pools=balancer.set_imported,
+            attached=lambda: [
+                address.ip for endpoint in router.endpoint_publisher.local() for address in endpoint.addresses
+            ],
+            services=services.local_services,
+            set_pools=services.set_imported,
         ),
         _clusterset_ips(router),
     )
     clusters.channels[EXPORTS_CHANNEL], clusters.on_members_changed = exports.table.receive, exports.hosts_changed
-    balancer.on_changed, balancer.wait_for_imports = exports.publisher.reconciler.trigger, exports.wait_until_synced
-    balancer.joined_addresses = joined_addresses
+    services.on_changed, services.wait_for_imports = exports.publisher.reconciler.trigger, exports.wait_until_synced
+    services.joined_addresses = joined_addresses
     return exports

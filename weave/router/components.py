@@ -17,9 +17,9 @@ from weave.api.report import MODE_SLEEVE, Report
 from weave.api.server.operations import Operation
 from weave.config.settings import Settings
 from weave.controllers.cni.server import CniServer
+from weave.controllers.component import Component, ComponentRegistry
 from weave.controllers.containers import endpoints
 from weave.controllers.links.link_manager import PROVES
-from weave.controllers.part import Part, Parts
 from weave.defaults import NPC_SOCKET_NAME
 from weave.dns.labels import reverse_of
 from weave.features.clusters import routes as cluster_routes
@@ -37,7 +37,7 @@ from weave.features.flows.controller import Flows
 from weave.features.flows.endpoints import EndpointNames
 from weave.features.flows.history_file import HistoryFile, history_path
 from weave.features.hosts.controller import Hosts
-from weave.features.networks.controller import ExtraInterfaces
+from weave.features.networks.controller import SecondaryInterfaces
 from weave.features.networks.pod_plugin import PodPlugin
 from weave.features.networks.pods import PodInterfaces
 from weave.features.podman.networks import PodmanNetworks
@@ -94,9 +94,9 @@ class RouterComponents(Controllers):
             self.disk,
             self.exposure,
             self.synced,
-            lambda: [*self.announcer.local(), *self.link_manager.endpoints()],
+            lambda: [*self.endpoint_publisher.local(), *self.link_manager.endpoints()],
         )
-        self.balancer = Services(
+        self.services = Services(
             settings,
             mesh=self.mesh,
             me=self.me,
@@ -104,13 +104,13 @@ class RouterComponents(Controllers):
             synced=self.synced,
             datapath=datapath,
             ipam=self.ipam,
-            addressing=self.addressing,
+            address_manager=self.address_manager,
             reserve=self.announced_addresses_changed,
-            naming=self.naming,
+            name_registrar=self.name_registrar,
             exposure=self.exposure,
             containers=self.containers,
             vips=self.vips,
-            endpoints=lambda: [*self.announcer.local(), *self.link_manager.living_endpoints()],
+            endpoints=lambda: [*self.endpoint_publisher.local(), *self.link_manager.living_endpoints()],
         )
         self.egress = Egress(
             settings,
@@ -119,30 +119,30 @@ class RouterComponents(Controllers):
             store=self.disk,
             synced=self.synced,
             datapath=datapath,
-            announcer=self.announcer,
+            endpoint_publisher=self.endpoint_publisher,
             exposure=self.exposure,
             containers=self.containers,
             remote_endpoints=self.link_manager.endpoints,
             vips=self.vips.controller,
         )
-        self.addressing.reserved_idents[EGRESS_IDENT] = "is the egress gateway; use `weave egress`"
-        self.clusters = JoinedClusters(self, state, self.networks, self.balancer)
+        self.address_manager.reserved_idents[EGRESS_IDENT] = "is the egress gateway; use `weave egress`"
+        self.clusters = JoinedClusters(self, state, self.networks, self.services)
         self.containers.on_attaching, self.containers.on_attached = self.egress.prepare, self._prepare_container
         self.bgp = self._bgp_speaker() if settings.bgp else None
-        self.vips.drain.services = self.balancer.reports
-        self.vips.drain.on_changed += [self.balancer.drain_host, *([] if self.bgp is None else [self.bgp.drain])]
+        self.vips.drain.services = self.services.reports
+        self.vips.drain.on_changed += [self.services.drain_host, *([] if self.bgp is None else [self.bgp.drain])]
         plugins = self._cni_plugins()
-        self.extras = ExtraInterfaces(
+        self.secondary_interfaces = SecondaryInterfaces(
             self.disk, plugins, use_gateways, settings.socket, SecondaryLinks(), settings.plugin_mount_namespace
         )
         self.pods = PodInterfaces(self.disk, settings.nickname, expects_agent=settings.expect_agent)
         self.clusters.share_labels(self.pods)
-        pod_plugin = PodPlugin(plugins["weave-net"], self.extras, self.pods)
-        self.ports = PublishedPorts(self.disk, self.announcer, datapath, settings)
+        pod_plugin = PodPlugin(plugins["weave-net"], self.secondary_interfaces, self.pods)
+        self.ports = PublishedPorts(self.disk, self.endpoint_publisher, datapath, settings)
         self.podman = PodmanNetworks(
-            self.containers, self.announcer, settings.ipalloc_default_subnet, self.networks.replace_podman
+            self.containers, self.endpoint_publisher, settings.ipalloc_default_subnet, self.networks.replace_podman
         )
-        netavark = NetavarkPlugin(self._cni_settings(), plugins["weave-net"], self.addressing, self.ports)
+        netavark = NetavarkPlugin(self._cni_settings(), plugins["weave-net"], self.address_manager, self.ports)
         self.cni = CniServer({**plugins, "weave-net": pod_plugin}, self.spool.forget, netavark.perform)
         self.docker = None if settings.docker is None else self._serve_docker(settings.docker)
         self._diagnosis = LazyDiagnosis(self._diagnosis_service)
@@ -152,7 +152,7 @@ class RouterComponents(Controllers):
             settings.nickname,
             None if settings.no_flows else self._counting(),
             settings.dns_domain,
-            self.balancer.reports,
+            self.services.reports,
         )
         self.policy_changes = PolicyChanges(journal_file(settings.database))
         self.hosts = Hosts(
@@ -172,7 +172,7 @@ class RouterComponents(Controllers):
 
     async def _prepare_container(self, attachment: ContainerAttachment) -> None:
         await self.clusters.prepare(attachment)
-        await self.balancer.prepare(attachment)
+        await self.services.prepare(attachment)
 
     def prepare_restart(self) -> None:
         """Prepare to keep this host's VIPs while the router restarts.
@@ -188,7 +188,7 @@ class RouterComponents(Controllers):
         from weave.features.bgp.controller import BgpSpeaker
         from weave.features.bgp.sources import RouteSources
 
-        sources = RouteSources(self.ipam, self.announcer, self.exposure, self.balancer, self.vips)
+        sources = RouteSources(self.ipam, self.endpoint_publisher, self.exposure, self.services, self.vips)
         return BgpSpeaker(
             self.settings.bgp,
             self.settings.bgp_asn,
@@ -224,15 +224,15 @@ class RouterComponents(Controllers):
             me=self.me,
             store=self.disk,
             datapath=self.datapath,
-            addressing=self.addressing,
+            address_manager=self.address_manager,
             containers=self.containers,
-            naming=self.naming,
+            name_registrar=self.name_registrar,
             networks=self.networks,
             isolation=self.isolation,
-            extras=self.extras,
+            secondary_interfaces=self.secondary_interfaces,
             used_addresses=self._used_addresses,
             gateways=lambda: self.exposure.gateways,
-            define_service=partial(self.balancer.add, from_label=True),
+            define_service=partial(self.services.add, from_label=True),
         )
 
     async def remove_networks(self, force: bool) -> list[str]:
@@ -256,22 +256,22 @@ class RouterComponents(Controllers):
             self.report,
             lambda: self.exposure.is_gateway,
             self._flows_now,
-            self.extras.attachments,
-            self.all_parts,
+            self.secondary_interfaces.attachments,
+            self.registry,
         )
 
     async def _flows_now(self, query: FlowQuery) -> Sequence[FlowReport]:
         return (await self.flows.report(query))["Flows"]
 
     def _counting(self) -> FlowCollector:
-        settings, catalogue = self.settings, self.catalogue
+        settings, record_store = self.settings, self.record_store
         ends = EndpointNames(
-            settings.ipalloc_range, settings.dns_domain, None if catalogue is None else catalogue.names
+            settings.ipalloc_range, settings.dns_domain, None if record_store is None else record_store.names
         )
-        if catalogue is not None:
-            catalogue.on_named = ends.renamed
+        if record_store is not None:
+            record_store.on_named = ends.renamed
             if settings.cluster is not None:
-                ends.joined_names = lambda address: sorted(catalogue.joined.names(reverse_of(address)))
+                ends.joined_names = lambda address: sorted(record_store.joined.names(reverse_of(address)))
         return FlowCollector(
             ends=ends,
             endpoints=self.all_endpoints,
@@ -283,74 +283,81 @@ class RouterComponents(Controllers):
             cached=self.flow_cache.take_bytes,
         )
 
-    def _other_parts(self) -> Sequence[Part]:
-        """Return the components that start after `_base_parts`. They recover their state and start in list order."""
+    def _other_components(self) -> Sequence[Component]:
+        """Return the components that start after `_base_components`. They recover and start in list order."""
         return [
-            self.synced.part,
-            self.hosts.part,
-            self.naming.part,
-            self.service_names.part,
-            self.networks.part,
-            Part(
+            self.synced.component,
+            self.hosts.component,
+            self.name_registrar.component,
+            self.service_names.component,
+            self.networks.component,
+            Component(
                 name="host on the network",
                 recover=self.exposure.recover,
                 tasks=(self.exposure.claim_unrecorded, self._masquerade_exemptions.run),
             ),
-            Part(name="kernel", tasks=(self.datapath.run,), metrics=partial(kernel_metrics, self.datapath)),
-            Part(
+            Component(name="kernel", tasks=(self.datapath.run,), metrics=partial(kernel_metrics, self.datapath)),
+            Component(
                 name="containers",
                 recover=self.containers.recovery.recover,
                 tasks=(self.containers.collector.run, self.containers.recovery.claim_orphans),
                 channels={endpoints.CHANNEL: self._endpoints_changed},
                 findings=self.containers.findings,
             ),
-            self.isolation.part,
-            *self.vips.parts,
-            self.balancer.part,
-            self.egress.part,
-            *([] if self.bgp is None else [self.bgp.part]),
-            Part(name="addresses for other plugins", recover=self.leases.recover, tasks=(self.leases.collector.run,)),
-            self.extras.part,
-            self.pods.part,
-            self.ports.part,
-            self.podman.part,
-            *self.clusters.parts,
-            self.link_manager.part,
-            Part(name="proof of plain VXLAN", tasks=(self.prover.run,), features={PROVES: True}),
-            self._direct_part(),
-            self.multicast.part,
-            Part(
+            self.isolation.component,
+            *self.vips.components,
+            self.services.component,
+            self.egress.component,
+            *([] if self.bgp is None else [self.bgp.component]),
+            Component(
+                name="addresses for other plugins", recover=self.leases.recover, tasks=(self.leases.collector.run,)
+            ),
+            self.secondary_interfaces.component,
+            self.pods.component,
+            self.ports.component,
+            self.podman.component,
+            *self.clusters.components,
+            self.link_manager.component,
+            Component(name="proof of plain VXLAN", tasks=(self.prover.run,), features={PROVES: True}),
+            self._direct_component(),
+            self.multicast.component,
+            Component(
                 name="sleeve",
                 tasks=(self.sleeve.run,),
                 metrics=partial(sleeve_metrics, self.sleeve),
                 warnings=lambda: [] if self.sleeve.failure is None else [self.sleeve.failure],
             ),
-            *([] if self.revocations is None else [self.revocations.part]),
-            Part(name="routes", tasks=(self.range_watch.reconciler.run,), warnings=lambda: self.range_watch.warnings),
-            self._diagnosis.part,
-            self.flow_cache.part,
-            self.flows.part,
-            self.policy_changes.part,
-            Part(name="container runtimes", tasks=(partial(self.spool.run, self.cni),)),
-            *([] if self.docker is None else [self.docker.part]),
+            *([] if self.revocations is None else [self.revocations.component]),
+            Component(
+                name="routes", tasks=(self.range_watch.reconciler.run,), warnings=lambda: self.range_watch.warnings
+            ),
+            self._diagnosis.component,
+            self.flow_cache.component,
+            self.flows.component,
+            self.policy_changes.component,
+            Component(name="container runtimes", tasks=(partial(self.spool.run, self.cni),)),
+            *([] if self.docker is None else [self.docker.component]),
         ]
 
-    async def start(self, nursery: trio.Nursery, host_lock: Part) -> None:
+    async def start(self, nursery: trio.Nursery, host_lock: Component) -> None:
         """Recover the stored state and start every component."""
-        base_parts, other_parts = [host_lock, *self.clusters.base_parts, *self._base_parts()], self._other_parts()
-        self.all_parts = Parts([*base_parts, *other_parts])
+        base_components, other_components = (
+            [host_lock, *self.clusters.base_components, *self._base_components()],
+            self._other_components(),
+        )
+        self.registry = ComponentRegistry([*base_components, *other_components])
         self._connect()
         if self.revocations is not None:
             await self.revocations.load()
-        await _start_tasks(nursery, base_parts)
+        await _start_tasks(nursery, base_components)
         self.mesh.connect(self.targets)
         if self.ipam is not None and not self.targets:
             self.ipam.assume_standalone()
-        for part in other_parts:
-            if part.recover is not None:
-                await part.recover()
+        for component in other_components:
+            if component.recover is not None:
+                await component.recover()
         self._peers_changed()
-        await _start_tasks(nursery, other_parts)
+        await _start_tasks(nursery, other_components)
 
     def report(self) -> Report:
         """Return the router's status report."""
@@ -368,16 +375,16 @@ class RouterComponents(Controllers):
                 name=self.me,
                 uid=self.uid,
                 mtu=mtu,
-                refused=self.all_parts.refused(),
-                warnings=self.all_parts.warnings(),
+                refused=self.registry.refused(),
+                warnings=self.registry.warnings(),
                 now=now,
             ),
             "IPAM": rings[0] if rings else None,
             "IPAM6": rings[1] if len(rings) > 1 else None,
             "DNS": None
-            if self.name_servers is None or self.catalogue is None
+            if self.name_servers is None or self.record_store is None
             else report.dns_report(
-                self.name_servers.server, self.catalogue, self.settings, self._name_rows.rows(self.catalogue)
+                self.name_servers.server, self.record_store, self.settings, self._name_rows.rows(self.record_store)
             ),
             "Endpoints": self.all_endpoints(),
             "Links": report.link_reports(
@@ -395,7 +402,7 @@ class RouterComponents(Controllers):
                 has_fast_sleeve=self.sleeve.has_fast_path,
             ),
             "BGP": [] if self.bgp is None else self.bgp.reports(),
-            "Services": self.balancer.reports(),
+            "Services": self.services.reports(),
             "Outside": self.vips.controller.reports(),
             "Egress": self.egress.reports(),
             "Drained": self.vips.controller.drained_hosts(),
@@ -408,16 +415,16 @@ class RouterComponents(Controllers):
             replace(self.settings, passwords=() if self.revocations is None else self.revocations.passwords),
             self.mesh.core.peers(),
         ).encode()
-        if self.catalogue is not None:
-            self.catalogue.network_of = self.networks.network_of
-            self.networks.on_changed.append(self.catalogue.networks_changed)
+        if self.record_store is not None:
+            self.record_store.network_of = self.networks.network_of
+            self.networks.on_changed.append(self.record_store.networks_changed)
         self.exposure.on_addresses.append(lambda _addresses: self.isolation.changed())
-        self.exposure.on_addresses.append(lambda _addresses: self.balancer.containers_changed())
+        self.exposure.on_addresses.append(lambda _addresses: self.services.containers_changed())
 
     def _local_endpoints_changed(self) -> None:
         super()._local_endpoints_changed()
         self.isolation.changed()
-        self.balancer.containers_changed()
+        self.services.containers_changed()
         self.vips.dnat.containers_changed()
         self.egress.trigger()
         self.flow_cache.containers_changed()
@@ -426,22 +433,24 @@ class RouterComponents(Controllers):
         self.clusters.containers_changed()
 
 
-def feature_operations(parts: RouterComponents) -> Sequence[Operation]:
+def feature_operations(components: RouterComponents) -> Sequence[Operation]:
     """Return the API operations of all features."""
     return [
-        *flow_routes.operations(parts.flows),
-        *policy_routes.operations(parts.policy_changes),
-        *service_routes.operations(parts.balancer),
-        *vip_routes.operations(parts.vips.load_balancers, parts.vips.drain),
-        *egress_routes.operations(parts.egress),
-        *cluster_routes.operations(parts.clusters.controller),
-        *revocation_routes.operations(parts.revocations, parts.mesh.invitations, parts.clusters.controller),
-        *export_routes.operations(parts.clusters.exports),
-        *docker_routes.operations(parts.networks.reports, parts.remove_networks),
+        *flow_routes.operations(components.flows),
+        *policy_routes.operations(components.policy_changes),
+        *service_routes.operations(components.services),
+        *vip_routes.operations(components.vips.load_balancers, components.vips.drain),
+        *egress_routes.operations(components.egress),
+        *cluster_routes.operations(components.clusters.controller),
+        *revocation_routes.operations(
+            components.revocations, components.mesh.invitations, components.clusters.controller
+        ),
+        *export_routes.operations(components.clusters.exports),
+        *docker_routes.operations(components.networks.reports, components.remove_networks),
     ]
 
 
-async def _start_tasks(nursery: trio.Nursery, parts: Sequence[Part]) -> None:
-    for part in parts:
-        for task in part.tasks:
+async def _start_tasks(nursery: trio.Nursery, components: Sequence[Component]) -> None:
+    for component in components:
+        for task in component.tasks:
             await nursery.start(task)

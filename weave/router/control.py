@@ -33,8 +33,8 @@ class StopCallback(Protocol):
 class RouterControl:
     """Implements `weave.api.control.Control` using the router's components."""
 
-    def __init__(self, parts: RouterComponents, on_stop: StopCallback) -> None:
-        self.parts = parts
+    def __init__(self, components: RouterComponents, on_stop: StopCallback) -> None:
+        self.components = components
         self._on_stop = on_stop
         self._storing_targets = trio.Lock()
         """Stores changes to targets in the order of the requests."""
@@ -44,49 +44,51 @@ class RouterControl:
     @property
     def ready(self) -> bool:
         """Return whether peers can connect and containers can be attached."""
-        return self.parts.ready
+        return self.components.ready
 
     def report(self) -> Report:
         """Return the router's status report."""
-        return self.parts.report()
+        return self.components.report()
 
     def metrics(self) -> Sequence[Metric]:
         """Return the metrics that are not derived from the status report."""
-        return self.parts.all_parts.metrics()
+        return self.components.registry.metrics()
 
     # -- mesh -----------------------------------------------------------------------------------------------------
 
     async def connect(self, targets: Sequence[str], *, replace: bool) -> None:
         """Add or replace the connection targets (peer addresses to dial), and persist the list."""
-        self.parts.mesh.connect(targets, replace=replace)
+        self.components.mesh.connect(targets, replace=replace)
         async with self._storing_targets:
-            await remember_targets(self.parts.disk, targets, (), port=self.parts.settings.port, replace=replace)
+            await remember_targets(
+                self.components.disk, targets, (), port=self.components.settings.port, replace=replace
+            )
 
     async def forget(self, targets: Sequence[str]) -> None:
         """Stop dialling these peer addresses. Unknown addresses are ignored; an invalid address fails the call."""
         for target in targets:
-            dial_key(target, self.parts.settings.port)
-        self.parts.mesh.forget(targets)
+            dial_key(target, self.components.settings.port)
+        self.components.mesh.forget(targets)
         async with self._storing_targets:
-            await remember_targets(self.parts.disk, (), targets, port=self.parts.settings.port)
+            await remember_targets(self.components.disk, (), targets, port=self.components.settings.port)
 
     def invite(self) -> Invitation:
         """Create a one-time token with which a new host can join the network.
 
         Fail if the network's password cannot be written to a password file.
         """
-        mesh, token = self.parts.mesh, make_token(secrets.token_bytes(TOKEN_BYTES))
+        mesh, token = self.components.mesh, make_token(secrets.token_bytes(TOKEN_BYTES))
         mesh.join_settings()
         mesh.invitations.open(token, trio.current_time())
-        return invitation(self.parts.settings, mesh.core.peers(), token)
+        return invitation(self.components.settings, mesh.core.peers(), token)
 
     async def takeover(self, peer: str) -> int:
         """Take over the address space of a dead peer, given by name or nickname; return the number of addresses."""
-        ipam = self.parts.addressing.ipam
+        ipam = self.components.address_manager.ipam
         view = [owner for ring in ipam.views() for owner in ring.owners]
         owners = {owner.peer: owner.nickname for owner in view}
-        known = {name: nick for name, nick in self.parts.hosts.nicknames().items() if name in owners}
-        known |= self.parts.mesh.core.nicknames() | {name: nick for name, nick in owners.items() if nick}
+        known = {name: nick for name, nick in self.components.hosts.nicknames().items() if name in owners}
+        known |= self.components.mesh.core.nicknames() | {name: nick for name, nick in owners.items() if nick}
         found = sorted(
             {
                 *(
@@ -108,14 +110,14 @@ class RouterControl:
 
     async def hand_over(self) -> None:
         """Hand this peer's IPAM ranges over to another peer. Refuse while another machine runs with this peer's key."""
-        if self.parts.mesh.core.has_clone():
+        if self.components.mesh.core.has_clone():
             raise Conflict(
-                f"another machine runs with the key of this peer ({self.parts.me}) and allocates the same "
+                f"another machine runs with the key of this peer ({self.components.me}) and allocates the same "
                 "addresses, so the IP ranges cannot be handed over; `weave reset --force` removes this "
                 "router without a handover"
             )
-        if self.parts.ipam is not None:
-            await self.parts.ipam.hand_over()
+        if self.components.ipam is not None:
+            await self.components.ipam.hand_over()
 
     async def stop(self, *, wipe: bool) -> None:
         """Start the shutdown, without waiting for it to finish."""
@@ -125,41 +127,43 @@ class RouterControl:
 
     async def release(self, ident: str, address: IPAddress | None) -> None:
         """Release one or all IPs allocated to `ident`. The host's own IPs must be released with `weave hide`."""
-        self.parts.addressing.refuse_reserved(ident)
-        await self.parts.addressing.release(ident, address)
+        self.components.address_manager.refuse_reserved(ident)
+        await self.components.address_manager.release(ident, address)
 
     async def attach(self, spec: AttachSpec) -> ContainerAttachment:
         """Attach a container to the network."""
-        multicast = spec.multicast_route and not self.parts.settings.no_multicast_route
-        done = await self.parts.containers.attach(replace(spec, multicast_route=multicast))
-        if self.parts.docker is not None:
-            await self.parts.docker.reattacher.attached(replace(spec, multicast_route=multicast), done)
+        multicast = spec.multicast_route and not self.components.settings.no_multicast_route
+        done = await self.components.containers.attach(replace(spec, multicast_route=multicast))
+        if self.components.docker is not None:
+            await self.components.docker.reattacher.attached(replace(spec, multicast_route=multicast), done)
         return done
 
     async def detach(self, spec: DetachSpec) -> Sequence[IPInterface]:
         """Detach a container, or remove some of its addresses."""
-        removed = await self.parts.containers.detach(spec)
-        if self.parts.docker is not None:
-            await self.parts.docker.reattacher.detached(spec.container)
+        removed = await self.components.containers.detach(spec)
+        if self.components.docker is not None:
+            await self.components.docker.reattacher.detached(spec.container)
         if spec.requests:
             return removed
-        extras = await self.parts.extras.remove(spec.container, owner="", interface=spec.interface)
-        if self.parts.docker is not None:
-            await self.parts.docker.secondary_networks.detached(spec.container)
-        return [*removed, *(ip_interface(address) for record in extras for address in record.addresses)]
+        secondary_interfaces = await self.components.secondary_interfaces.remove(
+            spec.container, owner="", interface=spec.interface
+        )
+        if self.components.docker is not None:
+            await self.components.docker.secondary_networks.detached(spec.container)
+        return [*removed, *(ip_interface(address) for record in secondary_interfaces for address in record.addresses)]
 
     async def endpoints(self, after: int | None) -> tuple[int, Sequence[EndpointReport]]:
         """Long poll: return the endpoints' change counter and all endpoints, once the counter differs from `after`."""
-        generation = await self.parts.endpoint_watch.beyond(after)
-        return generation, self.parts.all_endpoints()
+        generation = await self.components.endpoint_watch.beyond(after)
+        return generation, self.components.all_endpoints()
 
     def hosts(self) -> tuple[Sequence[HostAddresses], bool]:
         """Return the addresses of all hosts, and whether the list is complete (read from disk or synced with peers)."""
-        return self.parts.hosts.report()
+        return self.components.hosts.report()
 
     def cluster(self) -> LocalCluster | None:
         """Return the name and the ranges of the local cluster; None without `--cluster-name`."""
-        settings = self.parts.settings
+        settings = self.components.settings
         return (
             None
             if settings.cluster is None
@@ -172,17 +176,17 @@ class RouterControl:
 
     async def joined_generation(self, after: int | None) -> int:
         """Long poll for other clusters' endpoints: return their change counter once it differs from `after`."""
-        return await self.parts.clusters.endpoint_watch.beyond(after)
+        return await self.components.clusters.endpoint_watch.beyond(after)
 
     def joined_endpoints(self) -> Sequence[JoinedEndpointReport]:
         """Return the endpoints (container interfaces) of the joined clusters."""
-        controller = self.parts.clusters.controller
+        controller = self.components.clusters.controller
         return [] if controller is None else controller.endpoints()
 
     async def name_service(self) -> IPAddress:
         """Return the address of the DNS server, which is an address of the bridge."""
-        bridge = await self.parts.addressing.bridge_address()
-        addresses = (address.ip for address in self.parts.datapath.bridge_addresses())
+        bridge = await self.components.address_manager.bridge_address()
+        addresses = (address.ip for address in self.components.datapath.bridge_addresses())
         found = next(addresses, None) if bridge is None else bridge.ip
         if found is None:
             raise NotReady(
@@ -193,5 +197,5 @@ class RouterControl:
 
     async def remove_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         """Remove all DNS records that match every given argument."""
-        await self.parts.containers.forget_names(container, fqdn, address)
-        await self.parts.naming.remove(container, fqdn, address)
+        await self.components.containers.forget_names(container, fqdn, address)
+        await self.components.name_registrar.remove(container, fqdn, address)

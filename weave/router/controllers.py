@@ -41,14 +41,15 @@ from weave.controllers.cni.net import NetPlugin
 from weave.controllers.cni.readiness import Readiness
 from weave.controllers.cni.server import Plugin
 from weave.controllers.cni.spool import Spool
+from weave.controllers.component import Component, ComponentRegistry
 from weave.controllers.containers import endpoints
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.admission import Admission
-from weave.controllers.containers.announcer import Announcer
+from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.leases import Leases
 from weave.controllers.containers.lifecycle import Containers
-from weave.controllers.containers.names import Naming
+from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.range_watch import RangeWatch
 from weave.controllers.containers.remote_endpoints import Announced, AnnouncedAddresses, RemoteEndpoints, addresses_in
 from weave.controllers.disk import Disk, Persister
@@ -58,10 +59,9 @@ from weave.controllers.links.multicast import PUBLISHES_GROUPS, Multicast
 from weave.controllers.links.relays import KIND as STANDBY_KIND
 from weave.controllers.names.name_servers import NameServers
 from weave.controllers.names.service_names import ServiceNames
-from weave.controllers.part import Part, Parts
 from weave.controllers.rpc import CAPTURE
 from weave.controllers.synced import Synced
-from weave.dns import Catalogue
+from weave.dns import RecordStore
 from weave.dns.cluster.zone import ClusterZone
 from weave.ipam import Allocators
 from weave.mesh.effects import CloneSeen, Foreign, IncarnationBumped, LocalEvent, Resumed
@@ -214,10 +214,10 @@ class Controllers:
                 before_request=self.mesh.check_suspension,
             )
         )
-        self.catalogue = (
+        self.record_store = (
             None
             if settings.no_dns
-            else Catalogue(
+            else RecordStore(
                 me=me,
                 domain=settings.dns_domain,
                 ranges=ranges,
@@ -240,40 +240,42 @@ class Controllers:
         )
         remote_endpoints = RemoteEndpoints(self.link_manager.living_endpoints, self.mesh.core.nicknames)
         self.announced = AnnouncedAddresses(self.announced_addresses_changed)
-        self.addressing = Addressing(
+        self.address_manager = AddressManager(
             self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints, settings.network_range
         )
-        self.naming = Naming(store=store, mesh=self.mesh, catalogue=self.catalogue, me=me)
-        self.announcer = Announcer(self.mesh, me)
+        self.name_registrar = NameRegistrar(store=store, mesh=self.mesh, record_store=self.record_store, me=me)
+        self.endpoint_publisher = EndpointPublisher(self.mesh, me)
         self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
-        self.announcer.on_changed = self._local_endpoints_changed
+        self.endpoint_publisher.on_changed = self._local_endpoints_changed
         self.exposure = HostExposure(
             store=store,
             datapath=datapath,
-            addressing=self.addressing,
-            naming=self.naming,
-            announcer=self.announcer,
+            address_manager=self.address_manager,
+            name_registrar=self.name_registrar,
+            endpoint_publisher=self.endpoint_publisher,
             remote_endpoints=remote_endpoints,
         )
         self.containers = Containers(
             store=store,
             datapath=datapath,
-            addressing=self.addressing,
-            naming=self.naming,
-            announcer=self.announcer,
+            address_manager=self.address_manager,
+            name_registrar=self.name_registrar,
+            endpoint_publisher=self.endpoint_publisher,
             admission=Admission(datapath),
             remote_endpoints=remote_endpoints,
         )
         cluster = settings.dns_cluster_domain
-        self.service_names = ServiceNames(store, self.catalogue, ClusterZone(cluster, ranges) if cluster else None)
+        self.service_names = ServiceNames(store, self.record_store, ClusterZone(cluster, ranges) if cluster else None)
         self.synced = Synced(me, expects_peers=bool(self.targets))
         self.name_servers = (
             None
-            if self.catalogue is None
-            else NameServers(settings, self.catalogue, self.mesh, me, self.link_manager.living_endpoints, self.synced)
+            if self.record_store is None
+            else NameServers(
+                settings, self.record_store, self.mesh, me, self.link_manager.living_endpoints, self.synced
+            )
         )
-        self.leases = Leases(store, self.addressing)
-        self.range_watch = RangeWatch(datapath, ranges, self.addressing.held)
+        self.leases = Leases(store, self.address_manager)
+        self.range_watch = RangeWatch(datapath, ranges, self.address_manager.held)
         self.spool = Spool(settings.socket.parent / spool.DIRECTORY)
         self._masquerade_exemptions = Reconciler(
             "masquerade",
@@ -282,13 +284,13 @@ class Controllers:
             debounce_s=MASQUERADE_DEBOUNCE_S,
         )
         self._endpoint_rows = EndpointRows(me)
-        self.all_parts = Parts(())
+        self.registry = ComponentRegistry(())
         """Set at start-up."""
 
     def all_endpoints(self) -> list[EndpointReport]:
         """Return the status report's rows for the container interfaces of all hosts."""
         return self._endpoint_rows.rows(
-            self.announcer.local(), self.link_manager.endpoints(), self.mesh.core.nicknames()
+            self.endpoint_publisher.local(), self.link_manager.endpoints(), self.mesh.core.nicknames()
         )
 
     def _direct_paths(self) -> "DirectPaths | None":
@@ -313,34 +315,36 @@ class Controllers:
     def _cni_plugins(self) -> Mapping[str, Plugin]:
         settings, host = self.settings, self._cni_settings()
         readiness = Readiness(
-            self.addressing, lambda: self.link_manager.failure, lambda: not settings.expect_npc or is_guarded()
+            self.address_manager, lambda: self.link_manager.failure, lambda: not settings.expect_npc or is_guarded()
         )
         return {
             "weave-net": NetPlugin(
                 host=host,
                 datapath=self.datapath,
-                addressing=self.addressing,
+                address_manager=self.address_manager,
                 exposure=self.exposure,
                 containers=self.containers,
                 readiness=readiness,
                 mount_namespace=settings.plugin_mount_namespace,
             ),
-            "weave-ipam": IpamPlugin(host=host, addressing=self.addressing, leases=self.leases, readiness=readiness),
+            "weave-ipam": IpamPlugin(
+                host=host, address_manager=self.address_manager, leases=self.leases, readiness=readiness
+            ),
         }
 
     def _used_addresses(self) -> frozenset[IPInterface]:
         """Return the addresses in use on this host and on reachable hosts."""
-        held = {ip_interface(address) for address in self.addressing.held()}
+        held = {ip_interface(address) for address in self.address_manager.held()}
         return frozenset(held.union(*(endpoint.addresses for endpoint in self.link_manager.living_endpoints())))
 
-    def _base_parts(self) -> Sequence[Part]:
+    def _base_components(self) -> Sequence[Component]:
         """Return the components that start first, such as the mesh and IPAM. The others need them to recover state."""
         keys = {} if self.secure is None else {KEYS_KIND: self.secure.message}
         ring = {} if self.ipam is None else {IPAM_KIND: self.ipam.message}
         return [
-            Part(name="disk", tasks=(self.persister.reconciler.run,), warnings=lambda: self.disk.warnings),
-            Part(name="encrypted links", messages=keys, tasks=() if self.secure is None else (self.secure.run,)),
-            Part(
+            Component(name="disk", tasks=(self.persister.reconciler.run,), warnings=lambda: self.disk.warnings),
+            Component(name="encrypted links", messages=keys, tasks=() if self.secure is None else (self.secure.run,)),
+            Component(
                 name="addresses",
                 messages=ring,
                 tasks=() if self.ipam is None else (self.ipam.run,),
@@ -348,26 +352,28 @@ class Controllers:
                 peers_changed=self._update_ipam_peers,
                 refused=lambda: Counter() if self.ipam is None else self.ipam.refused(),
             ),
-            *([] if self.name_servers is None else [self.name_servers.part]),
-            Part(name="mesh", tasks=(self.mesh.run,), metrics=partial(mesh_metrics, self.mesh)),
-            Part(name="announcements", tasks=(self.announcer.reconciler.run,)),
+            *([] if self.name_servers is None else [self.name_servers.component]),
+            Component(name="mesh", tasks=(self.mesh.run,), metrics=partial(mesh_metrics, self.mesh)),
+            Component(name="announcements", tasks=(self.endpoint_publisher.reconciler.run,)),
         ]
 
-    def _direct_part(self) -> Part:
+    def _direct_component(self) -> Component:
         """Return the component for direct (unencapsulated) links.
 
         If direct links are disabled, the returned component only removes their stale rules.
         """
         direct = self.link_manager.direct
         return (
-            direct.part if direct is not None else Part(name="direct links", tasks=(self.datapath.remove_direct_links,))
+            direct.component
+            if direct is not None
+            else Component(name="direct links", tasks=(self.datapath.remove_direct_links,))
         )
 
     def _connect(self) -> None:
         """Register the handlers for events of the mesh, the tunnels and the controllers, before any task starts."""
-        self.mesh.core.add_features(self.all_parts.features())
-        self.mesh.on_changed = self.all_parts.entries_changed
-        self.mesh.on_deliver = self.all_parts.message
+        self.mesh.core.add_features(self.registry.features())
+        self.mesh.on_changed = self.registry.entries_changed
+        self.mesh.on_deliver = self.registry.message
         self.mesh.on_peers_changed = self._peers_changed
         self.mesh.on_persist = self.persister.enqueue
         self.mesh.on_local_event = self._on_local_event
@@ -409,7 +415,7 @@ class Controllers:
             self.ipam.peers_changed(reachable, self.mesh.core.nicknames())
 
     def _peers_changed(self) -> None:
-        self.all_parts.peers_changed(self.mesh.core.reachable())
+        self.registry.peers_changed(self.mesh.core.reachable())
         self.endpoint_watch.advance()
 
     def _on_local_event(self, event: LocalEvent) -> None:
@@ -437,7 +443,7 @@ class Controllers:
     def _inter_cluster_message(self, kind: str, source: PeerName, payload: bytes) -> None:
         """Deliver another cluster's message only if it exchanges keys, requests a standby relay or counts probes."""
         if kind in (KEYS_KIND, STANDBY_KIND, CAPTURE) and source in self.linked.joined:
-            self.all_parts.message(kind, source, payload)
+            self.registry.message(kind, source, payload)
 
     def _send_ipam(self, peer: PeerName, payload: bytes) -> None:
         self.mesh.send(peer, IPAM_KIND, payload)

@@ -16,7 +16,7 @@ from struct import Struct
 
 import trio
 
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure, LocalError
 
 log = logging.getLogger("weave.router")
@@ -38,9 +38,9 @@ class HostLock:
         self._refused_at = -inf
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the lock as a router component, with its background task and its warnings."""
-        return Part(name="host lock", tasks=(self._watch,), warnings=self._warnings)
+        return Component(name="host lock", tasks=(self._watch,), warnings=self._warnings)
 
     async def _watch(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()

@@ -28,7 +28,7 @@ from weave.clusters import CLUSTER
 from weave.config.settings import Settings
 from weave.controllers.links.link_manager import LinkManager
 from weave.controllers.links.underlay import LinkDecision
-from weave.dns import Catalogue, DnsServer
+from weave.dns import DnsServer, RecordStore
 from weave.ipam.views import IpamView
 from weave.mesh.dialing.attempts import TargetView
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
@@ -284,18 +284,18 @@ def slow_paths(server: DnsServer | None, *, has_fast_sleeve: bool) -> list[str]:
     return [name for name in is_fast if not is_fast[name]]
 
 
-def dns_report(server: DnsServer, catalogue: Catalogue, settings: Settings, names: list[NameReport]) -> DnsReport:
+def dns_report(server: DnsServer, record_store: RecordStore, settings: Settings, names: list[NameReport]) -> DnsReport:
     """Return the DNS section of the status report."""
     shared = settings.dns_addresses
     bound = sorted(server.bound.items(), key=lambda item: (item[0] in shared, item[0].version, item[0]))
     places = [join_host_port(str(address), port) for address, port in bound]
     return {
-        "Domain": catalogue.domain,
+        "Domain": record_store.domain,
         "Upstream": list(server.upstreams),
         "Address": places[0] if places else "",
         "SharedAddresses": [str(address) for address in shared if address in server.bound],
         "ClusterDomain": settings.dns_cluster_domain,
-        "Services": 0 if catalogue.cluster is None else catalogue.cluster.services,
+        "Services": 0 if record_store.cluster is None else record_store.cluster.services,
         "TTL": settings.dns_ttl,
         "Counters": server.counters(),
         "Entries": names,

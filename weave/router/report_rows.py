@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from weave.api.report import EndpointReport, NameReport
 from weave.controllers.containers.endpoints import endpoint_report
-from weave.dns import Catalogue
+from weave.dns import RecordStore
 from weave.names import PeerName
 from weave.net import Endpoint
 
@@ -54,10 +54,10 @@ class NameRows:
         self._generation = 0
         self._rows: list[NameReport] = []
 
-    def rows(self, catalogue: Catalogue) -> list[NameReport]:
+    def rows(self, record_store: RecordStore) -> list[NameReport]:
         """Return the status report's rows for the DNS records of all hosts."""
-        if catalogue.generation != self._generation:
-            self._generation = catalogue.generation
+        if record_store.generation != self._generation:
+            self._generation = record_store.generation
             self._rows = [
                 {
                     "Hostname": entry.fqdn,
@@ -66,6 +66,6 @@ class NameRows:
                     "Address": str(entry.address),
                     "Reachable": entry.is_reachable,
                 }
-                for entry in catalogue.entries()
+                for entry in record_store.entries()
             ]
         return self._rows

@@ -208,7 +208,7 @@ class Router:
             prover = await stack.enter_async_context(VxlanProver.open(config))
             components = RouterComponents(settings, state, store, datapath, psks, secure, prover)
             async with trio.open_nursery() as nursery:
-                await components.start(nursery, lock.part)
+                await components.start(nursery, lock.component)
                 await serve_clients(
                     nursery, RouterControl(components, self.stop), feature_operations(components), settings
                 )
@@ -222,7 +222,7 @@ class Router:
                 if not self._wipe:
                     components.prepare_restart()
                 with trio.move_on_after(LEAVE_S):
-                    await components.all_parts.leave()
+                    await components.registry.leave()
                 if self._wipe and components.bgp is not None:
                     await components.bgp.withdraw()
                 if self._wipe and not components.mesh.core.has_clone():  # the clone still needs this peer's entries

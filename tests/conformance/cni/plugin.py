@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from weave.lab import kernel
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 
 ALL_VERSIONS = ("0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0")
 DEADLINE_S = 60.0
@@ -87,7 +87,7 @@ class Plugin:
         octets = stdin if isinstance(stdin, bytes) else stdin.encode()
         variables = {"PATH": os.environ.get("PATH", ""), **self.environment, **environment}
         with (kernel.NETNS_DIR / self.host).open("rb") as where:
-            done = run_there(
+            done = run_in_netns(
                 where.fileno(),
                 lambda: subprocess.run(
                     [self.program], env=variables, input=octets, capture_output=True, check=False, timeout=DEADLINE_S

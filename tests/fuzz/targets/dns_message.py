@@ -10,7 +10,7 @@ from ipaddress import ip_address, ip_network
 import dns.exception
 import dns.message
 
-from weave.dns import Catalogue
+from weave.dns import RecordStore
 from weave.dns.limits import EDNS_UDP_BYTES, MAX_TCP_BYTES
 from weave.dns.message import RCODE, TC, parse_query
 from weave.dns.relay import BadReply, is_reply_to, read_reply, relay, upstream_query
@@ -39,13 +39,13 @@ NEGATIVE = bytes.fromhex(
 )
 
 
-def make() -> tuple[Catalogue, Responder]:
-    catalogue = Catalogue(me=ME, ranges=RANGES)
+def make() -> tuple[RecordStore, Responder]:
+    record_store = RecordStore(me=ME, ranges=RANGES)
     for number in range(1, 100):
         for name in ("c1", f"c{number}"):
-            key, value = catalogue.add(str(number), name, ip_address(f"10.32.0.{number}"))
-            catalogue.entries_changed([(ME, key, value)])
-    return catalogue, Responder(catalogue, clients=RANGES)
+            key, value = record_store.add(str(number), name, ip_address(f"10.32.0.{number}"))
+            record_store.entries_changed([(ME, key, value)])
+    return record_store, Responder(record_store, clients=RANGES)
 
 
 CATALOGUE, RESPONDER = make()

@@ -11,7 +11,7 @@ from tests.lab.net.hosts import LAB, Host, Underlay, eventually, underlay
 from weave.net.crypt.candidates import KernelAbility
 from weave.net.crypt.cleanup import wipe_links
 from weave.net.crypt.service import CryptConfig, SecureLinks
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 from weave.noise.keys import KeyPair
 
 pytestmark = LAB
@@ -40,7 +40,7 @@ async def running(host: Host) -> AsyncIterator[SecureLinks]:
 def leaves(host: Host, target: Host, port: int, version: int = 4) -> bool:
     """Say whether a datagram can be sent."""
     family = socket.AF_INET if version == 4 else socket.AF_INET6
-    with run_there(host.place.descriptor, lambda: socket.socket(family, socket.SOCK_DGRAM)) as sock:
+    with run_in_netns(host.place.descriptor, lambda: socket.socket(family, socket.SOCK_DGRAM)) as sock:
         try:
             sock.sendto(b"x", (str(target.address(version)), port))
         except PermissionError:

@@ -9,7 +9,7 @@ import trio
 
 from tests.lab.net.hosts import LAB, Place, eventually, underlay
 from weave.errors import EnvironmentFailure
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 from weave.netlink.nftables import NFPROTO_INET, Element, transaction
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables
@@ -33,7 +33,7 @@ class Owner:
             [NAME],
             self.desired,
             impact="rules are not applied",
-            kernel=Nftables(place.descriptor, partial(run_there, place.descriptor)),
+            kernel=Nftables(place.descriptor, partial(run_in_netns, place.descriptor)),
         )
 
     def desired(self) -> list[Table]:

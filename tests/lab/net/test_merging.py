@@ -9,7 +9,7 @@ from ipaddress import ip_address
 import pytest
 
 from tests.unit.net.sleeve.test_merging import frame, unit
-from weave.net.host.namespace import new_namespace, run_there
+from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.net.sleeve.io import tap
 from weave.net.sleeve.io.merging import merged
 from weave.net.sleeve.limits import MAX_SEGMENTS
@@ -32,7 +32,7 @@ def place() -> Iterator[Place]:
 
 def device(place: Place) -> int:
     """Make a TAP device with the addresses and the MAC that the frames are for."""
-    descriptor, takes_large_udp = run_there(place.descriptor, lambda: tap.attach("tap0"))
+    descriptor, takes_large_udp = run_in_netns(place.descriptor, lambda: tap.attach("tap0"))
     if not takes_large_udp:
         os.close(descriptor)
         pytest.skip("this kernel takes no large UDP frames; the sleeve writes none to it")
@@ -69,7 +69,7 @@ def test_a_large_frame_is_segmented_into_datagrams(place: Place, version: int, c
     descriptor = device(place)
     payloads = [os.urandom(size) for _ in range(count)]
     frames = [frame(payload, source=THERE[version], port=1000) for payload in payloads]
-    with run_there(place.descriptor, lambda: listener(version)) as sock:
+    with run_in_netns(place.descriptor, lambda: listener(version)) as sock:
         wait_until_received(descriptor, sock, version)
         written = [os.writev(descriptor, parts) for parts in merged(unit(frames))]
         assert len(written) == -(-count // MAX_SEGMENTS)

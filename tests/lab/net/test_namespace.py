@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from weave.errors import EnvironmentFailure, LocalError
-from weave.net.host.namespace import OWN, identity, new_namespace, open_namespace, run_there, run_there_async, visit
+from weave.net.host.namespace import OWN, identity, new_namespace, open_namespace, run_in_netns, run_there_async, visit
 
 CLOSED_WITHIN_S = 10
 
@@ -96,5 +96,5 @@ def test_thread_limit_is_reported(there: int) -> None:
     with pytest.raises(EnvironmentFailure, match="cannot start a thread"):
         trio.run(run_there_async, there, ran.append)
     with pytest.raises(EnvironmentFailure, match="cannot start a thread"):
-        run_there(there, lambda: ran.append(there))
+        run_in_netns(there, lambda: ran.append(there))
     assert not ran

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 import pytest
 
-from weave.net.host.namespace import new_namespace, run_there
+from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.netlink import messages
 from weave.netlink.codec import KernelReply, Message
 from weave.netlink.connection import Netlink, NetlinkFailure, NetlinkOverrun
@@ -35,7 +35,7 @@ def place() -> Iterator[Place]:
 
 @pytest.fixture
 def netlink(place: Place) -> Iterator[Netlink]:
-    with run_there(place.descriptor, Netlink) as made:
+    with run_in_netns(place.descriptor, Netlink) as made:
         yield made
 
 
@@ -57,7 +57,7 @@ def test_extended_ack_is_in_the_error(netlink: Netlink) -> None:
 
 
 def test_lost_notifications_are_reported(place: Place, netlink: Netlink) -> None:
-    with run_there(place.descriptor, lambda: listen(NETLINK_ROUTE, (RTNLGRP_LINK,), buffer=1)) as listener:
+    with run_in_netns(place.descriptor, lambda: listen(NETLINK_ROUTE, (RTNLGRP_LINK,), buffer=1)) as listener:
         netlink.run([messages.set_mtu(1, 1400 + number) for number in range(30)], "change the loopback device")
         assert receive_notifications(listener) is None
         netlink.run([messages.set_mtu(1, 1500)], "change the loopback device")

@@ -9,7 +9,7 @@ import trio
 
 from weave.features.docker.dns_intercept import serve_queries
 from weave.features.docker.dns_ruleset import RESOLVER
-from weave.net.host.namespace import new_namespace, run_there
+from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.netlink.connection import Netlink
 from weave.netlink.messages import set_up
 
@@ -41,7 +41,7 @@ def open_sockets() -> tuple[socket.socket, socket.socket]:
 
 def test_unanswered_queries_reach_docker_from_the_same_port(container: int) -> None:
     async def main() -> None:
-        opened = run_there(container, open_sockets)
+        opened = run_in_netns(container, open_sockets)
         resolver, client = map(trio.socket.from_stdlib_socket, opened)
 
         async def serve_docker() -> None:

@@ -18,7 +18,7 @@ import trio
 
 from weave.errors import EnvironmentFailure
 from weave.net import Datapath, DatapathConfig, Endpoint, Remote
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 from weave.net.sleeve.io import tap
 from weave.netlink.constants import NTF_EXT_LEARNED, NUD_NOARP, NUD_PERMANENT, RTM_DELNEIGH, RTM_NEWNEIGH
 from weave.nft import runner as nft
@@ -43,7 +43,7 @@ class Monitor:
 
     def __init__(self, place: Place) -> None:
         self._sockets = [
-            run_there(place.descriptor, partial(socket.socket, socket.AF_NETLINK, socket.SOCK_RAW, protocol))
+            run_in_netns(place.descriptor, partial(socket.socket, socket.AF_NETLINK, socket.SOCK_RAW, protocol))
             for protocol in (socket.NETLINK_ROUTE, NETLINK_NETFILTER)
         ]
         for listener, groups in zip(self._sockets, (ALL_ROUTE_GROUPS, NFTABLES_GROUP), strict=True):
@@ -357,7 +357,7 @@ def forwards(host: Host, device: str) -> int:
 
 async def test_a_device_failure_for_one_peer_does_not_block_other_peers(net: Underlay) -> None:
     host, other, third = net.host(1), net.host(2), net.host(3)
-    owner = run_there(host.place.descriptor, partial(socket.socket, socket.AF_INET6, socket.SOCK_DGRAM))
+    owner = run_in_netns(host.place.descriptor, partial(socket.socket, socket.AF_INET6, socket.SOCK_DGRAM))
     with owner:
         owner.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         owner.bind(("::", 6784))

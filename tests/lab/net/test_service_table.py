@@ -20,7 +20,7 @@ from weave.features.balancing.ruleset import Assignments
 from weave.features.balancing.slots import Assignment, assign
 from weave.features.services.namespaces import Client
 from weave.features.services.tables import ClientTables, load_table
-from weave.net.host.namespace import new_namespace, run_there
+from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.nft.hooks import SERVICES
 from weave.nft.kernel import Nftables
 
@@ -47,16 +47,16 @@ class Namespace(Place):
     """A namespace that has the addresses of all backends, and a route to the service IP."""
 
     def read(self) -> Assignments | None:
-        return read_table(Nftables(self.descriptor, partial(run_there, self.descriptor)), SERVICES)
+        return read_table(Nftables(self.descriptor, partial(run_in_netns, self.descriptor)), SERVICES)
 
     def send(self, transactions: Iterator[list]) -> None:
-        kernel = Nftables(self.descriptor, partial(run_there, self.descriptor))
+        kernel = Nftables(self.descriptor, partial(run_in_netns, self.descriptor))
         with kernel.connected():
             for transaction in transactions:
                 kernel.transact(transaction, "change the table")
 
     def socket(self, kind: int = socket.SOCK_STREAM) -> socket.socket:
-        made = run_there(self.descriptor, partial(socket.socket, type=kind))
+        made = run_in_netns(self.descriptor, partial(socket.socket, type=kind))
         made.settimeout(30)
         return made
 
@@ -108,7 +108,7 @@ def test_100_backends_all_get_connections(place: Namespace) -> None:
                 with server.accept()[0] as accepted:
                     return accepted.getsockname()[0]
 
-        assert len(run_there(place.descriptor, lambda: Counter(backend() for _ in range(2500)))) == len(WEBS)
+        assert len(run_in_netns(place.descriptor, lambda: Counter(backend() for _ in range(2500)))) == len(WEBS)
 
 
 @pytest.mark.parametrize("port", [10000, 15000, 20000])

@@ -12,7 +12,7 @@ from tests.lab.world import LAB
 from weave.features.balancing.pools import Frontend, Pool, Target
 from weave.features.egress.ruleset import Bridge, EgressState, egress_tables
 from weave.features.vip.ruleset import ReturnPath, new_backends, return_path_tables
-from weave.net.host.namespace import new_namespace, run_there
+from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.nft import runner as nft
 from weave.nft.kernel import Nftables
 from weave.nft.table import Table, difference, refill, replacement
@@ -76,7 +76,7 @@ async def test_new_backends_are_added_by_netlink_as_nft_would_add_them() -> None
     namespace = new_namespace()
     try:
         await nft.load(replacement(filled), namespace, "load the table", "")
-        kernel = Nftables(namespace, partial(run_there, namespace))
+        kernel = Nftables(namespace, partial(run_in_netns, namespace))
         added = new_backends(empty, pools)
         assert len(added) == len(pools)
         assert all(kernel.keys(filled.name, element.name) == [element.key] for element in added)

@@ -115,7 +115,7 @@ SERVICE: ServiceReport = {
 }
 
 
-class FakeBalancer:
+class FakeServices:
     """Stands in for the controller of the feature."""
 
     def __init__(self) -> None:
@@ -194,7 +194,7 @@ class FakeDrain:
 
 
 class FakeExtras:
-    """Implements `weave.api.control.ExtraInterfaces`."""
+    """Implements `weave.api.control.SecondaryInterfaces`."""
 
     def __init__(self) -> None:
         self.made: list[ExtraAttachment] = []
@@ -310,7 +310,7 @@ class FakeRevocations:
 
 @dataclass
 class FakeControl:
-    """Implements `weave.api.control.Control` and most of its parts; records each call."""
+    """Implements `weave.api.control.Control` and most of its components; records each call."""
 
     ready: bool = True
     the_report: Report = field(default_factory=report)
@@ -328,32 +328,34 @@ class FakeControl:
     masquerade: bool | None = None
     generation: int = 7
     asked: list[tuple[str, bytes]] = field(default_factory=list)
-    services: list[bytes] = field(default_factory=list)
+    service_updates: list[bytes] = field(default_factory=list)
     specs: list[AttachSpec] = field(default_factory=list)
     flows: FakeFlows = field(default_factory=FakeFlows)
     policy_changes: FakePolicyChanges = field(default_factory=FakePolicyChanges)
-    balancer: FakeBalancer = field(default_factory=FakeBalancer)
+    services: FakeServices = field(default_factory=FakeServices)
     egress: FakeEgress = field(default_factory=FakeEgress)
     revocations: FakeRevocations = field(default_factory=FakeRevocations)
     invitations: Invitations = field(default_factory=Invitations)
     clusters: SimpleNamespace = field(default_factory=lambda: SimpleNamespace(controller=None, exports=None))
     drain: FakeDrain = field(default_factory=FakeDrain)
-    extras: FakeExtras = field(default_factory=FakeExtras)
+    secondary_interfaces: FakeExtras = field(default_factory=FakeExtras)
     pods: FakePods = field(default_factory=FakePods)
     networks: FakeNetworks = field(default_factory=FakeNetworks)
     load_balancers: FakeLoadBalancers = field(default_factory=FakeLoadBalancers)
 
     @property
-    def parts(self) -> "FakeControl":
-        """Return this object, which is also each of its parts."""
+    def components(self) -> "FakeControl":
+        """Return this object, which is also each of its components."""
         return self
 
     @property
     def features(self):
         return feature_operations(self)
 
-    addressing = ipam = containers = exposure = cni = naming = service_names = diagnosis = bundles = vips = parts
-    mesh = parts
+    address_manager = ipam = containers = exposure = cni = name_registrar = service_names = diagnosis = bundles = (
+        vips
+    ) = components
+    mesh = components
 
     def report(self) -> Report:
         return self.the_report
@@ -556,7 +558,7 @@ class FakeControl:
         ]
 
     async def update(self, data: bytes) -> None:
-        self.services.append(data)
+        self.service_updates.append(data)
 
     def resolve(self, name: str) -> Sequence[IPAddress]:
         full = name if name.endswith(".") else f"{name}.weave.local."

@@ -34,14 +34,14 @@ def test_a_service_is_added_listed_and_removed(router: FakeControl, run: Run) ->
 
 def test_its_containers_are_called_as_the_service_by_default(router: FakeControl, run: Run) -> None:
     run("service", "add", "web", "80", "--address", "10.32.0.9/12")
-    assert (router.balancer.made["web"]["Of"], router.balancer.made["web"]["Addresses"]) == ("web", ["10.32.0.9"])
+    assert (router.services.made["web"]["Of"], router.services.made["web"]["Addresses"]) == ("web", ["10.32.0.9"])
 
 
 def test_only_a_terminal_gets_the_standard_terms(
     router: FakeControl, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run("service", "add", "shop", "80", "--sticky")
-    router.balancer.made["shop"]["Outside"] = [
+    router.services.made["shop"]["Outside"] = [
         {
             "Address": "192.168.1.50",
             "For": ["service shop"],
@@ -70,7 +70,7 @@ def test_draining_the_last_backend_prints_a_warning(router: FakeControl, run: Ru
     assert (drained.exit_code, drained.stdout) == (0, "")
     assert "has no other backend that is up" in drained.stderr
     assert run("service", "drain", "--undo", "shop", "web1").stderr == ""
-    assert router.balancer.made["shop"]["Backends"][0]["State"] == "up"
+    assert router.services.made["shop"]["Backends"][0]["State"] == "up"
 
 
 def test_invalid_arguments_are_refused(router: FakeControl, run: Run) -> None:
@@ -78,7 +78,7 @@ def test_invalid_arguments_are_refused(router: FakeControl, run: Run) -> None:
     assert "is not a valid health check" in run("service", "add", "shop", "80", "--check", "ping").stderr
     assert "is not a valid service name" in run("service", "add", "Shop_1", "80").stderr
     assert run("service", "add", "shop").exit_code == 2
-    assert not router.balancer.made
+    assert not router.services.made
 
 
 def test_a_host_is_drained_and_put_back_into_service(router: FakeControl, run: Run) -> None:

@@ -17,15 +17,15 @@ from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import parse_address_requests
 from weave.api.control import AttachSpec
 from weave.controllers.containers import exposure, records
-from weave.controllers.containers import names as naming
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.containers import names as name_registrar
+from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.admission import Admission
-from weave.controllers.containers.announcer import Announcer
+from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import Containers
-from weave.controllers.containers.names import Naming
+from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
-from weave.dns import Catalogue
+from weave.dns import RecordStore
 from weave.errors import EnvironmentFailure
 from weave.ipam import Allocators, IpamService, Seed
 from weave.names import PeerName
@@ -210,10 +210,10 @@ class FakeHost:
     store: MemoryStore
     kernel: FakeKernel
     service: IpamService
-    addressing: Addressing
-    catalogue: Catalogue
-    naming: Naming
-    announcer: Announcer
+    address_manager: AddressManager
+    record_store: RecordStore
+    name_registrar: NameRegistrar
+    endpoint_publisher: EndpointPublisher
     containers: Containers
     exposure: HostExposure
     remote: list[Endpoint]
@@ -221,7 +221,7 @@ class FakeHost:
 
     async def state(self) -> object:
         """Return everything that there is of containers, addresses and names, to be compared."""
-        tables = [await self.store.read(table) for table in (records.TABLE, exposure.TABLE, naming.TABLE)]
+        tables = [await self.store.read(table) for table in (records.TABLE, exposure.TABLE, name_registrar.TABLE)]
         return (
             dict(self.kernel.inside),
             set(self.kernel.bridge),
@@ -230,8 +230,8 @@ class FakeHost:
             self.service.owned(),
             tables,
             self.containers.attachments(),
-            self.announcer.local(),
-            self.catalogue.entries(),
+            self.endpoint_publisher.local(),
+            self.record_store.entries(),
         )
 
 
@@ -250,15 +250,15 @@ async def fake_host(*, has_bridge: bool = True) -> AsyncIterator[FakeHost]:
         send=lambda _peer, _payload: None,
         rng=Random(1),
     )
-    addressing = Addressing(
+    address_manager = AddressManager(
         Allocators({4: service}),
         kernel,
         [RANGE],  # type: ignore[arg-type]
         RemoteEndpoints(lambda: remote),
     )
-    catalogue = Catalogue(me=ME, ranges=[RANGE])
-    names = Naming(store=store, mesh=mesh, catalogue=catalogue, me=ME)  # type: ignore[arg-type]
-    announcer = Announcer(mesh, ME)  # type: ignore[arg-type]
+    record_store = RecordStore(me=ME, ranges=[RANGE])
+    names = NameRegistrar(store=store, mesh=mesh, record_store=record_store, me=ME)  # type: ignore[arg-type]
+    endpoint_publisher = EndpointPublisher(mesh, ME)  # type: ignore[arg-type]
     async with trio.open_nursery() as nursery:
         await nursery.start(service.run)
         service.assume_standalone()
@@ -266,25 +266,25 @@ async def fake_host(*, has_bridge: bool = True) -> AsyncIterator[FakeHost]:
             store,
             kernel,
             service,
-            addressing,
-            catalogue,
+            address_manager,
+            record_store,
             names,
-            announcer,
+            endpoint_publisher,
             Containers(
                 store=store,
                 datapath=kernel,
-                addressing=addressing,  # type: ignore[arg-type]
-                naming=names,
-                announcer=announcer,
+                address_manager=address_manager,  # type: ignore[arg-type]
+                name_registrar=names,
+                endpoint_publisher=endpoint_publisher,
                 admission=Admission(kernel),  # type: ignore[arg-type]
                 remote_endpoints=RemoteEndpoints(lambda: remote),
             ),
             HostExposure(
                 store=store,
                 datapath=kernel,
-                addressing=addressing,  # type: ignore[arg-type]
-                naming=names,
-                announcer=announcer,
+                address_manager=address_manager,  # type: ignore[arg-type]
+                name_registrar=names,
+                endpoint_publisher=endpoint_publisher,
                 remote_endpoints=RemoteEndpoints(lambda: remote),
             ),
             remote,
@@ -293,7 +293,7 @@ async def fake_host(*, has_bridge: bool = True) -> AsyncIterator[FakeHost]:
         await made.exposure.recover()
         await made.containers.recovery.recover()
         if has_bridge:
-            await addressing.bridge_address()
+            await address_manager.bridge_address()
         yield made
         nursery.cancel_scope.cancel()
 

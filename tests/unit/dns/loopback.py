@@ -17,7 +17,7 @@ import dns.rrset
 import trio
 
 from tests.unit.dns.support import small_catalogue
-from weave.dns import Catalogue, DnsConfig, DnsServer
+from weave.dns import DnsConfig, DnsServer, RecordStore
 
 SERVER = "127.0.0.2"
 UPSTREAMS = ("127.0.0.11", "127.0.0.12", "127.0.0.13")
@@ -110,7 +110,7 @@ class Served:
     """A running server, and what is around it."""
 
     server: DnsServer
-    catalogue: Catalogue
+    record_store: RecordStore
     fakes: list[FakeUpstream]
     resolv_conf: Path
     port: int
@@ -146,13 +146,13 @@ async def running_server(tmp_path: Path, behaviours: Sequence[Behaviour] = (), p
     async with upstreams(behaviours) as (fakes, upstream_port), trio.open_nursery() as nursery:
         resolv_conf = tmp_path / "resolv.conf"
         resolv_conf.write_text("".join(f"nameserver {address}\n" for address in UPSTREAMS[: len(fakes)]))
-        catalogue = small_catalogue()
+        record_store = small_catalogue()
         config = DnsConfig(port=port, resolv_conf=resolv_conf, upstream_port=upstream_port)
-        server = DnsServer(catalogue, config, rng=Random(1))
+        server = DnsServer(record_store, config, rng=Random(1))
         server.listen([ip_address(SERVER)])
         await nursery.start(server.run)
         bound = server.bound[ip_address(SERVER)]
-        yield Served(server, catalogue, fakes, resolv_conf, bound, nursery)
+        yield Served(server, record_store, fakes, resolv_conf, bound, nursery)
         nursery.cancel_scope.cancel()
 
 

@@ -9,7 +9,7 @@ import dns.message
 import dns.rcode
 import dns.rdatatype
 
-from weave.dns import Catalogue
+from weave.dns import RecordStore
 from weave.dns.responder import AskUpstream, Responder
 from weave.names import PeerName
 
@@ -34,18 +34,18 @@ ZONE: tuple[tuple[PeerName, str, str], ...] = (
 )
 
 
-def register(catalogue: Catalogue, owner: PeerName, fqdn: str, address: str, container: str = "") -> bytes:
-    key, value = catalogue.add(container or f"{fqdn}/{address}", fqdn, ip_address(address))
-    catalogue.entries_changed([(owner, key, value)])
+def register(record_store: RecordStore, owner: PeerName, fqdn: str, address: str, container: str = "") -> bytes:
+    key, value = record_store.add(container or f"{fqdn}/{address}", fqdn, ip_address(address))
+    record_store.entries_changed([(owner, key, value)])
     return key
 
 
-def small_catalogue(zone: Sequence[tuple[PeerName, str, str]] = ZONE) -> Catalogue:
-    catalogue = Catalogue(me=ME, ranges=RANGES)
+def small_catalogue(zone: Sequence[tuple[PeerName, str, str]] = ZONE) -> RecordStore:
+    record_store = RecordStore(me=ME, ranges=RANGES)
     for owner, fqdn, address in zone:
-        register(catalogue, owner, fqdn, address)
-    catalogue.reachable(frozenset((ME, OTHER)))
-    return catalogue
+        register(record_store, owner, fqdn, address)
+    record_store.reachable(frozenset((ME, OTHER)))
+    return record_store
 
 
 def small_responder() -> Responder:

@@ -16,12 +16,12 @@ INSIDE = {"namespace": "default", "name": "inside", "external_name": "c1.weave.l
 
 
 def cluster_responder() -> Responder:
-    catalogue = small_catalogue()
-    catalogue.cluster = ClusterZone("cluster.local", [ip_network("10.32.0.0/12")])
+    record_store = small_catalogue()
+    record_store.cluster = ClusterZone("cluster.local", [ip_network("10.32.0.0/12")])
     for document in (*DOCUMENTS, INSIDE):
-        catalogue.cluster.put(str(document["name"]), read_service(document))
-    catalogue.cluster_changed()
-    return Responder(catalogue, clients=RANGES)
+        record_store.cluster.put(str(document["name"]), read_service(document))
+    record_store.cluster_changed()
+    return Responder(record_store, clients=RANGES)
 
 
 def test_services_are_answered_beside_our_own_names() -> None:
@@ -32,12 +32,12 @@ def test_services_are_answered_beside_our_own_names() -> None:
 
 
 def test_addresses_of_a_service_are_found_as_a_person_types_it() -> None:
-    catalogue = cluster_responder()._catalogue
+    record_store = cluster_responder()._record_store
     for name in ("kubernetes.default.svc.cluster.local", "Kubernetes.default.svc.cluster.local."):
-        assert catalogue.addresses(name) == [ip_address("10.3.0.1"), ip_address("fd00:3::1")]
-    assert catalogue.addresses("v4") == [ip_address("10.32.0.4")]
+        assert record_store.addresses(name) == [ip_address("10.3.0.1"), ip_address("fd00:3::1")]
+    assert record_store.addresses("v4") == [ip_address("10.32.0.4")]
     for name in ("nobody.default.svc.cluster.local", "foo.default.svc.cluster.local", "a..cluster.local"):
-        assert catalogue.addresses(name) == []
+        assert record_store.addresses(name) == []
 
 
 def test_the_name_that_kubernetes_has_for_an_address_goes_first() -> None:
@@ -51,9 +51,9 @@ def test_the_name_that_kubernetes_has_for_an_address_goes_first() -> None:
 def test_a_deleted_service_is_not_answered_from_a_prebuilt_reply() -> None:
     responder = cluster_responder()
     assert records(ask(responder, "kubernetes.default.svc.cluster.local"))
-    assert responder._catalogue.cluster is not None
-    responder._catalogue.cluster.put("kubernetes", None)
-    responder._catalogue.cluster_changed()
+    assert responder._record_store.cluster is not None
+    responder._record_store.cluster.put("kubernetes", None)
+    responder._record_store.cluster_changed()
     assert rcode(ask(responder, "kubernetes.default.svc.cluster.local")) == "NXDOMAIN"
 
 
@@ -64,12 +64,12 @@ def test_an_alias_of_a_weave_name_includes_its_addresses() -> None:
 
 def aliases(responder: Responder, **targets: str) -> Responder:
     """Add services of type ExternalName."""
-    assert responder._catalogue.cluster is not None
+    assert responder._record_store.cluster is not None
     for name, target in targets.items():
-        responder._catalogue.cluster.put(
+        responder._record_store.cluster.put(
             name, read_service({"namespace": "default", "name": name, "external_name": target})
         )
-    responder._catalogue.cluster_changed()
+    responder._record_store.cluster_changed()
     return responder
 
 

@@ -34,9 +34,9 @@ def network_of(address: IPAddress) -> str:
 
 @pytest.fixture
 def view() -> ContainerView:
-    catalogue = small_catalogue(ZONE)
-    catalogue.network_of = network_of
-    return ContainerView(catalogue)
+    record_store = small_catalogue(ZONE)
+    record_store.network_of = network_of
+    return ContainerView(record_store)
 
 
 def ask(view: ContainerView, name: str, *networks: str, qtype: str = "A") -> dns.message.Message | None:

@@ -80,7 +80,7 @@ async def test_short_answers(tmp_path: Path, words: str, expected: list[str]) ->
 async def test_headers(tmp_path: Path, words: str, code: str, flags: str) -> None:
     async with running_server(tmp_path, [always()]) as served:
         for number in range(100):
-            register(served.catalogue, ME, "big", f"10.40.{number}.1")
+            register(served.record_store, ME, "big", f"10.40.{number}.1")
         output = await dig(served, *words.split())
         assert status(output.rpartition("Got answer")[2]) == (code, flags)
         assert "malformed" not in output

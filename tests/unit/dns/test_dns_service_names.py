@@ -1,7 +1,7 @@
 """The name of a service has the service's address alone, in the networks of the service."""
 
 from weave.addresses import parse_address, parse_network
-from weave.dns import Catalogue
+from weave.dns import RecordStore
 from weave.dns.labels import labels_of
 from weave.names import PeerName
 
@@ -10,21 +10,21 @@ SERVICE, HERE, THERE = map(parse_address, ("10.32.0.99", "10.32.0.1", "10.40.1.1
 BACK = parse_network("10.40.1.0/24")
 
 
-def catalogue() -> Catalogue:
+def record_store() -> RecordStore:
     """Return a catalogue with two containers called web, one of which is in the network `back`."""
-    made = Catalogue(me=ME)
+    made = RecordStore(me=ME)
     made.network_of = lambda address: "back" if address in BACK else ""
     made.entries_changed([(ME, *made.add("c1", "web", HERE)), (OTHER, *made.add("c2", "web", THERE))])
     made.reachable(frozenset({ME, OTHER}))
     return made
 
 
-def found(names: Catalogue, network: str) -> list[str]:
+def found(names: RecordStore, network: str) -> list[str]:
     return [str(item.address) for item in names.in_networks(labels_of("web.weave.local."), (network,))]
 
 
 def test_a_service_takes_the_name_of_its_containers_in_its_own_network_only() -> None:
-    names = catalogue()
+    names = record_store()
     names.serve_name("web", [SERVICE])
     assert found(names, "") == [str(SERVICE)]
     assert found(names, "back") == [str(THERE)]
@@ -34,13 +34,13 @@ def test_a_service_takes_the_name_of_its_containers_in_its_own_network_only() ->
 
 
 def test_a_service_keeps_its_name_when_users_remove_names() -> None:
-    names = catalogue()
+    names = record_store()
     names.serve_name("web", [SERVICE])
     assert len(names.remove(None, "web", None)) == 1, "that of the container alone"
 
 
 def test_a_name_that_is_too_long_for_our_domain_is_left_out() -> None:
-    names = Catalogue(me=ME, domain=".".join(["a" * 60] * 4))
+    names = RecordStore(me=ME, domain=".".join(["a" * 60] * 4))
     names.serve_name("b" * 63, [SERVICE])
     names.serve_name("web", [SERVICE])
     assert names.addresses("web") == [SERVICE]

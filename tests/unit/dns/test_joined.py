@@ -5,28 +5,28 @@ from ipaddress import ip_address
 import pytest
 
 from tests.unit.dns.support import GONE, ME, OTHER, make_query, rcode, read, register
-from weave.dns import Catalogue, NameEntry, rtypes
-from weave.dns.catalogue import COMMON
+from weave.dns import NameEntry, RecordStore, rtypes
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.container_view import ContainerView
 from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of, reverse_of, wire_of
+from weave.dns.record_store import COMMON
 from weave.dns.responder import Responder
 
 
-def west() -> Catalogue:
-    catalogue = Catalogue(me=ME, cluster_name="west")
-    register(catalogue, ME, "web", "10.32.0.1", "a")
-    register(catalogue, GONE, "down", "10.32.0.2", "b")
-    catalogue.joined.reachable = frozenset({OTHER})
+def west() -> RecordStore:
+    record_store = RecordStore(me=ME, cluster_name="west")
+    register(record_store, ME, "web", "10.32.0.1", "a")
+    register(record_store, GONE, "down", "10.32.0.2", "b")
+    record_store.joined.reachable = frozenset({OTHER})
     for number, name in enumerate(("web", "db", "down", "a.prod"), 1):
         entry = NameEntry(f"{name}.weave.local.", ip_address(f"10.40.0.{number}"), name)
-        catalogue.joined.put(OTHER, name.encode(), "east", entry)
-    return catalogue
+        record_store.joined.put(OTHER, name.encode(), "east", entry)
+    return record_store
 
 
-def answer(catalogue: Catalogue, name: str) -> str:
-    found = catalogue.lookup(labels_of(f"{name}.weave.local."), rtypes.A)
+def answer(record_store: RecordStore, name: str) -> str:
+    found = record_store.lookup(labels_of(f"{name}.weave.local."), rtypes.A)
     return " ".join(str(ip_address(rdata)) for rdata in found.rdatas) or found.outcome.name
 
 
@@ -52,11 +52,11 @@ def test_local_names_win_and_qualified_names_select_a_cluster(name: str, expecte
 
 
 def test_a_name_of_an_unreachable_host_has_no_address_and_a_removed_name_does_not_exist() -> None:
-    catalogue = west()
-    catalogue.joined.reachable = frozenset()
-    assert answer(catalogue, "db.east") == "NODATA"
-    catalogue.joined.remove(OTHER, b"a.prod")
-    assert answer(catalogue, "a.prod.east") == answer(catalogue, "prod.east") == "NXDOMAIN"
+    record_store = west()
+    record_store.joined.reachable = frozenset()
+    assert answer(record_store, "db.east") == "NODATA"
+    record_store.joined.remove(OTHER, b"a.prod")
+    assert answer(record_store, "a.prod.east") == answer(record_store, "prod.east") == "NXDOMAIN"
 
 
 def test_the_reverse_name_is_qualified() -> None:
@@ -65,8 +65,8 @@ def test_the_reverse_name_is_qualified() -> None:
 
 
 def test_isolated_networks_and_dockers_own_names_do_not_resolve_to_other_clusters() -> None:
-    catalogue, name = west(), labels_of("db.weave.local.")
-    assert catalogue.in_networks(name, ("shop_back",)) == catalogue.in_networks(name, (COMMON,), (COMMON,)) == []
+    record_store, name = west(), labels_of("db.weave.local.")
+    assert record_store.in_networks(name, ("shop_back",)) == record_store.in_networks(name, (COMMON,), (COMMON,)) == []
 
 
 @pytest.mark.parametrize(
@@ -84,18 +84,18 @@ def test_isolated_networks_and_dockers_own_names_do_not_resolve_to_other_cluster
 def test_a_name_without_addresses_gets_servfail_until_the_router_has_synced(
     name: str, rtype: str, expected: str
 ) -> None:
-    catalogue, query = west(), make_query(name, rtype)
-    catalogue.clusterset = ClusterZone("clusterset.local", (), is_clusterset=True)
-    responder = Responder(catalogue)
+    record_store, query = west(), make_query(name, rtype)
+    record_store.clusterset = ClusterZone("clusterset.local", (), is_clusterset=True)
+    responder = Responder(record_store)
 
     def rcodes() -> set[str]:
         replies = (
             responder.datagram(query.to_wire(), "127.0.0.1"),
-            ContainerView(catalogue).reply(query.to_wire(), [COMMON]),
+            ContainerView(record_store).reply(query.to_wire(), [COMMON]),
         )
         return {rcode(read(reply, query)) for reply in replies}
 
-    catalogue.is_syncing = lambda: True
+    record_store.is_syncing = lambda: True
     assert rcodes() == {expected}
-    catalogue.is_syncing = lambda: False
+    record_store.is_syncing = lambda: False
     assert "SERVFAIL" not in rcodes()

@@ -29,9 +29,9 @@ class Asked:
         self.server.bind((address, 0))
         self.client.connect(self.server.getsockname())
         self.client.settimeout(5)
-        self.catalogue = small_catalogue()
+        self.record_store = small_catalogue()
         self.table = table
-        self.responder = Responder(self.catalogue, clients=RANGES, table=table)
+        self.responder = Responder(self.record_store, clients=RANGES, table=table)
         self.bursts = Bursts(self.server, table)
 
     def ask(self, query: bytes, now: float = 0) -> bytes | AskUpstream | None:
@@ -120,7 +120,7 @@ def text_of(reply: bytes) -> list[str]:
 
 @pytest.mark.slow
 def test_the_table_answers_as_the_responder_alone(asked: Asked) -> None:
-    alone = Responder(asked.catalogue, clients=RANGES)
+    alone = Responder(asked.record_store, clients=RANGES)
     for query in queries(random.Random(7)):
         local, expected = asked.ask(query), alone.datagram(query, "127.0.0.1")
         if not isinstance(expected, bytes):
@@ -157,7 +157,7 @@ def test_addresses_take_turns(asked: Asked) -> None:
 def test_a_change_is_seen_at_once(asked: Asked) -> None:
     for address in ("10.32.0.5", "10.32.0.6"):
         before = [asked.records(make_query("v4.weave.local.")) for _ in range(2)][-1]
-        register(asked.catalogue, ME, "v4.weave.local.", address)
+        register(asked.record_store, ME, "v4.weave.local.", address)
         assert sorted(asked.records(make_query("v4.weave.local."))) == sorted([*before, f"A {address}"])
 
 

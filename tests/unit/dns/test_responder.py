@@ -167,8 +167,8 @@ def test_queries_with_cookies_rotate_too() -> None:
 
 
 def test_a_prebuilt_reply_dies_with_the_generation() -> None:
-    catalogue = small_catalogue()
-    responder = Responder(catalogue, clients=())
+    record_store = small_catalogue()
+    responder = Responder(record_store, clients=())
     query = make_query("v4.weave.local.")
 
     def answer() -> list[str]:
@@ -178,9 +178,9 @@ def test_a_prebuilt_reply_dies_with_the_generation() -> None:
 
     assert answer() == answer() == ["A 10.32.0.4"]
     assert responder.prebuilt_hits == 1
-    register(catalogue, PeerName("7a:00:00:00:00:01"), "v4.weave.local.", "10.32.0.5")
+    register(record_store, PeerName("7a:00:00:00:00:01"), "v4.weave.local.", "10.32.0.5")
     assert sorted(answer()) == ["A 10.32.0.4", "A 10.32.0.5"]
-    catalogue.reachable(frozenset())
+    record_store.reachable(frozenset())
     assert len(answer()) == 2
     assert responder.counts["A", "NOERROR"] == 4
     assert responder.prebuilt_hits == 1
@@ -328,10 +328,10 @@ def test_labels_with_dots_and_binary_octets_are_names_of_their_own() -> None:
 
 
 def large_responder(addresses: int = 120) -> Responder:
-    catalogue = small_catalogue()
+    record_store = small_catalogue()
     for number in range(addresses):
-        register(catalogue, PeerName("7a:00:00:00:00:01"), "big.weave.local.", f"10.40.{number}.1")
-    return Responder(catalogue, clients=small_catalogue()._ranges)
+        register(record_store, PeerName("7a:00:00:00:00:01"), "big.weave.local.", f"10.40.{number}.1")
+    return Responder(record_store, clients=small_catalogue()._ranges)
 
 
 @pytest.mark.slow
@@ -373,9 +373,9 @@ def test_a_truncated_answer_still_rotates() -> None:
 
 
 def test_the_name_of_the_server_is_where_it_listens() -> None:
-    catalogue = small_catalogue()
-    catalogue.serve_at([ip_address("10.32.0.1")])
-    responder = Responder(catalogue, clients=())
+    record_store = small_catalogue()
+    record_store.serve_at([ip_address("10.32.0.1")])
+    responder = Responder(record_store, clients=())
     query = make_query("ns.weave.local.")
     reply = responder.datagram(query.to_wire(), "127.0.0.1")
     assert isinstance(reply, bytes)

@@ -14,7 +14,7 @@ from trio.testing import MockClock
 
 from tests.unit.dns.loopback import SERVER, Served, address_reply, running_server, until
 from tests.unit.dns.support import ME, has_flag, make_query, rcode, records, register, small_catalogue
-from weave.dns import Catalogue, DnsConfig, DnsServer
+from weave.dns import DnsConfig, DnsServer, RecordStore
 from weave.dns.limits import BIND_RETRY_MAX_S, UDP_BURST
 from weave.dns.listen_address import ListenAddress, Sockets, bind
 
@@ -88,7 +88,7 @@ async def test_new_names_are_answered_at_once(tmp_path: Path) -> None:
     async with running_server(tmp_path) as served:
         query = make_query("new.weave.local.")
         assert rcode(await served.ask(query)) == "NXDOMAIN"
-        register(served.catalogue, ME, "new", "10.32.9.9")
+        register(served.record_store, ME, "new", "10.32.9.9")
         assert records(await served.ask(query)) == ["A 10.32.9.9"]
 
 
@@ -119,7 +119,7 @@ async def test_a_forwarded_query_does_not_hold_up_the_next(tmp_path: Path) -> No
 async def test_large_answers_come_by_stream(tmp_path: Path) -> None:
     async with running_server(tmp_path) as served:
         for number in range(200):
-            register(served.catalogue, ME, "big", f"10.40.{number}.1")
+            register(served.record_store, ME, "big", f"10.40.{number}.1")
         query = make_query("big.weave.local.")
         assert has_flag(await served.ask(query), TC)
         async with await served.connect() as stream:
@@ -164,7 +164,7 @@ async def test_a_stream_that_does_not_take_its_replies_is_cut_off(
 
     async with running_server(tmp_path) as served:
         for number in range(250):
-            register(served.catalogue, ME, "big", f"10.40.{number}.1")
+            register(served.record_store, ME, "big", f"10.40.{number}.1")
         stream = await served.connect()
         with pytest.raises(trio.BrokenResourceError):
             await send_framed(stream, *[make_query("big.weave.local.")] * 20000)
@@ -234,7 +234,9 @@ def test_an_address_in_use_is_reported_and_retried(tmp_path: Path, monkeypatch: 
     async def main() -> None:
         with closing(bind(address, 0)) as taken:
             config = DnsConfig(port=taken.udp.getsockname()[1], resolv_conf=tmp_path / "none")
-            server = DnsServer(Catalogue(me=ME), config, on_problem=lambda _address, problem: reported.append(problem))
+            server = DnsServer(
+                RecordStore(me=ME), config, on_problem=lambda _address, problem: reported.append(problem)
+            )
             server.listen([address])
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
@@ -279,7 +281,7 @@ def test_an_unavailable_address_is_reported_after_several_retries(
     monkeypatch.setattr("weave.dns.listen_address.BIND_RETRY_S", 0.001)
 
     async def main() -> None:
-        server = DnsServer(Catalogue(me=ME), DnsConfig(port=0, resolv_conf=tmp_path / "none"))
+        server = DnsServer(RecordStore(me=ME), DnsConfig(port=0, resolv_conf=tmp_path / "none"))
         server.listen([ip_address("192.0.2.1")])
         async with trio.open_nursery() as nursery:
             await nursery.start(server.run)
@@ -294,7 +296,7 @@ def test_an_unavailable_address_is_reported_after_several_retries(
 
 def test_cancelled_at_any_moment_it_leaves_no_socket_open(tmp_path: Path) -> None:
     async def main(steps: int) -> bool:
-        server = DnsServer(Catalogue(me=ME), DnsConfig(port=0, resolv_conf=tmp_path / "none"))
+        server = DnsServer(RecordStore(me=ME), DnsConfig(port=0, resolv_conf=tmp_path / "none"))
         server.listen([ip_address("127.0.0.5")])
         with trio.CancelScope() as scope:
             async with trio.open_nursery() as nursery:

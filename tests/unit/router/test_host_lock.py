@@ -16,11 +16,11 @@ NAME = f"\0weave-test-{os.getpid()}".encode()
 async def test_a_second_router_is_refused_and_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     async with host_lock(NAME) as first, trio.open_nursery() as nursery:
         monkeypatch.setattr(locking, "WAIT_S", 0.01)
-        await nursery.start(first.part.tasks[0])
+        await nursery.start(first.component.tasks[0])
         with pytest.raises(LocalError, match=f"another router .pid {os.getpid()}. is already running"):
             async with host_lock(NAME):
                 pass
-        while not first.part.warnings():  # noqa: ASYNC110
+        while not first.component.warnings():  # noqa: ASYNC110
             await trio.sleep(0.01)
         nursery.cancel_scope.cancel()
 

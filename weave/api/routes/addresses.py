@@ -18,7 +18,7 @@ def _addresses_reply(addresses: Sequence[IPInterface]) -> ApiReply:
 
 
 async def _owned(call: ApiCall) -> ApiReply:
-    owned = sorted(call.parts.addressing.ipam.owned().items())
+    owned = sorted(call.components.address_manager.ipam.owned().items())
     return ApiReply(
         value={
             "owned": [
@@ -30,7 +30,7 @@ async def _owned(call: ApiCall) -> ApiReply:
 
 async def _lookup(call: ApiCall) -> ApiReply:
     subnet = call.path_network() if "address" in call.path else None
-    found = call.parts.addressing.ipam.lookup(call.path["ident"], subnet)
+    found = call.components.address_manager.ipam.lookup(call.path["ident"], subnet)
     if not found:
         raise NotFound(f"{call.path['ident']} holds no address" + (f" in {subnet}" if subnet else ""))
     return _addresses_reply(found)
@@ -38,12 +38,12 @@ async def _lookup(call: ApiCall) -> ApiReply:
 
 async def _allocate(call: ApiCall) -> ApiReply:
     subnet = call.path_network() if "address" in call.path else None
-    address = await call.parts.addressing.ipam.allocate(call.path["ident"], subnet)
+    address = await call.components.address_manager.ipam.allocate(call.path["ident"], subnet)
     return ApiReply(str(address), {"address": str(address)})
 
 
 async def _claim(call: ApiCall) -> ApiReply:
-    await call.parts.addressing.claim(call.path["ident"], call.path_interface())
+    await call.components.address_manager.claim(call.path["ident"], call.path_interface())
     return DONE
 
 
@@ -53,7 +53,7 @@ async def _release(call: ApiCall) -> ApiReply:
 
 
 async def _prime(call: ApiCall) -> ApiReply:
-    await call.parts.addressing.ipam.prime()
+    await call.components.address_manager.ipam.prime()
     return DONE
 
 

@@ -36,12 +36,12 @@ _ADDRESSES_ANSWER = "the addresses, as text without prefix lengths"
 
 
 async def _cni(call: ApiCall) -> ApiReply:
-    status, stdout = await call.parts.cni.answer(call.path["plugin"], call.body)
+    status, stdout = await call.components.cni.answer(call.path["plugin"], call.body)
     return ApiReply(f"{status}\n{stdout}")
 
 
 async def _pods(call: ApiCall) -> ApiReply:
-    return ApiReply(value={"complete": await call.parts.pods.update(call.body)})
+    return ApiReply(value={"complete": await call.components.pods.update(call.body)})
 
 
 def _attachment_value(attachment: ContainerAttachment) -> dict[str, object]:
@@ -123,12 +123,14 @@ def _addresses_reply(addresses: object) -> ApiReply:
 
 
 async def _attachments(call: ApiCall) -> ApiReply:
-    return ApiReply(value=[_attachment_value(attachment) for attachment in call.parts.containers.attachments()])
+    return ApiReply(value=[_attachment_value(attachment) for attachment in call.components.containers.attachments()])
 
 
 async def _attachments_of(call: ApiCall) -> ApiReply:
     container = call.path["container"]
-    found = [_attachment_value(item) for item in call.parts.containers.attachments() if item.container == container]
+    found = [
+        _attachment_value(item) for item in call.components.containers.attachments() if item.container == container
+    ]
     if not found:
         raise NotFound(f"{container} is not attached on this host; `weave ps` lists the attached containers")
     return ApiReply(value=found)
@@ -136,11 +138,13 @@ async def _attachments_of(call: ApiCall) -> ApiReply:
 
 async def _attach_extra(call: ApiCall) -> ApiReply:
     netns = _netns(call.text("netns"), call.number("pid"))
-    return ApiReply(value=_extra_value(await call.parts.extras.attach(call.path["container"], netns, call.body)))
+    return ApiReply(
+        value=_extra_value(await call.components.secondary_interfaces.attach(call.path["container"], netns, call.body))
+    )
 
 
-async def _extras(call: ApiCall) -> ApiReply:
-    return ApiReply(value=[_extra_value(extra) for extra in call.parts.extras.attachments()])
+async def _list_secondary_interfaces(call: ApiCall) -> ApiReply:
+    return ApiReply(value=[_extra_value(extra) for extra in call.components.secondary_interfaces.attachments()])
 
 
 def _extra_value(extra: ExtraAttachment) -> dict[str, object]:
@@ -221,17 +225,17 @@ def _endpoint_value(endpoint: EndpointReport) -> dict[str, object]:
 async def _expose(call: ApiCall) -> ApiReply:
     requests = parse_address_requests(call.texts("addresses")) or (DEFAULT_REQUEST,)
     masquerade = call.flag("masquerade", default=True)
-    return _addresses_reply(await call.parts.exposure.expose(requests, call.text("fqdn"), masquerade=masquerade))
+    return _addresses_reply(await call.components.exposure.expose(requests, call.text("fqdn"), masquerade=masquerade))
 
 
 async def _expose_one(call: ApiCall) -> ApiReply:
     requests = parse_address_requests([str(call.path_interface())])
-    await call.parts.exposure.expose(requests, None, masquerade=not call.flag("skipNAT"))
+    await call.components.exposure.expose(requests, None, masquerade=not call.flag("skipNAT"))
     return DONE
 
 
 async def _hide(call: ApiCall) -> ApiReply:
-    return _addresses_reply(await call.parts.exposure.hide(parse_address_requests(call.texts("addresses"))))
+    return _addresses_reply(await call.components.exposure.hide(parse_address_requests(call.texts("addresses"))))
 
 
 _NETNS_FIELDS = (
@@ -294,7 +298,7 @@ OPERATIONS = (
         "GET",
         "/extras",
         "List the secondary interfaces of this host's containers",
-        _extras,
+        _list_secondary_interfaces,
         "a list of interfaces",
         subject="containers",
     ),

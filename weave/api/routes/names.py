@@ -42,7 +42,7 @@ async def _entries(call: ApiCall) -> ApiReply:
 async def _lookup(call: ApiCall) -> ApiReply:
     _dns(call)
     name = call.path["name"]
-    addresses = [str(address) for address in call.parts.naming.resolve(name)]
+    addresses = [str(address) for address in call.components.name_registrar.resolve(name)]
     if not addresses:
         raise NotFound(f"no address is known for {name}; `weave status dns` lists the names")
     return ApiReply("\n".join(addresses) + "\n", {"name": name, "addresses": addresses})
@@ -51,7 +51,7 @@ async def _lookup(call: ApiCall) -> ApiReply:
 async def _add(call: ApiCall) -> ApiReply:
     fqdn = call.text("fqdn")
     assert fqdn is not None
-    await call.parts.naming.add(call.path["container"], fqdn, call.path_address())
+    await call.components.name_registrar.add(call.path["container"], fqdn, call.path_address())
     return DONE
 
 
@@ -62,7 +62,7 @@ async def _remove(call: ApiCall) -> ApiReply:
 
 
 async def _services(call: ApiCall) -> ApiReply:
-    await call.parts.service_names.update(call.body)
+    await call.components.service_names.update(call.body)
     return DONE
 
 

@@ -32,17 +32,17 @@ async def _trace(call: ApiCall) -> ApiReply:
     source, destination = call.text("from"), call.text("to")
     assert source is not None
     assert destination is not None
-    trace = await call.parts.diagnosis.trace(source, destination, call.text("port"))
+    trace = await call.components.diagnosis.trace(source, destination, call.text("port"))
     return ApiReply(render_trace(trace), trace)
 
 
 async def _check(call: ApiCall) -> ApiReply:
-    found = await call.parts.diagnosis.check(call.text("from"), call.text("to"), call.text("port"))
+    found = await call.components.diagnosis.check(call.text("from"), call.text("to"), call.text("port"))
     return ApiReply(render_check(found), found)
 
 
 async def _bundle(call: ApiCall) -> ApiReply:
-    return ApiReply(value=await call.parts.diagnosis.bundles.everywhere())
+    return ApiReply(value=await call.components.diagnosis.bundles.everywhere())
 
 
 async def _metrics(call: ApiCall) -> ApiReply:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_interface, parse_network
-from weave.api.control import ApiParts, Control
+from weave.api.control import ApiComponents, Control
 from weave.api.samples import Metric
 from weave.api.server.replies import ApiReply
 
@@ -98,9 +98,9 @@ class ApiCall:
     """The unchanged body, for operations with `takes_raw_body`."""
 
     @property
-    def parts(self) -> ApiParts:
+    def components(self) -> ApiComponents:
         """Return the router's controllers."""
-        return self.control.parts
+        return self.control.components
 
     def text(self, name: str) -> str | None:
         """Return a text argument of the request; None if it was not given."""

@@ -9,7 +9,7 @@ from weave.cni.request import CniCall
 from weave.cni.result import Result, ResultAddress
 from weave.controllers.cni.net import raise_together, valid_attachments
 from weave.controllers.cni.readiness import Readiness
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.leases import Lease, Leases, namespace_at
 from weave.controllers.containers.records import ident_of
 from weave.errors import WeaveError
@@ -18,9 +18,11 @@ from weave.errors import WeaveError
 class IpamPlugin:
     """Handles the CNI requests for `weave-ipam`."""
 
-    def __init__(self, *, host: CniSettings, addressing: Addressing, leases: Leases, readiness: Readiness) -> None:
+    def __init__(
+        self, *, host: CniSettings, address_manager: AddressManager, leases: Leases, readiness: Readiness
+    ) -> None:
         self._host = host
-        self._addressing = addressing
+        self._address_manager = address_manager
         self._leases = leases
         self._readiness = readiness
 
@@ -31,7 +33,7 @@ class IpamPlugin:
         held = await self._leases.acquire(lease, plan.address_requests_of(call, self._host))
         gateways: dict[int, IPAddress] = {gateway.version: gateway for gateway in conf.ipam.gateways}
         if conf.bridge == self._host.bridge:
-            bridge = await self._addressing.bridge_address()
+            bridge = await self._address_manager.bridge_address()
             if bridge is not None:
                 gateways.setdefault(bridge.version, bridge.ip)
         return Result(
@@ -48,7 +50,7 @@ class IpamPlugin:
         """Raise `CniError` if none of the addresses in prevResult is allocated to the interface."""
         if call.conf.previous is None:
             raise invalid("prevResult is missing: CHECK requires the result of ADD")
-        held = set(self._addressing.lookup(ident_of(call.container, call.interface), None))
+        held = set(self._address_manager.lookup(ident_of(call.container, call.interface), None))
         expected = {item.interface for item in call.conf.previous.addresses}
         if not self._leases.has(call.container, call.interface) or not held & expected:
             raise CniError(

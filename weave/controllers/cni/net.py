@@ -24,7 +24,7 @@ from weave.cni.result import NO_DNS, Dns, Interface, Result, ResultAddress, Resu
 from weave.controllers.cni.comparison import differences
 from weave.controllers.cni.delegation import delegate
 from weave.controllers.cni.readiness import Readiness
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import Containers
 from weave.controllers.containers.records import ident_of
@@ -47,7 +47,7 @@ class NetPlugin:
         *,
         host: CniSettings,
         datapath: Datapath,
-        addressing: Addressing,
+        address_manager: AddressManager,
         exposure: HostExposure,
         containers: Containers,
         readiness: Readiness,
@@ -57,7 +57,7 @@ class NetPlugin:
         self._delegate = partial(delegate, mount_namespace=mount_namespace)
         self._host = host
         self._datapath = datapath
-        self._addressing = addressing
+        self._address_manager = address_manager
         self._exposure = exposure
         self._containers = containers
         self._readiness = readiness
@@ -225,7 +225,7 @@ class NetPlugin:
         return Result(interfaces, addresses, kept, self._dns(call, delegated))
 
     def _dns(self, call: CniCall, delegated: Dns) -> Dns:
-        bridge = self._addressing.bridge
+        bridge = self._address_manager.bridge
         if not call.conf.weave_dns or bridge is None or not self._host.domain:
             return call.conf.dns.over(delegated)
         domain = self._host.domain.rstrip(".")
@@ -236,7 +236,7 @@ class NetPlugin:
             (item.container, item.interface) == (call.container, call.interface)
             for item in self._containers.attachments()
         )
-        held = self._addressing.lookup(ident_of(call.container, call.interface), None)
+        held = self._address_manager.lookup(ident_of(call.container, call.interface), None)
         return recorded and (bool(held) or not call.conf.ipam.is_weave or not self._host.ranges)
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import trio
 
 from weave.cni.errors import CniError, Code
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.containers.addresses import AddressManager
 
 PRIME_DEADLINE_S = 2.0
 """The check also starts the initial allocation of an unused range, so a later check succeeds."""
@@ -15,14 +15,14 @@ class Readiness:
     """Checks the preconditions of CNI ADD."""
 
     def __init__(
-        self, addressing: Addressing, problem: Callable[[], str | None], is_guarded: Callable[[], bool]
+        self, address_manager: AddressManager, problem: Callable[[], str | None], is_guarded: Callable[[], bool]
     ) -> None:
         """Create the readiness check from two callbacks.
 
         `problem` returns the current datapath error, if any. `is_guarded` returns False while network policy is
         required but not yet loaded.
         """
-        self._addressing = addressing
+        self._address_manager = address_manager
         self._problem = problem
         self._is_guarded = is_guarded
 
@@ -44,10 +44,10 @@ class Readiness:
         problem = self._problem()
         if problem is not None:
             raise CniError(Code.UNAVAILABLE, problem)
-        if not allocates or not self._addressing.has_range:
+        if not allocates or not self._address_manager.has_range:
             return
         with trio.move_on_after(PRIME_DEADLINE_S):
-            await self._addressing.ipam.prime()
+            await self._address_manager.ipam.prime()
             return
         raise CniError(
             Code.UNAVAILABLE,

@@ -25,7 +25,7 @@ EXTERN_IDENT = "weave:extern"
 """The owner of DNS names that belong to no container, as in Weave Net."""
 
 
-class Addressing:
+class AddressManager:
     """Allocates, claims and releases the IP addresses of containers and of the bridge."""
 
     def __init__(

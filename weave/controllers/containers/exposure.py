@@ -17,9 +17,9 @@ from store.changes import Change, Delete, Put
 from weave.addresses import IPInterface, IPNetwork, parse_interface, without_zone
 from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddress
 from weave.api.errors import NotFound
-from weave.controllers.containers.addresses import EXPOSE_IDENT, Addressing, is_requested, refuse_other_lengths
-from weave.controllers.containers.announcer import Announcer
-from weave.controllers.containers.names import Naming
+from weave.controllers.containers.addresses import EXPOSE_IDENT, AddressManager, is_requested, refuse_other_lengths
+from weave.controllers.containers.endpoint_publisher import EndpointPublisher
+from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import EnvironmentFailure, LocalError
@@ -47,16 +47,16 @@ class HostExposure:
         *,
         store: Store,
         datapath: Datapath,
-        addressing: Addressing,
-        naming: Naming,
-        announcer: Announcer,
+        address_manager: AddressManager,
+        name_registrar: NameRegistrar,
+        endpoint_publisher: EndpointPublisher,
         remote_endpoints: RemoteEndpoints,
     ) -> None:
         self._store = store
         self._datapath = datapath
-        self._addressing = addressing
-        self._naming = naming
-        self._announcer = announcer
+        self._address_manager = address_manager
+        self._name_registrar = name_registrar
+        self._endpoint_publisher = endpoint_publisher
         self._remote_endpoints = remote_endpoints
         self._unrecorded: list[IPInterface] = []
         """Addresses on the bridge that a previous router process assigned, if the state file was lost."""
@@ -65,7 +65,7 @@ class HostExposure:
         self._exposed: dict[IPInterface, _Exposed] = {}
         self.on_addresses: list[Callable[[Sequence[IPInterface]], None]] = []
         """Called with the addresses of the bridge after each request."""
-        addressing.on_bridge_addresses = self.announce
+        address_manager.on_bridge_addresses = self.announce
 
     @property
     def is_exposed(self) -> bool:
@@ -104,14 +104,16 @@ class HostExposure:
             if key != str(address).encode():  # an older version stored a zone identifier
                 await self._store.commit([Delete(TABLE, key), Put(TABLE, str(address).encode(), value)])
             self._exposed[address] = _Exposed(address, expect_bool(row.get("masquerade"), "masquerade"))
-        desired = {*self._exposed, *self._addressing.lookup(EXPOSE_IDENT, None)}
+        desired = {*self._exposed, *self._address_manager.lookup(EXPOSE_IDENT, None)}
         masqueraded = {address for address, exposed in self._exposed.items() if exposed.masquerade}
         if not desired:
             self._unrecorded = [
-                address for address in self._datapath.bridge_addresses() if self._addressing.is_in_range(address.ip)
+                address
+                for address in self._datapath.bridge_addresses()
+                if self._address_manager.is_in_range(address.ip)
             ]
         await self._datapath.restore_exposed([*desired, *self._unrecorded], masqueraded, self._exposed)
-        self._addressing.bridge = self._bridge_address()
+        self._address_manager.bridge = self._bridge_address()
         self.announce()
 
     async def claim_unrecorded(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -123,7 +125,7 @@ class HostExposure:
         task_status.started()
         for address in self._unrecorded:
             try:
-                await self._addressing.fulfil(EXPOSE_IDENT, SpecificAddress(address))
+                await self._address_manager.fulfil(EXPOSE_IDENT, SpecificAddress(address))
                 self._remote_endpoints.refuse_address("", address.ip)
             except LocalError as exc:
                 log.warning(
@@ -131,22 +133,22 @@ class HostExposure:
                     extra=fields(address=address, reason=exc),
                 )
                 await self._remove_from_bridge(address)
-        if self._addressing.bridge is None:
-            self._addressing.bridge = self._bridge_address()
+        if self._address_manager.bridge is None:
+            self._address_manager.bridge = self._bridge_address()
 
     async def _remove_from_bridge(self, address: IPInterface) -> None:
         async with self._lock:
             try:
                 await self._datapath.hide(address)
                 with suppress(NotFound):
-                    await self._addressing.release(EXPOSE_IDENT, address.ip)
+                    await self._address_manager.release(EXPOSE_IDENT, address.ip)
             except EnvironmentFailure as exc:
                 log.warning("cannot remove an address from the bridge", extra=fields(address=address, reason=exc))
             self.announce()
 
     def _bridge_address(self) -> IPInterface | None:
         """Choose the bridge's primary IP among the host's overlay IPs, preferring one not added by `weave expose`."""
-        held = self._addressing.lookup(EXPOSE_IDENT, self._addressing.default_subnet)
+        held = self._address_manager.lookup(EXPOSE_IDENT, self._address_manager.default_subnet)
         return min(held, key=lambda address: (address in self._exposed, int(address)), default=None)
 
     async def expose(
@@ -154,7 +156,7 @@ class HostExposure:
     ) -> list[IPInterface]:
         """Assign all requested addresses to the host, and roll back on failure. The request is idempotent."""
         if fqdn is not None:
-            self._naming.check(fqdn)
+            self._name_registrar.check(fqdn)
         async with self._lock:
             return await self._expose(requests, fqdn, masquerade=masquerade)
 
@@ -163,13 +165,13 @@ class HostExposure:
     ) -> list[IPInterface]:
         async with rollback_on_error() as undo:
             undo.callback(self.announce)
-            held = frozenset(self._addressing.lookup(EXPOSE_IDENT, None))
+            held = frozenset(self._address_manager.lookup(EXPOSE_IDENT, None))
             refuse_other_lengths(requests, {*held, *self._exposed})
             addresses = [await self._reserved(request, held, undo) for request in requests]
             names = (
                 []
                 if fqdn is None
-                else self._naming.registration(EXPOSE_IDENT, [fqdn], [address.ip for address in addresses])
+                else self._name_registrar.registration(EXPOSE_IDENT, [fqdn], [address.ip for address in addresses])
             )
             for address in addresses:
                 undo.push_async_callback(self._restore, address, self._exposed.get(address), held)
@@ -178,21 +180,23 @@ class HostExposure:
             if names:
                 undo.push_async_callback(self._remove_names, names)
                 await self._store.commit(names)
-                self._naming.publish(names)
+                self._name_registrar.publish(names)
             self.announce()
         return addresses
 
     async def _reserved(
         self, request: AddressRequest, held: frozenset[IPInterface], undo: AsyncExitStack
     ) -> IPInterface:
-        reservation = self._addressing.reserve(EXPOSE_IDENT, request)
+        reservation = self._address_manager.reserve(EXPOSE_IDENT, request)
         undo.push_async_callback(self._release_unused, reservation, held)
         return await reservation.settled()
 
     async def _release_unused(self, reservation: Reservation, held: frozenset[IPInterface]) -> None:
         """Release an IP reserved by a failed request, unless the bridge now uses that IP as its primary address."""
-        bridge = self._addressing.bridge
-        await self._addressing.release_unused(EXPOSE_IDENT, reservation, held if bridge is None else {*held, bridge})
+        bridge = self._address_manager.bridge
+        await self._address_manager.release_unused(
+            EXPOSE_IDENT, reservation, held if bridge is None else {*held, bridge}
+        )
 
     async def _restore(self, address: IPInterface, before: _Exposed | None, held: frozenset[IPInterface]) -> None:
         """Roll back `weave expose` for one address; `before` is its earlier state, or None if it was not exposed."""
@@ -202,15 +206,15 @@ class HostExposure:
             await self._forget(address)
         if before is not None:
             await self._datapath.expose(address, masquerade=before.masquerade)
-        elif address in held or address == self._addressing.bridge:
+        elif address in held or address == self._address_manager.bridge:
             await self._datapath.unexpose(address)
         else:
             await self._datapath.hide(address)
 
     async def _remove_names(self, names: Sequence[Change]) -> None:
-        gone = self._naming.withdrawal(names)
+        gone = self._name_registrar.withdrawal(names)
         await self._store.commit(gone)
-        self._naming.publish(gone)
+        self._name_registrar.publish(gone)
 
     async def _remember(self, exposed: _Exposed) -> None:
         self._exposed[exposed.address] = exposed
@@ -233,15 +237,15 @@ class HostExposure:
             known = self._exposed_in(subnet)
             if known is not None:
                 return known
-            if not masquerade and subnet == self._addressing.default_subnet:
-                own = await self._addressing.bridge_address()
+            if not masquerade and subnet == self._address_manager.default_subnet:
+                own = await self._address_manager.bridge_address()
                 assert own is not None, "a range has a default subnet"
                 return own
             [exposed] = await self._expose((AnyInSubnet(subnet),), None, masquerade=masquerade)
             return exposed
 
     def _exposed_in(self, subnet: IPNetwork) -> IPInterface | None:
-        held = self._addressing.lookup(EXPOSE_IDENT, subnet)
+        held = self._address_manager.lookup(EXPOSE_IDENT, subnet)
         return next((address for address in held if address in self._exposed), None)
 
     async def hide(self, requests: Sequence[AddressRequest]) -> list[IPInterface]:
@@ -253,39 +257,39 @@ class HostExposure:
                 self.announce()
 
     async def _hide(self, requests: Sequence[AddressRequest]) -> list[IPInterface]:
-        kept = self._addressing.bridge
-        held = {*self._exposed, *self._addressing.lookup(EXPOSE_IDENT, None)}
-        if kept is not None and kept not in self._exposed and self._naming.enabled:
+        kept = self._address_manager.bridge
+        held = {*self._exposed, *self._address_manager.lookup(EXPOSE_IDENT, None)}
+        if kept is not None and kept not in self._exposed and self._name_registrar.enabled:
             held.discard(kept)
         hidden = sorted(
             (
                 address
                 for address in held
-                if not requests or is_requested(address, requests, self._addressing.default_subnets)
+                if not requests or is_requested(address, requests, self._address_manager.default_subnets)
             ),
             key=int,
         )
         for address in hidden:
             await self._forget(address)
-            await self._naming.remove(EXPOSE_IDENT, None, address.ip)
-            if address == kept and self._naming.enabled:
+            await self._name_registrar.remove(EXPOSE_IDENT, None, address.ip)
+            if address == kept and self._name_registrar.enabled:
                 await self._datapath.unexpose(address)
                 continue
             await self._datapath.hide(address)
             with suppress(NotFound):
-                await self._addressing.release(EXPOSE_IDENT, address.ip)
+                await self._address_manager.release(EXPOSE_IDENT, address.ip)
         return hidden
 
     def announce(self) -> None:
         """Announce the addresses of the bridge to the other peers and to the DNS server."""
         addresses = tuple(self._datapath.bridge_addresses())
         if addresses:
-            self._announcer.announce(
+            self._endpoint_publisher.announce(
                 Endpoint(
                     mac=self._datapath.bridge_mac, addresses=addresses, container=EXPOSE_IDENT, interface="", peer=None
                 )
             )
         else:
-            self._announcer.withdraw(self._datapath.bridge_mac, EXPOSE_IDENT, "")
+            self._endpoint_publisher.withdraw(self._datapath.bridge_mac, EXPOSE_IDENT, "")
         for notify in self.on_addresses:
             notify(addresses)

@@ -17,7 +17,7 @@ from store.changes import Delete, Put
 from weave.addresses import IPInterface
 from weave.api.address_request import AddressRequest
 from weave.api.errors import NotFound
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.records import ident_of
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import fields
@@ -69,9 +69,9 @@ def namespace_at(path: str) -> str:
 class Leases:
     """Stores this host's `weave-ipam` leases: which container interface owns each IP allocation."""
 
-    def __init__(self, store: Store, addressing: Addressing) -> None:
+    def __init__(self, store: Store, address_manager: AddressManager) -> None:
         self._store = store
-        self._addressing = addressing
+        self._address_manager = address_manager
         self._leases: dict[Key, Lease] = {}
         self._dead_since: dict[Key, float] = {}
         self.collector = Reconciler(
@@ -121,7 +121,7 @@ class Leases:
         )
         self._leases[lease.key] = lease
         try:
-            return [await self._addressing.fulfil(ident, request) for request in requests]
+            return [await self._address_manager.fulfil(ident, request) for request in requests]
         except BaseException:
             if is_new:
                 with trio.CancelScope(shield=True):
@@ -131,7 +131,7 @@ class Leases:
     async def release(self, container: str, interface: str) -> None:
         """Release a lease, if it exists."""
         try:
-            await self._addressing.release(ident_of(container, interface), None)
+            await self._address_manager.release(ident_of(container, interface), None)
         except NotFound:
             log.debug("no address to release", extra=fields(container=container, interface=interface))
         key = (container, interface)

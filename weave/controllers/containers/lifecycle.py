@@ -18,11 +18,11 @@ from weave.api.check import FindingReport
 from weave.api.control import DEFAULT_INTERFACE, AttachSpec, ContainerAttachment, DetachSpec
 from weave.api.errors import Conflict, NotFound
 from weave.api.text.ids import short_id
-from weave.controllers.containers.addresses import Addressing, is_requested, refuse_other_lengths
+from weave.controllers.containers.addresses import AddressManager, is_requested, refuse_other_lengths
 from weave.controllers.containers.admission import Admission
-from weave.controllers.containers.announcer import Announcer
+from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.lost import LostInterfaces
-from weave.controllers.containers.names import Naming
+from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.records import (
     ContainerLocks,
     Records,
@@ -58,27 +58,27 @@ class Containers:
         *,
         store: Store,
         datapath: Datapath,
-        addressing: Addressing,
-        naming: Naming,
-        announcer: Announcer,
+        address_manager: AddressManager,
+        name_registrar: NameRegistrar,
+        endpoint_publisher: EndpointPublisher,
         admission: Admission,
         remote_endpoints: RemoteEndpoints,
     ) -> None:
         self._store = store
         self._datapath = datapath
-        self._addressing = addressing
-        self._naming = naming
-        self._announcer = announcer
+        self._address_manager = address_manager
+        self._name_registrar = name_registrar
+        self._endpoint_publisher = endpoint_publisher
         self._admission = admission
         self._remote_endpoints = remote_endpoints
-        self._records = Records(store, announcer)
+        self._records = Records(store, endpoint_publisher)
         self._attached = self._records.attached
         self._container_locks = ContainerLocks()
         self.recovery = Recovery(
             records=self._records,
             datapath=datapath,
-            addressing=addressing,
-            announcer=announcer,
+            address_manager=address_manager,
+            endpoint_publisher=endpoint_publisher,
             remote_endpoints=remote_endpoints,
             container_locks=self._container_locks,
             drop=self._drop,
@@ -135,19 +135,23 @@ class Containers:
         The IP allocation and the attachment are written to disk while the kernel creates the interface. The container
         is announced, and its runtime gets the result, only after the writes have finished and the interface exists.
         """
-        self._addressing.refuse_reserved(spec.container)
+        self._address_manager.refuse_reserved(spec.container)
         async with self._container_locks.hold(spec.container), rollback_on_error() as undo:
             before = await self._existing(spec)
             if before is not None:
                 _refuse_changes(spec, before)
             reserved = self._reserve(spec, before, undo)
             addresses = [each.decided or await each.settled() for each in reserved]
-            gateway = await self._addressing.bridge_address() if spec.default_route or self._naming.enabled else None
+            gateway = (
+                await self._address_manager.bridge_address()
+                if spec.default_route or self._name_registrar.enabled
+                else None
+            )
             request = _request(spec, before, addresses, gateway)
             if request.gateway is not None:
                 request = replace(
                     request,
-                    optional_routes=(*request.optional_routes, *self._addressing.further_default_routes(request)),
+                    optional_routes=(*request.optional_routes, *self._address_manager.further_default_routes(request)),
                 )
             planned = self._planned(spec, before, request, gateway)
             if before is None:
@@ -174,9 +178,9 @@ class Containers:
             if before is None:  # another container may have taken the same MAC in the meantime
                 self._refuse_mac_of_another(spec, attachment.mac)
             undo.callback(self._withdraw, attachment, before, names)
-            self._announcer.announce(endpoint_of(attachment))
+            self._endpoint_publisher.announce(endpoint_of(attachment))
             self._attached[attachment_key(attachment)] = attachment
-            self._naming.publish(names)
+            self._name_registrar.publish(names)
             await self._admission.wait(attachment.container, [address.ip for address in addresses])
             await self.on_attached(attachment)
         if before is None or before.addresses != attachment.addresses:
@@ -215,13 +219,13 @@ class Containers:
     def _reserve(self, spec: AttachSpec, before: ContainerAttachment | None, undo: AsyncExitStack) -> list[Reservation]:
         """Reserve the requested addresses. Newly reserved addresses are released if a later step fails."""
         ident = ident_of(spec.container, spec.interface)
-        known = {*self._addressing.lookup(ident, None), *(() if before is None else before.addresses)}
-        requests = self._addressing.expand(spec.requests)
+        known = {*self._address_manager.lookup(ident, None), *(() if before is None else before.addresses)}
+        requests = self._address_manager.expand(spec.requests)
         refuse_other_lengths(requests, known)
         reserved = []
         for request in requests:
-            reserved.append(self._addressing.reserve(ident, request))
-            undo.push_async_callback(self._addressing.release_unused, ident, reserved[-1], frozenset(known))
+            reserved.append(self._address_manager.reserve(ident, request))
+            undo.push_async_callback(self._address_manager.release_unused, ident, reserved[-1], frozenset(known))
         return reserved
 
     def _planned(
@@ -256,7 +260,7 @@ class Containers:
         """
         if mac == self._datapath.bridge_mac:
             raise Conflict(f"{mac} is the MAC of this host's bridge; choose another with --mac")
-        other = self._announcer.owner_of(mac)
+        other = self._endpoint_publisher.owner_of(mac)
         if other is not None and other != (spec.container, spec.interface):
             raise Conflict(
                 f"{mac} is the MAC of {other[1]} of container {short_id(other[0])}; choose another with --mac"
@@ -268,7 +272,7 @@ class Containers:
         return (
             []
             if not attachment.fqdns
-            else self._naming.registration(
+            else self._name_registrar.registration(
                 attachment.container, attachment.fqdns, [address.ip for address in attachment.addresses]
             )
         )
@@ -282,7 +286,7 @@ class Containers:
     ) -> None:
         """Roll back a failed attach in the state file: restore or delete the attachment; delete its new DNS names."""
         record = removal_of(planned) if before is None else row_of(before)
-        await self._store.commit([record, *self._naming.withdrawal(names)])
+        await self._store.commit([record, *self._name_registrar.withdrawal(names)])
 
     async def _attach_interface(
         self,
@@ -305,17 +309,17 @@ class Containers:
         self, attachment: ContainerAttachment, before: ContainerAttachment | None, names: Sequence[Change]
     ) -> None:
         """Withdraw a failed attachment's endpoint and DNS names from gossip; restore the earlier attachment, if any."""
-        self._naming.publish(self._naming.withdrawal(names))
+        self._name_registrar.publish(self._name_registrar.withdrawal(names))
         if before is None:
             self._attached.pop(attachment_key(attachment), None)
-            self._announcer.withdraw(attachment.mac, *attachment_key(attachment))
+            self._endpoint_publisher.withdraw(attachment.mac, *attachment_key(attachment))
             return
         self._attached[attachment_key(before)] = before
-        self._announcer.announce(endpoint_of(before))
+        self._endpoint_publisher.announce(endpoint_of(before))
 
     async def detach(self, spec: DetachSpec) -> list[IPInterface]:
         """Detach a container, or remove some of its addresses; return the removed addresses."""
-        self._addressing.refuse_reserved(spec.container)
+        self._address_manager.refuse_reserved(spec.container)
         async with self._container_locks.hold(spec.container):
             removed: list[IPInterface] = []
             self.lost.forget(container=spec.container)
@@ -337,8 +341,8 @@ class Containers:
                 await self._datapath.rename(container, interface, other)
                 await self._release(container, interface)
                 for address in held.addresses:
-                    await self._addressing.fulfil(ident_of(other, interface), SpecificAddress(address))
-                self._announcer.withdraw(held.mac, container, interface)
+                    await self._address_manager.fulfil(ident_of(other, interface), SpecificAddress(address))
+                self._endpoint_publisher.withdraw(held.mac, container, interface)
                 await self._records.save(renamed)
                 await self._store.commit([removal_of(held)])
                 self._attached.pop((container, interface), None)
@@ -355,7 +359,7 @@ class Containers:
                 attachment = self._attached.get(key)
                 if attachment is None or address not in (None, *(item.ip for item in attachment.addresses)):
                     continue
-                kept = tuple(name for name in attachment.fqdns if not self._naming.is_same_name(name, fqdn))
+                kept = tuple(name for name in attachment.fqdns if not self._name_registrar.is_same_name(name, fqdn))
                 if kept != attachment.fqdns:
                     await self._records.save(replace(attachment, fqdns=kept))
 
@@ -365,7 +369,7 @@ class Containers:
         removed = [
             address
             for address in attachment.addresses
-            if not requests or is_requested(address, requests, self._addressing.default_subnets)
+            if not requests or is_requested(address, requests, self._address_manager.default_subnets)
         ]
         kept = tuple(address for address in attachment.addresses if address not in removed)
         if kept:
@@ -384,7 +388,7 @@ class Containers:
             for address in dict.fromkeys(item.ip for item in removed):
                 if all(address != item.ip for item in kept):
                     await self._release(container, interface, address)
-                    await self._naming.remove(container, None, address)
+                    await self._name_registrar.remove(container, None, address)
             await self._records.save(replace(attachment, addresses=kept))
 
     async def _drop(self, attachment: ContainerAttachment) -> None:
@@ -396,14 +400,14 @@ class Containers:
         container, interface = attachment_key(attachment)
         with shielded(f"the removal of {interface} of container {short_id(container)}"):
             await self._datapath.detach(container, interface)
-            self._announcer.withdraw(attachment.mac, container, interface)
+            self._endpoint_publisher.withdraw(attachment.mac, container, interface)
             await self._release(container, interface)
             is_last = not any(other != (container, interface) for other in self._attached if other[0] == container)
-            names = self._naming.removal(
+            names = self._name_registrar.removal(
                 container, None if is_last else [address.ip for address in attachment.addresses]
             )
             await self._store.commit([removal_of(attachment), *names])
-            self._naming.publish(names)
+            self._name_registrar.publish(names)
             self._attached.pop((container, interface), None)
 
     async def _remove_leftovers(self, container: str, interface: str | None) -> None:
@@ -423,7 +427,7 @@ class Containers:
 
     async def _release(self, container: str, interface: str, address: IPAddress | None = None) -> None:
         with suppress(NotFound):
-            await self._addressing.release(ident_of(container, interface), address)
+            await self._address_manager.release(ident_of(container, interface), address)
 
 
 async def _no_hook(_attachment: ContainerAttachment) -> None:

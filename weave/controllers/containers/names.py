@@ -11,8 +11,8 @@ from store import Store
 from store.changes import Change, Delete, Put
 from weave.addresses import IPAddress
 from weave.api.errors import FeatureOff
-from weave.controllers.part import Part
-from weave.dns import Catalogue
+from weave.controllers.component import Component
+from weave.dns import RecordStore
 from weave.dns.labels import registered_name
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
@@ -24,13 +24,13 @@ SHARED_SUFFIX = ":pod"
 """Suffix of the container id for names that the Kubernetes agent registers. They are removed with the container."""
 
 
-class Naming:
+class NameRegistrar:
     """Publishes local DNS records in the gossip channel `dns`, and adds all peers' records to the record store."""
 
-    def __init__(self, *, store: Store, mesh: MeshService, catalogue: Catalogue | None, me: PeerName) -> None:
+    def __init__(self, *, store: Store, mesh: MeshService, record_store: RecordStore | None, me: PeerName) -> None:
         self._store = store
         self._mesh = mesh
-        self._catalogue = catalogue
+        self._record_store = record_store
         self._me = me
         self._registered: set[bytes] = set()
         """The keys of the local entries."""
@@ -38,22 +38,24 @@ class Naming:
     @property
     def enabled(self) -> bool:
         """Return whether this router runs a DNS server."""
-        return self._catalogue is not None
+        return self._record_store is not None
 
     @property
-    def catalogue(self) -> Catalogue:
+    def record_store(self) -> RecordStore:
         """Return the DNS record store; raise `FeatureOff` if this router runs without DNS."""
-        if self._catalogue is None:
+        if self._record_store is None:
             raise FeatureOff("this router runs without DNS (--no-dns)")
-        return self._catalogue
+        return self._record_store
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(name="names", recover=self.recover, channels={CHANNEL: self.entries_changed}, refused=self._refused)
+        return Component(
+            name="names", recover=self.recover, channels={CHANNEL: self.entries_changed}, refused=self._refused
+        )
 
     def _refused(self) -> Counter[str]:
-        refused = {} if self._catalogue is None else self._catalogue.refused
+        refused = {} if self._record_store is None else self._record_store.refused
         return Counter({f"name {reason}": count for reason, count in refused.items()})
 
     async def recover(self) -> None:
@@ -70,11 +72,11 @@ class Naming:
 
     def check(self, fqdn: str) -> None:
         """Raise `LocalError` if a name cannot be registered."""
-        registered_name(fqdn, self.catalogue.domain)
+        registered_name(fqdn, self.record_store.domain)
 
     def is_same_name(self, registered: str, fqdn: str | None) -> bool:
         """Return whether a registered name equals `fqdn` after normalisation. If `fqdn` is None, any name matches."""
-        domain = self.catalogue.domain
+        domain = self.record_store.domain
         return fqdn is None or registered_name(registered, domain) == registered_name(fqdn, domain)
 
     def registration(self, container: str, fqdns: Sequence[str], addresses: Sequence[IPAddress]) -> list[Change]:
@@ -83,7 +85,7 @@ class Naming:
         The caller stores the rows, then calls `publish`. Existing registrations are omitted, so that a rollback does
         not remove them.
         """
-        rows = [self.catalogue.add(container, fqdn, address) for fqdn in fqdns for address in addresses]
+        rows = [self.record_store.add(container, fqdn, address) for fqdn in fqdns for address in addresses]
         return [Put(TABLE, key, value) for key, value in rows if key not in self._registered]
 
     def removal(self, container: str, addresses: Sequence[IPAddress] | None) -> list[Change]:
@@ -91,10 +93,10 @@ class Naming:
 
         The caller stores the changes, then calls `publish`.
         """
-        if self._catalogue is None:
+        if self._record_store is None:
             return []
         found = [
-            self._catalogue.remove(owner, None, address)
+            self._record_store.remove(owner, None, address)
             for owner in (container, container + SHARED_SUFFIX)
             for address in ((None,) if addresses is None else addresses)
         ]
@@ -111,9 +113,9 @@ class Naming:
 
     async def remove(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         """Remove the local DNS records that match all given arguments. Succeed even if no record matches."""
-        if self._catalogue is None:
+        if self._record_store is None:
             return
-        keys = self._catalogue.remove(container, fqdn, address)
+        keys = self._record_store.remove(container, fqdn, address)
         if keys:
             await self._store.commit([Delete(TABLE, key) for key in keys])
         for key in keys:
@@ -121,18 +123,18 @@ class Naming:
 
     def entries_changed(self, changes: Sequence[ChannelChange]) -> None:
         """Pass changed entries of other peers to the DNS record store."""
-        if self._catalogue is not None:
-            self._catalogue.entries_changed([(change.owner, change.key, change.value) for change in changes])
+        if self._record_store is not None:
+            self._record_store.entries_changed([(change.owner, change.key, change.value) for change in changes])
 
     def resolve(self, name: str) -> list[IPAddress]:
         """Return the addresses of a name in the weave domain."""
-        return self.catalogue.addresses(name)
+        return self.record_store.addresses(name)
 
     def _publish(self, key: bytes, value: bytes | None) -> None:
         if value is None:
             self._registered.discard(key)
         else:
             self._registered.add(key)
-        if self._catalogue is not None:
-            self._catalogue.entries_changed([(self._me, key, value)])
+        if self._record_store is not None:
+            self._record_store.entries_changed([(self._me, key, value)])
         self._mesh.publish(CHANNEL, key, value)

@@ -11,7 +11,7 @@ from store import Store
 from store.changes import Delete, Put
 from weave.addresses import parse_interface, without_zone
 from weave.api.control import DEFAULT_INTERFACE, ContainerAttachment
-from weave.controllers.containers.announcer import Announcer
+from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.errors import LocalError, WeaveError
 from weave.labels import check_labels
 from weave.net import Endpoint, Grant
@@ -53,11 +53,11 @@ def attachment_key(attachment: ContainerAttachment) -> tuple[str, str]:
 class Records:
     """Stores this host's attachments: one record for each container interface that is attached to weave."""
 
-    def __init__(self, store: Store, announcer: Announcer) -> None:
+    def __init__(self, store: Store, endpoint_publisher: EndpointPublisher) -> None:
         self.attached: dict[tuple[str, str], ContainerAttachment] = {}
         """By container and interface."""
         self._store = store
-        self._announcer = announcer
+        self._endpoint_publisher = endpoint_publisher
 
     async def stored(self) -> dict[tuple[str, str], ContainerAttachment]:
         """Return the attachments in the state file."""
@@ -67,7 +67,7 @@ class Records:
         """Store an attachment, and announce it to other hosts."""
         await self._store.commit([row_of(attachment)])
         self.attached[attachment_key(attachment)] = attachment
-        self._announcer.announce(endpoint_of(attachment))
+        self._endpoint_publisher.announce(endpoint_of(attachment))
 
 
 async def grants_of(store: Store) -> dict[tuple[str, str], Grant]:

@@ -14,8 +14,8 @@ from weave.addresses import IPInterface
 from weave.api.address_request import SpecificAddress
 from weave.api.control import ContainerAttachment
 from weave.api.errors import Conflict
-from weave.controllers.containers.addresses import Addressing
-from weave.controllers.containers.announcer import Announcer
+from weave.controllers.containers.addresses import AddressManager
+from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.records import ContainerLocks, Records, attachment_key, endpoint_of, ident_of
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
 from weave.errors import EnvironmentFailure, WeaveError
@@ -34,8 +34,8 @@ class Recovery:
         *,
         records: Records,
         datapath: Datapath,
-        addressing: Addressing,
-        announcer: Announcer,
+        address_manager: AddressManager,
+        endpoint_publisher: EndpointPublisher,
         remote_endpoints: RemoteEndpoints,
         container_locks: ContainerLocks,
         drop: Callable[[ContainerAttachment], Awaitable[None]],
@@ -43,8 +43,8 @@ class Recovery:
         """`drop` is the callback that detaches a container interface and releases its addresses and names."""
         self._records = records
         self._datapath = datapath
-        self._addressing = addressing
-        self._announcer = announcer
+        self._address_manager = address_manager
+        self._endpoint_publisher = endpoint_publisher
         self._remote_endpoints = remote_endpoints
         self._container_locks = container_locks
         self._drop = drop
@@ -60,7 +60,7 @@ class Recovery:
         self._records.attached.update(remembered)
         for key, found in sorted(alive.items()):
             if key in remembered:
-                self._announcer.announce(endpoint_of(remembered[key]))
+                self._endpoint_publisher.announce(endpoint_of(remembered[key]))
             else:
                 await self._adopt(
                     ContainerAttachment(
@@ -102,7 +102,7 @@ class Recovery:
     def _is_held_by_another(self, found: ContainerAttachment, address: IPInterface) -> bool:
         """Return whether IPAM or an attachment record assigns this IP to a different owner on this host."""
         key = attachment_key(found)
-        return self._addressing.is_held_by_another(ident_of(*key), address.ip) or any(
+        return self._address_manager.is_held_by_another(ident_of(*key), address.ip) or any(
             address.ip == held.ip
             for other, attachment in self._records.attached.items()
             if other != key
@@ -143,7 +143,7 @@ class Recovery:
                     (
                         orphan,
                         address,
-                        self._addressing.reserve(ident_of(*attachment_key(orphan)), SpecificAddress(address)),
+                        self._address_manager.reserve(ident_of(*attachment_key(orphan)), SpecificAddress(address)),
                     )
                 )
             except WeaveError as exc:

@@ -10,8 +10,8 @@ from dataclasses import replace
 
 from weave.addresses import IPNetwork, ip_network
 from weave.api.report import MODE_DIRECT, MODE_NONE, MODE_VXLAN, NOT_DIRECT, VXLAN_FAILED
+from weave.controllers.component import Component
 from weave.controllers.links.underlay import LinkDecision
-from weave.controllers.part import Part
 from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.net import DirectLinks, DirectPeer, Endpoint
@@ -67,9 +67,9 @@ class DirectPaths:
         self._refused: dict[PeerName, str] = {}
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(
+        return Component(
             name="direct links",
             tasks=(self.links.run,),
             leave=self.links.leave,

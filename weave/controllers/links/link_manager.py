@@ -18,6 +18,7 @@ import trio
 from weave.addresses import IPAddress, host_of, ip_address, ip_network, mac_bytes
 from weave.api.report import BEHIND_NAT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.config.settings import Settings
+from weave.controllers.component import Component
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import CHANNEL, decode_endpoint, mac_of
 from weave.controllers.links.adopted_entries import AdoptedEntries
@@ -36,7 +37,6 @@ from weave.controllers.links.underlay import (
     wants_tunnel,
     within,
 )
-from weave.controllers.part import Part
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
@@ -164,9 +164,9 @@ class LinkManager:
         return frozenset(peer for peer, (_, since) in self._since.items() if now < since + STARTING_S)
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(
+        return Component(
             name="links",
             tasks=(self.run, self._drift_reconciler.run),
             channels={CHANNEL: self.endpoints_changed},

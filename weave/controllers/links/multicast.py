@@ -23,8 +23,8 @@ from math import inf
 
 import trio
 
+from weave.controllers.component import Component
 from weave.controllers.containers.endpoints import MAC_BYTES
-from weave.controllers.part import Part
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
@@ -118,9 +118,9 @@ class Multicast:
         )
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(
+        return Component(
             name="multicast groups",
             tasks=(self.run,),
             channels={CHANNEL: self.entries_changed},

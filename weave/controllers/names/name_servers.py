@@ -16,11 +16,11 @@ import trio
 
 from weave.addresses import IPAddress, IPInterface, ip_network
 from weave.config.settings import Settings
+from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.controllers.containers.endpoints import CHANNEL
-from weave.controllers.part import Part
 from weave.controllers.synced import Synced
-from weave.dns import Catalogue, DnsConfig, DnsServer
+from weave.dns import DnsConfig, DnsServer, RecordStore
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.mesh.service import MeshService
@@ -79,7 +79,7 @@ class NameServers:
     def __init__(
         self,
         settings: Settings,
-        catalogue: Catalogue,
+        record_store: RecordStore,
         mesh: MeshService,
         me: PeerName,
         endpoints: Callable[[], Iterable[Endpoint]],
@@ -87,7 +87,7 @@ class NameServers:
     ) -> None:
         """`endpoints` returns the endpoints of all reachable hosts."""
         self.server = DnsServer(
-            catalogue,
+            record_store,
             DnsConfig(
                 clients=(*settings.ipalloc_range, *map(ip_network, settings.dns_addresses)),
                 resolv_conf=settings.resolv_conf,
@@ -97,7 +97,7 @@ class NameServers:
         self._port = DnsPort()
         self._port.table.on_applied = lambda: self.server.set_rewritten(True)
         self._port.table.on_diverged = lambda: self.server.set_rewritten(False)
-        self._catalogue = catalogue
+        self._record_store = record_store
         self._kernel = DnsAddresses(settings.bridge, settings.dns_addresses)
         self._mesh = mesh
         self._me = me
@@ -109,9 +109,9 @@ class NameServers:
         self._stale = trio.Event()
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(
+        return Component(
             name="name servers",
             tasks=(self.run,),
             peers_changed=self.reachable,
@@ -131,7 +131,7 @@ class NameServers:
     def reachable(self, peers: frozenset[PeerName]) -> None:
         """Set the reachable peers."""
         recent = self._recent.update(peers, trio.current_time())
-        self._catalogue.reachable(peers, recent if self._kernel.addresses else frozenset())
+        self._record_store.reachable(peers, recent if self._kernel.addresses else frozenset())
         self._stale.set()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

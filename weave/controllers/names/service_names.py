@@ -10,8 +10,8 @@ from contextlib import suppress
 from store import Store
 from store.changes import Change, Delete, Put
 from weave.api.errors import FeatureOff
-from weave.controllers.part import Part
-from weave.dns import Catalogue
+from weave.controllers.component import Component
+from weave.dns import RecordStore
 from weave.dns.cluster.services import BadService, ClusterService, read_changes, read_service
 from weave.dns.cluster.zone import ClusterZone
 from weave.errors import LocalError
@@ -25,21 +25,21 @@ TABLE = "router.services"
 class ServiceNames:
     """Stores the Kubernetes services and keeps the cluster's DNS zone up to date."""
 
-    def __init__(self, store: Store, catalogue: Catalogue | None, zone: ClusterZone | None) -> None:
+    def __init__(self, store: Store, record_store: RecordStore | None, zone: ClusterZone | None) -> None:
         """`zone` is None if this router does not serve a Kubernetes cluster domain."""
         self._store = store
-        self._catalogue = catalogue
+        self._record_store = record_store
         self._zone = zone
         self._stored: dict[str, bytes] = {}
         self._missing: set[str] | None = None
         """During a complete update: the stored services that the update has not listed yet. Otherwise None."""
-        if catalogue is not None:
-            catalogue.cluster = zone
+        if record_store is not None:
+            record_store.cluster = zone
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(name="names of Kubernetes services", recover=self.recover)
+        return Component(name="names of Kubernetes services", recover=self.recover)
 
     async def recover(self) -> None:
         """Load the stored Kubernetes services. Delete them if this router no longer serves the cluster domain."""
@@ -92,5 +92,5 @@ class ServiceNames:
             self._stored[key] = document
 
     def _notify_catalogue(self) -> None:
-        if self._catalogue is not None:
-            self._catalogue.cluster_changed()
+        if self._record_store is not None:
+            self._record_store.cluster_changed()

@@ -18,7 +18,7 @@ from weave.addresses import IPAddress, IPNetwork, ip_network, join_host_port, ma
 from weave.api.report import BgpReport
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.config.bgp import ConfiguredRouter
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure, RemoteError, WeaveError
 from weave.features.bgp.anycast import ADVERTISED, Anycast
 from weave.features.bgp.connection import connect, local_address
@@ -102,9 +102,9 @@ class BgpSpeaker:
         )
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(
+        return Component(
             name="BGP",
             tasks=(self.run,) if self._neighbours else (),
             leave=self._leave,

@@ -7,7 +7,7 @@ from typing import Protocol
 import trio
 
 from weave.addresses import IPAddress
-from weave.controllers.containers.announcer import Announcer
+from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.exposure import HostExposure
 from weave.features.bgp.prefixes import HostRoutes, host_routes
 from weave.ipam import Allocators
@@ -44,7 +44,7 @@ class RouteSources:
     """The sources of the advertised prefixes: IPAM blocks, containers, services and VIPs."""
 
     ipam: Allocators | None
-    announcer: Announcer
+    endpoint_publisher: EndpointPublisher
     exposure: HostExposure
     services: ServiceSource
     vips: VipSource
@@ -53,7 +53,7 @@ class RouteSources:
         """Return the prefixes to advertise; None while this host has no overlay address (`weave expose`)."""
         if not self.exposure.is_exposed:
             return None
-        containers = [address.ip for endpoint in self.announcer.local() for address in endpoint.addresses]
+        containers = [address.ip for endpoint in self.endpoint_publisher.local() for address in endpoint.addresses]
         service_ips, idle = self.services.advertised()
         routes = host_routes(
             [] if self.ipam is None else self.ipam.own_blocks(),

@@ -2,7 +2,7 @@
 
 from store import Store
 from store.changes import Delete
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
 from weave.features.clusters.kernel_routes import ClusterRoutes
 from weave.mesh.gossip.rows import Tables
@@ -10,7 +10,7 @@ from weave.mesh.inter_cluster import InterClusterStore
 from weave.system.reconciler import Reconciler
 
 
-def cleanup_part(routes: ClusterRoutes, store: Store, stored: Tables) -> Part:
+def cleanup_component(routes: ClusterRoutes, store: Store, stored: Tables) -> Component:
     """Return the task that removes all routes to other clusters, and then deletes the stored inter-cluster state."""
 
     async def clean_up() -> None:
@@ -20,4 +20,4 @@ def cleanup_part(routes: ClusterRoutes, store: Store, stored: Tables) -> Part:
         await InterClusterStore(store).commit([Delete(table, key) for table, rows in stored.items() for key in rows])
 
     reconciler = Reconciler("cluster-cleanup", clean_up, impact="cannot remove the routes to other clusters")
-    return Part(name="former clusters", tasks=(reconciler.run,))
+    return Component(name="former clusters", tasks=(reconciler.run,))

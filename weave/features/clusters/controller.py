@@ -18,12 +18,12 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.report import EndpointReport
 from weave.api.trace import StepReport
 from weave.clusters import CLUSTER, JOIN_VERSION, Cluster
+from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.controllers.containers.endpoints import endpoint_report
 from weave.controllers.containers.range_watch import is_inside
 from weave.controllers.disk import Persister
 from weave.controllers.links.linked_peers import LinkedPeers
-from weave.controllers.part import Part
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.errors import WeaveError
 from weave.features.clusters.exchange import Exporter, Importer, Imports
@@ -139,14 +139,14 @@ class Clusters:
         inter.on_persist = lambda changes: self._host.persister.enqueue(with_table_prefix(changes))
 
     @property
-    def base_part(self) -> Part:
+    def base_component(self) -> Component:
         """Return the task that runs the inter-cluster mesh. Start it before the local mesh accepts connections."""
-        return Part(name="inter-cluster mesh", tasks=(self._inter.run,))
+        return Component(name="inter-cluster mesh", tasks=(self._inter.run,))
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this feature."""
-        return Part(
+        return Component(
             name="clusters",
             warnings=self._warnings,
             refused=self._refused,
@@ -380,8 +380,8 @@ class Clusters:
 
         If the name has no address, return the addresses that unreachable hosts of other clusters registered for it.
         """
-        catalogue = self._host.imports.catalogue
-        return () if catalogue is None else catalogue.addresses(fqdn) or catalogue.joined.registered(fqdn)
+        record_store = self._host.imports.record_store
+        return () if record_store is None else record_store.addresses(fqdn) or record_store.joined.registered(fqdn)
 
     def _disconnected(self) -> Iterator[str]:
         yield from (unreachable_text(row["Name"]) for row in self.reports() if row["State"] == UNREACHABLE)

@@ -14,9 +14,9 @@ from weave.clusters import Cluster
 from weave.controllers.containers import endpoints, names
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.links import multicast
-from weave.dns import Catalogue
-from weave.dns.catalogue import COMMON
+from weave.dns import RecordStore
 from weave.dns.entry import decode_name_entry
+from weave.dns.record_store import COMMON
 from weave.features.clusters.pod_labels import decode_pod_labels, with_pod_labels
 from weave.labels import UNKNOWN_LABELS, Labels, PodLabels
 from weave.mesh.gossip.entries import ChannelChange
@@ -80,7 +80,7 @@ class Imports:
     """The components that receive the endpoints, DNS names and multicast groups of joined clusters."""
 
     endpoints: EndpointTable
-    catalogue: Catalogue | None
+    record_store: RecordStore | None
     groups_changed: Callable[[Sequence[ChannelChange]], None]
     links_changed: Callable[[], None]
 
@@ -112,9 +112,9 @@ class Importer:
                     for entry in core.entries_of(channel, peer)
                 ],
             )
-        if self._imports.catalogue is not None:
-            self._imports.catalogue.joined.reachable = core.reachable()
-            self._imports.catalogue.joined_changed()
+        if self._imports.record_store is not None:
+            self._imports.record_store.joined.reachable = core.reachable()
+            self._imports.record_store.joined_changed()
         self._imports.links_changed()
 
     def entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
@@ -122,7 +122,7 @@ class Importer:
         self._apply(channel, [change for change in changes if change.owner in self._peers])
 
     def _apply(self, channel: str, changes: Sequence[ChannelChange]) -> None:
-        catalogue = self._imports.catalogue
+        record_store = self._imports.record_store
         if not changes:
             return
         if channel == multicast.CHANNEL:
@@ -131,10 +131,10 @@ class Importer:
             for change in changes:
                 self._put_endpoint(change)
             self._imports.links_changed()
-        elif channel == names.CHANNEL and catalogue is not None:
+        elif channel == names.CHANNEL and record_store is not None:
             for change in changes:
-                self._put_name(catalogue, change)
-            catalogue.joined_changed()
+                self._put_name(record_store, change)
+            record_store.joined_changed()
 
     def _put_endpoint(self, change: ChannelChange) -> None:
         endpoint, mac = None, endpoints.mac_of(change.key)
@@ -151,8 +151,8 @@ class Importer:
                     self._pod_labels[change.owner, mac] = labels
         self._imports.endpoints.put(change.owner, mac, endpoint)
 
-    def _put_name(self, catalogue: Catalogue, change: ChannelChange) -> None:
-        catalogue.joined.remove(change.owner, change.key)
+    def _put_name(self, record_store: RecordStore, change: ChannelChange) -> None:
+        record_store.joined.remove(change.owner, change.key)
         if change.value is None:
             return
         try:
@@ -161,7 +161,7 @@ class Importer:
             self.refused["bad name of another cluster"] += 1
             return
         if self._is_in_range(change.owner, entry.address):
-            catalogue.joined.put(change.owner, change.key, self._peers[change.owner].name, entry)
+            record_store.joined.put(change.owner, change.key, self._peers[change.owner].name, entry)
 
     def _is_in_range(self, peer: PeerName, address: IPAddress) -> bool:
         return any(address in range_ for range_ in self._peers[peer].ranges)

@@ -24,8 +24,8 @@ from weave.api.flows import FlowQuery, FlowReport
 from weave.api.report import Report
 from weave.api.trace import BROKEN, DIRECTIONS
 from weave.config.settings import Settings
+from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import LinkedPeers
-from weave.controllers.part import Parts
 from weave.controllers.rpc import CHECK, CHECKS_FEATURE, Body, RpcChannel, call_all
 from weave.errors import LocalError
 from weave.features.diagnosis.bundles import Bundles
@@ -110,15 +110,15 @@ class Checker:
         host_checker: HostChecker,
         tunnels: Sequence[str],
         flows: Flows,
-        parts: Parts,
+        components: ComponentRegistry,
         linked: LinkedPeers,
     ) -> None:
         self.calls = RpcChannel(mesh, CHECK, self._respond, 3 * MAX_PROBES)
         self.captures = Captures(linked, reader, report, tunnels)
-        prober = Prober(linked, self.calls, reader, self.captures, parts)
-        self._paths = Paths(tracer, prober, reader, self.calls, report, parts)
+        prober = Prober(linked, self.calls, reader, self.captures, components)
+        self._paths = Paths(tracer, prober, reader, self.calls, report, components)
         self._lan = LanPaths(mesh, self.calls, self._paths, prober, tracer, report)
-        self._parts = parts
+        self._components = components
         self.bundles = Bundles(settings, self.calls, report)
         self._host_checker = host_checker
         self._flows = flows
@@ -127,10 +127,10 @@ class Checker:
 
     async def between(self, source: str, destination: str, flow: Flow) -> CheckReport:
         """Check the path from the source to each address of the destination."""
-        report = self._parts.with_name(self._report(), destination)
+        report = self._components.with_name(self._report(), destination)
         not_found, pairs = None, []
         try:
-            pairs = find_pairs(report, source, destination, self._parts.virtual_servers())
+            pairs = find_pairs(report, source, destination, self._components.virtual_servers())
         except NotFound as exc:
             not_found = exc
         if not_found is not None:
@@ -148,7 +148,9 @@ class Checker:
             if isinstance(resolved, dict):
                 return resolved
             pairs = [resolved]
-        pairs = [(src, replace(dst, server=dst.server or self._parts.imported_at(dst.address))) for src, dst in pairs]
+        pairs = [
+            (src, replace(dst, server=dst.server or self._components.imported_at(dst.address))) for src, dst in pairs
+        ]
         if flow.is_chosen and pairs[0][1].server is not None:  # services with different ports can share a VIP
             pairs = [
                 (src, dst) for src, dst in pairs if dst.server and dst.server.target(flow.protocol, flow.port)
@@ -235,12 +237,14 @@ class Checker:
         found = await gather(
             lambda item: self._paths.check(src, named_end(report, item), tried, targets), backends[:MAX_BACKENDS]
         )
-        current = {str(item) for each in self._parts.virtual_servers() for item in each.backends}  # some may have left
+        current = {
+            str(item) for each in self._components.virtual_servers() for item in each.backends
+        }  # some may have left
         return [path, *(item for item in found if item["Trace"]["To"]["Address"] in current)]
 
     async def _own_findings(self, report: Report, *, is_initiator: bool) -> list[FindingReport]:
         """Return this host's findings. If `weave check` ran here (`is_initiator`), also probe service IPs and VIPs."""
-        servers, host = self._parts.virtual_servers() if is_initiator else [], report["Router"]["NickName"]
+        servers, host = self._components.virtual_servers() if is_initiator else [], report["Router"]["NickName"]
         checked, probed = await gather(
             lambda job: job(),
             [
@@ -253,7 +257,7 @@ class Checker:
                 ),
             ],
         )
-        for item in self._parts.findings():
+        for item in self._components.findings():
             if item["Host"] or is_initiator:
                 checked.append({**item, "Host": item["Host"] and host})
         return [*checked, *probed]

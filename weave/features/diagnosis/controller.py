@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.controllers.rpc import CAPTURE, CHECK, CHECKS_FEATURE, LAN_PROBES_FEATURE, TRACE
 from weave.names import PeerName
 
@@ -25,9 +25,9 @@ class LazyDiagnosis:
         self._created = trio.Event()
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks, features and message handlers that the router registers for diagnosis."""
-        return Part(
+        return Component(
             name="diagnosis",
             tasks=(self.run,),
             features={CHECKS_FEATURE: True, LAN_PROBES_FEATURE: True},

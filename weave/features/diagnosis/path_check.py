@@ -19,7 +19,7 @@ from weave.api.check import PacketsReport, PathReport, read_finding
 from weave.api.flows import FlowReport
 from weave.api.report import Report
 from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport, TraceReport, step
-from weave.controllers.part import Parts
+from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
 from weave.features.diagnosis.conclusion import QUALITY, is_answered, is_denial, weigh_pings
@@ -57,9 +57,9 @@ class Paths:
         reader: KernelReader,
         calls: RpcChannel,
         report: Callable[[], Report],
-        parts: Parts,
+        components: ComponentRegistry,
     ) -> None:
-        self._parts, self._servers = parts, Recent(parts.virtual_servers)
+        self._components, self._servers = components, Recent(components.virtual_servers)
         self.slots = trio.CapacityLimiter(MAX_PROBES)
         self._tracer = tracer
         self._prober = prober
@@ -112,7 +112,7 @@ class Paths:
             for flow in flows
             if flow.title not in answered and (flow.title in path["Services"] or not (path["Services"] or answered))
         ]
-        if failed and (reasons := [*_unserved(dst, failed[0])] or self._parts.explain(src.endpoint, dst.address)):
+        if failed and (reasons := [*_unserved(dst, failed[0])] or self._components.explain(src.endpoint, dst.address)):
             path["Trace"][DIRECTIONS][0]["Steps"] += reasons
             return path
         is_healthy = flows[0].title in answered and all(item["Step"] != QUALITY for item in path["Names"])

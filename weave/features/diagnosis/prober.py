@@ -23,8 +23,8 @@ from weave.api.check import HopReport, PacketsReport
 from weave.api.report import Report
 from weave.api.trace import BROKEN, StepReport, step
 from weave.clock import sleep_about
+from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import LinkedPeers
-from weave.controllers.part import Parts
 from weave.controllers.rpc import CAPTURE, Body, RpcChannel
 from weave.features.diagnosis.conclusion import QUALITY, is_answered
 from weave.features.diagnosis.findings.host import EXTERNAL, own_addresses, underlay_addresses
@@ -129,9 +129,14 @@ class Prober:
     """Sends probes from local containers, for the local API and for other routers."""
 
     def __init__(
-        self, peers: LinkedPeers, calls: RpcChannel, reader: KernelReader, captures: Captures, parts: Parts
+        self,
+        peers: LinkedPeers,
+        calls: RpcChannel,
+        reader: KernelReader,
+        captures: Captures,
+        components: ComponentRegistry,
     ) -> None:
-        self._peers, self._parts = peers, parts
+        self._peers, self._components = peers, components
         self._calls = calls
         self._reader = reader
         self._captures = captures
@@ -140,7 +145,7 @@ class Prober:
         """Send probes from a local endpoint. If they are answered, also test large packets and the path's quality."""
         source = end.address if is_address(end.arg) and other.endpoint is not None else None
         if other.endpoint is None and other.server is None:  # the address may be in a joined cluster
-            other = replace(other, endpoint=self._parts.locate(other.address))
+            other = replace(other, endpoint=self._components.locate(other.address))
         places, watched = self._reader.place_of(end), None if other.is_local else other
         if other.server is None:  # a service's backends are probed one by one
             places[PROXY] = HTTP_PROXY

@@ -12,9 +12,9 @@ from weave.api.report import Report
 from weave.api.text.completion import refuse_extra
 from weave.api.trace import TraceReport
 from weave.config.settings import Settings
+from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.lifecycle import Containers
 from weave.controllers.links.linked_peers import LinkedPeers
-from weave.controllers.part import Parts
 from weave.controllers.rpc import CAPTURE, CHECK, TRACE
 from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import LocalError
@@ -45,10 +45,10 @@ class DiagnosisService:
         report: Callable[[], Report],
         is_gateway: Callable[[], bool],
         flows: Flows,
-        extras: Callable[[], Iterable[ExtraAttachment]],
-        parts: Parts,
+        secondary_interfaces: Callable[[], Iterable[ExtraAttachment]],
+        components: ComponentRegistry,
     ) -> None:
-        self._extras = extras
+        self._secondary_interfaces = secondary_interfaces
         self._report = report = Recent(report)
         reader = KernelReader(settings, datapath, containers, report)
         self._policy = policy = PolicyController(settings.socket.with_name(NPC_SOCKET_NAME))
@@ -63,7 +63,7 @@ class DiagnosisService:
             host_checker=HostChecker(settings, reader, policy, report, is_gateway),
             tunnels=tunnels,
             flows=flows,
-            parts=parts,
+            components=components,
             linked=linked,
         )
         self.bundles = self.checker.bundles
@@ -83,7 +83,7 @@ class DiagnosisService:
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
         """Compare the desired and the actual state on the path between two endpoints."""
         self._report.expire()
-        refuse_extra(self._extras(), (source, destination))
+        refuse_extra(self._secondary_interfaces(), (source, destination))
         report = self._report()
         flow = backend_flow(report, destination, read_flow(port))
         return await self.tracer.between(report, *find_ends(report, source, destination), flow)
@@ -97,7 +97,7 @@ class DiagnosisService:
             return await self.checker.everywhere()
         if source is None or destination is None:
             raise LocalError("specify both a source and a destination, or neither to check all hosts")
-        refuse_extra(self._extras(), (source, destination))
+        refuse_extra(self._secondary_interfaces(), (source, destination))
         return await self.checker.between(source, destination, replace(read_flow(port), repairs=repair))
 
     async def policies(self, address: str) -> Sequence[object] | None:

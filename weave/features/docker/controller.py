@@ -13,10 +13,10 @@ from weave.api.server.app import Statistics
 from weave.api.server.serve import serve_app
 from weave.clock import sleep_about
 from weave.config.settings import Settings
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.component import Component
+from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.lifecycle import Containers
-from weave.controllers.containers.names import Naming
-from weave.controllers.part import Part
+from weave.controllers.containers.names import NameRegistrar
 from weave.errors import WeaveError
 from weave.features.docker.daemon import Daemon
 from weave.features.docker.driver.aliases import DRIVER, legacy_names, socket_path
@@ -36,7 +36,7 @@ from weave.features.docker.networks import Networks
 from weave.features.docker.reattach import Reattacher
 from weave.features.docker.removal import remove_networks
 from weave.features.docker.service_labels import DefineService, ServiceLabels
-from weave.features.networks.controller import ExtraInterfaces
+from weave.features.networks.controller import SecondaryInterfaces
 from weave.logs import fields
 from weave.names import PeerName
 from weave.net import Datapath
@@ -69,9 +69,9 @@ class DockerService:
     forward_policy: ForwardPolicy
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the task that the router runs for Docker."""
-        return Part(name="Docker", tasks=(self.run,), warnings=self.service_labels.warnings)
+        return Component(name="Docker", tasks=(self.run,), warnings=self.service_labels.warnings)
 
     async def remove_networks(self, *, force: bool) -> list[str]:
         """Remove this host's weave networks and weave's firewall rule from Docker; return messages for the user."""
@@ -140,12 +140,12 @@ def build_service(
     me: PeerName,
     store: Store,
     datapath: Datapath,
-    addressing: Addressing,
+    address_manager: AddressManager,
     containers: Containers,
-    naming: Naming,
+    name_registrar: NameRegistrar,
     networks: Networks,
     isolation: NetworkIsolation,
-    extras: ExtraInterfaces,
+    secondary_interfaces: SecondaryInterfaces,
     used_addresses: Callable[[], Collection[IPInterface]],
     gateways: Callable[[], Sequence[IPInterface]],
     define_service: DefineService,
@@ -153,8 +153,13 @@ def build_service(
     """Build the driver and the controllers for the Docker daemon at `api_socket`."""
     ranges, engine = settings.ipalloc_range, Engine(api_socket)
     watcher, hairpin = EventWatcher(engine), HairpinRule(is_enabled=not settings.no_host_firewall)
-    daemon, names = Daemon(engine, lambda: watcher.is_connected), DockerNames(engine, containers, naming, networks)
-    addresses = DockerAddresses(store=store, addressing=addressing, ranges=ranges, networks=networks, daemon=daemon)
+    daemon, names = (
+        Daemon(engine, lambda: watcher.is_connected),
+        DockerNames(engine, containers, name_registrar, networks),
+    )
+    addresses = DockerAddresses(
+        store=store, address_manager=address_manager, ranges=ranges, networks=networks, daemon=daemon
+    )
     networks.on_changed.append(addresses.update_exclusions)
     provisioner = NetworkProvisioner(
         daemon=daemon,
@@ -169,7 +174,7 @@ def build_service(
     driver = DockerDriver(
         me=me,
         daemon=daemon,
-        addressing=addressing,
+        address_manager=address_manager,
         containers=containers,
         datapath=datapath,
         names=names,
@@ -180,8 +185,8 @@ def build_service(
         hairpin=hairpin,
         gateways=gateways,
     )
-    secondary_networks = SecondaryNetworks(store, engine, extras)
-    extras.on_attached = secondary_networks.attached
+    secondary_networks = SecondaryNetworks(store, engine, secondary_interfaces)
+    secondary_interfaces.on_attached = secondary_networks.attached
     return DockerService(
         api_socket,
         daemon,

@@ -24,7 +24,7 @@ from weave.errors import LocalError
 from weave.features.docker.engine import Engine, NoSuchObject, containers_with_label, display_name, reading
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.reattach import DOCKER_ID, Key
-from weave.features.networks.controller import ExtraInterfaces
+from weave.features.networks.controller import SecondaryInterfaces
 from weave.features.networks.records import ExtraRecord, Place
 from weave.logs import fields
 
@@ -38,11 +38,13 @@ DIRECTORY = Path("/etc/weave/networks")
 class SecondaryNetworks:
     """Creates the secondary interfaces of Docker containers whenever they start."""
 
-    def __init__(self, store: Store, engine: Engine, extras: ExtraInterfaces, directory: Path = DIRECTORY) -> None:
+    def __init__(
+        self, store: Store, engine: Engine, secondary_interfaces: SecondaryInterfaces, directory: Path = DIRECTORY
+    ) -> None:
         """`directory` contains the CNI configurations of the networks."""
         self._store = store
         self._engine = engine
-        self._extras = extras
+        self._secondary_interfaces = secondary_interfaces
         self._directory = directory
         self._stored: dict[Key, ExtraInterface] = {}
         """The interfaces that `weave attach --plugin` created."""
@@ -63,7 +65,7 @@ class SecondaryNetworks:
 
     async def detached(self, container: str) -> None:
         """Remove from the state file the secondary interfaces that a container no longer has."""
-        present = {record.key for record in self._extras.records()}
+        present = {record.key for record in self._secondary_interfaces.records()}
         for key in [key for key in self._stored if key[0] == container and key not in present]:
             await self._store.commit([Delete(TABLE, "\0".join(key).encode())])
             del self._stored[key]
@@ -73,7 +75,7 @@ class SecondaryNetworks:
         if event.kind == "start":
             await self._connect(event.container)
         elif event.kind == "destroy":
-            await self._extras.remove(event.container, owner="")
+            await self._secondary_interfaces.remove(event.container, owner="")
             await self.detached(event.container)
 
     async def connect_all(self) -> None:
@@ -87,7 +89,7 @@ class SecondaryNetworks:
         try:
             found = await self._engine.inspect("containers", container, "json")
         except NoSuchObject:  # it was removed while events were not being watched
-            await self._extras.remove(container, owner="")
+            await self._secondary_interfaces.remove(container, owner="")
             return await self.detached(container)
         with reading(f"container {container[:12]}"):
             label, process = (found["Config"].get("Labels") or {}).get(LABEL, ""), int(found["State"]["Pid"])
@@ -96,8 +98,10 @@ class SecondaryNetworks:
         place = Place(container, f"/proc/{process}/ns/net")
         try:
             desired = [*stored, *self._interfaces(str(label))]
-            present = {record.key for record in self._extras.records() if not record.is_dead}
-            await self._extras.add(place, [extra for extra in desired if (container, extra.interface) not in present])
+            present = {record.key for record in self._secondary_interfaces.records() if not record.is_dead}
+            await self._secondary_interfaces.add(
+                place, [extra for extra in desired if (container, extra.interface) not in present]
+            )
         except LocalError as exc:
             log.warning(
                 "cannot connect a container to its secondary networks",

@@ -15,8 +15,8 @@ from weave.addresses import IPAddress, IPNetwork, ip_interface
 from weave.api.report import EndpointReport
 from weave.api.text.hosts import EXPOSE
 from weave.api.trace import BROKEN, StepReport, step
+from weave.controllers.component import Component
 from weave.controllers.containers.lifecycle import Containers
-from weave.controllers.part import Part
 from weave.features.docker.isolation_ruleset import DOCKER_BRIDGES, Host, Ports, is_isolated, isolation_tables
 from weave.features.docker.networks import Networks
 from weave.net.host import inspection
@@ -62,9 +62,9 @@ class NetworkIsolation:
         networks.on_changed.append(self.changed)
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the task that the router runs for network isolation."""
-        return Part(name="isolation of Docker networks", tasks=(self._table.run,), explain=self._explain)
+        return Component(name="isolation of Docker networks", tasks=(self._table.run,), explain=self._explain)
 
     def changed(self) -> None:
         """Reconcile the isolation rules, because networks, containers or exposed subnets may have changed."""

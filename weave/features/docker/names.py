@@ -21,7 +21,7 @@ from weave.addresses import IPInterface
 from weave.api.address_request import SpecificAddress
 from weave.api.control import AttachSpec, ContainerAttachment
 from weave.controllers.containers.lifecycle import Containers
-from weave.controllers.containers.names import Naming
+from weave.controllers.containers.names import NameRegistrar
 from weave.dns.container_view import ContainerView
 from weave.errors import LocalError, WeaveError
 from weave.features.docker.dns_intercept import serve_queries
@@ -57,7 +57,7 @@ class DockerNames:
 
     engine: Engine
     containers: Containers
-    naming: Naming
+    name_registrar: NameRegistrar
     networks: Networks
     _served: dict[tuple[int, int], _Served] = field(default_factory=dict)
     _awaited: dict[str, trio.CancelScope] = field(default_factory=dict)
@@ -79,7 +79,7 @@ class DockerNames:
 
     async def serve(self, network: str, netns: Path, addresses: Iterable[IPInterface]) -> None:
         """Wait for a container's network namespace, then answer its DNS queries until it leaves the Docker network."""
-        if not self.naming.enabled:
+        if not self.name_registrar.enabled:
             return
         with trio.CancelScope() as scope:
             self._awaited[network] = scope
@@ -109,7 +109,7 @@ class DockerNames:
             return
         served = self._served[key] = _Served(scope, {network: addresses})
         self._find_networks()
-        view = ContainerView(self.naming.catalogue)
+        view = ContainerView(self.name_registrar.record_store)
         try:
             await serve_queries(descriptor, lambda query: view.reply(query, served.networks))
         finally:
@@ -151,7 +151,7 @@ class DockerNames:
     async def refresh(self, container: str) -> None:
         """Replace the registered names of a container with its current names."""
         rows = [row for row in self._attached() if row.container == container]
-        if not rows or not self.naming.enabled:
+        if not rows or not self.name_registrar.enabled:
             return
         found = await self.engine.inspect("containers", container, "json")
         for row in rows:
@@ -166,18 +166,18 @@ class DockerNames:
             for fqdn in sorted(set(row.fqdns) - set(desired)):
                 for address in row.addresses:
                     await self.containers.forget_names(container, fqdn, address.ip)
-                    await self.naming.remove(container, fqdn, address.ip)
+                    await self.name_registrar.remove(container, fqdn, address.ip)
 
     def registrable(self, names: Iterable[str]) -> tuple[str, ...]:
         """Return the FQDNs in weave's domain for these names, omitting names that are not valid in DNS."""
-        if not self.naming.enabled:
+        if not self.name_registrar.enabled:
             return ()
-        domain = self.naming.catalogue.domain
+        domain = self.name_registrar.record_store.domain
         found: dict[str, None] = {}
         for name in names:
             fqdn = f"{name.rstrip('.').lower().removesuffix('.' + domain.rstrip('.'))}.{domain}"
             try:
-                self.naming.check(fqdn)
+                self.name_registrar.check(fqdn)
             except LocalError as exc:
                 log.info("cannot register a container's name in weave DNS", extra=fields(name=name, reason=exc))
                 continue

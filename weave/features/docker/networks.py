@@ -23,8 +23,8 @@ from store import Store
 from store.changes import Delete, Put
 from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
 from weave.api.networks import NetworkReport
+from weave.controllers.component import Component
 from weave.controllers.lww import Codec, PeerTable
-from weave.controllers.part import Part
 from weave.controllers.replicated import GossipTable
 from weave.errors import LocalError
 from weave.mesh.gossip.entries import ChannelChange
@@ -78,9 +78,9 @@ class Networks:
         """The conflicts that have already been logged."""
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the gossip channel and the warnings that the router registers for Docker networks."""
-        return Part(
+        return Component(
             name="Docker networks",
             recover=self.recover,
             channels={CHANNEL: self.entries_changed},

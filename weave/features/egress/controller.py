@@ -23,13 +23,13 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.vip import request_warnings
 from weave.api.virtual_servers import VirtualServer
 from weave.config.settings import Settings
-from weave.controllers.containers.announcer import Announcer
+from weave.controllers.component import Component
+from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import Containers
 from weave.controllers.containers.records import endpoint_of
 from weave.controllers.lww import LwwMap
-from weave.controllers.part import Part
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.controllers.synced import Synced
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
@@ -116,14 +116,14 @@ class Egress:
         store: Store,
         synced: Synced,
         datapath: Datapath,
-        announcer: Announcer,
+        endpoint_publisher: EndpointPublisher,
         exposure: HostExposure,
         containers: Containers,
         remote_endpoints: Callable[[], Iterable[Endpoint]],
         vips: VipController,
     ) -> None:
         self._mesh, self._me, self._synced, self._datapath, self._vips = mesh, me, synced, datapath, vips
-        self._announcer, self._exposure, self._containers = announcer, exposure, containers
+        self._endpoint_publisher, self._exposure, self._containers = endpoint_publisher, exposure, containers
         self._remote_endpoints, self._ranges = remote_endpoints, settings.container_ranges
         self._has_bgp = bool(settings.bgp)
         self._bridge = Bridge(settings.bridge, datapath.bridge_mac, peer_mac(_MAC_PURPOSE, me))
@@ -168,9 +168,9 @@ class Egress:
         vips.require(FEATURE, self._tables.reconciler)
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for egress IPs."""
-        return Part(
+        return Component(
             name="egress",
             leave=self.shut_down,
             tasks=(self._tables.run, self._conntrack.run, self._routes.run, self._run_after_sync),
@@ -325,10 +325,10 @@ class Egress:
     def _on_applied(self) -> None:
         before, self._applied = self._applied, self._described
         if self._applied is not None:
-            self._announcer.announce(Endpoint(self._bridge.egress_mac, (), EGRESS_IDENT, "", None))
+            self._endpoint_publisher.announce(Endpoint(self._bridge.egress_mac, (), EGRESS_IDENT, "", None))
             self._tables.reconciler.trigger_at(trio.current_time() + RESYNC_S)
         elif before is not None:
-            self._announcer.withdraw(self._bridge.egress_mac, EGRESS_IDENT, "")
+            self._endpoint_publisher.withdraw(self._bridge.egress_mac, EGRESS_IDENT, "")
         self._request_vips()  # only now, so that no host owns an egress IP without the tables
         self._conntrack.trigger()
         self._routes.trigger()
@@ -356,7 +356,7 @@ class Egress:
             egress_ips={client.address.ip: client.egress_ip for client in found},
             internal=internal_networks(
                 self._ranges,
-                [*self._announcer.local(), *self._remote_endpoints()],
+                [*self._endpoint_publisher.local(), *self._remote_endpoints()],
                 {*self._datapath.host_addresses(), *self._vips.requested()},
                 core.peers(),
                 core.connections(),
@@ -391,7 +391,7 @@ class Egress:
 
     def _clients(self) -> list[Client]:
         """Return the containers on all hosts that must use an egress IP, including those being attached here."""
-        local, now = self._announcer.local(), trio.current_time()
+        local, now = self._endpoint_publisher.local(), trio.current_time()
         attached = {(endpoint.container, endpoint.interface) for endpoint in local}
         self._attaching = {key: item for key, item in self._attaching.items() if key not in attached and now < item[1]}
         return clients(
@@ -409,7 +409,7 @@ class Egress:
             or self._attaching
             or self._labelled
             or self._rules.all_keys()
-            or self._announcer.has_label(LABEL)
+            or self._endpoint_publisher.has_label(LABEL)
         )
 
     def _warnings(self) -> Iterable[str]:

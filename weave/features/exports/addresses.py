@@ -15,7 +15,7 @@ from weave.addresses import IPAddress
 from weave.api.address_request import DEFAULT_REQUEST
 from weave.api.errors import NotFound
 from weave.api.exports import MAX_SERVICES
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import ReplicatedMap
 from weave.features.exports.gossip import CLUSTERSET_IPS
@@ -35,11 +35,13 @@ RELEASE_DELAY_S = 300.0
 class ClusterSetIps:
     """Owns the ClusterSet IPs that this host gossips in the channel `imports`, and their IPAM allocations."""
 
-    def __init__(self, mesh: MeshService, me: PeerName, store: Store, addressing: Addressing, reserve: Reserve) -> None:
+    def __init__(
+        self, mesh: MeshService, me: PeerName, store: Store, address_manager: AddressManager, reserve: Reserve
+    ) -> None:
         self.values = LwwMap[str, tuple[IPAddress, ...]]()
         self.replica = ReplicatedMap(mesh, me, store, CLUSTERSET_IPS, self.values, self._changed)
         self.on_changed: Callable[[Sequence[str]], None] = lambda _keys: None
-        self._mesh, self._me, self._addressing, self._reserve = mesh, me, addressing, reserve
+        self._mesh, self._me, self._address_manager, self._reserve = mesh, me, address_manager, reserve
         self._addresses: dict[str, tuple[IPAddress, ...]] = {}
         self._reserved: Counter[IPAddress] = Counter()
         self._unused_since: dict[str, float] = {}
@@ -47,7 +49,7 @@ class ClusterSetIps:
     @property
     def can_allocate(self) -> bool:
         """Return whether this router has an IPAM range from which to allocate ClusterSet IPs."""
-        return self._addressing.has_range
+        return self._address_manager.has_range
 
     async def reconcile(self, needed: Collection[str], *, may_release: bool) -> None:
         """Allocate a ClusterSet IP for each service in `needed`, and release the IPs of other services.
@@ -68,8 +70,8 @@ class ClusterSetIps:
         for key in missing if is_leader else ():
             with trio.fail_after(ALLOCATION_TIMEOUT_S):
                 addresses = [
-                    (await self._addressing.fulfil(IDENT + key, request)).ip
-                    for request in self._addressing.expand([DEFAULT_REQUEST])
+                    (await self._address_manager.fulfil(IDENT + key, request)).ip
+                    for request in self._address_manager.expand([DEFAULT_REQUEST])
                 ]
             if key not in self._addresses:
                 await self.replica.put(key, tuple(addresses))
@@ -86,11 +88,11 @@ class ClusterSetIps:
         )
 
     async def _release_unused(self) -> None:
-        for ident, addresses in sorted(self._addressing.owned().items()):
+        for ident, addresses in sorted(self._address_manager.owned().items()):
             for address in addresses if ident.startswith(IDENT) else ():
                 if address.ip not in self._reserved:
                     with suppress(NotFound):
-                        await self._addressing.release(ident, address.ip)
+                        await self._address_manager.release(ident, address.ip)
 
     def _changed(self, keys: Sequence[str]) -> None:
         """Update the IPAM reservations after the ClusterSet IPs of the services in `keys` have changed.

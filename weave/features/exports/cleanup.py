@@ -2,14 +2,14 @@
 
 from store import Store
 from store.changes import Delete
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.features.exports.addresses import ClusterSetIps
 from weave.features.exports.gossip import CLUSTERSET_IPS
 from weave.features.exports.publisher import TABLE
 from weave.system.reconciler import Reconciler
 
 
-def cleanup_part(addresses: ClusterSetIps, store: Store) -> Part:
+def cleanup_component(addresses: ClusterSetIps, store: Store) -> Component:
     """Return the task that removes this host's state of exported services."""
 
     async def clean_up() -> None:
@@ -18,6 +18,6 @@ def cleanup_part(addresses: ClusterSetIps, store: Store) -> Part:
             await store.commit([Delete(TABLE, key) for key in sorted(rows)])
 
     reconciler = Reconciler("exports-cleanup", clean_up, impact="cannot release the IPs of imported services")
-    return Part(
+    return Component(
         name="former exports", tasks=(reconciler.run,), channels={CLUSTERSET_IPS.channel: addresses.replica.receive}
     )

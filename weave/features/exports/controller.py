@@ -20,12 +20,12 @@ from weave.api.report import EndpointReport
 from weave.api.trace import StepReport
 from weave.api.virtual_servers import VirtualServer
 from weave.clusters import Cluster
+from weave.controllers.component import Component
 from weave.controllers.lww import PeerTable
 from weave.controllers.names.name_servers import RecentPeers
-from weave.controllers.part import Part
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable
 from weave.controllers.synced import CATCH_UP_S, SYNC_TIMEOUT_S
-from weave.dns import Catalogue
+from weave.dns import RecordStore
 from weave.dns.cluster.zone import ClusterZone
 from weave.features.balancing.pools import Pools
 from weave.features.exports import findings, state
@@ -49,7 +49,7 @@ class ExportHost:
     default_subnets: Sequence[IPNetwork]
     inter_cluster: MeshService
     store: Store
-    catalogue: Catalogue | None
+    record_store: RecordStore | None
     members: Callable[[], Mapping[PeerName, Cluster]]
     """Returns the cluster of each known host of the local cluster and of the joined clusters."""
     joined: Callable[[], Collection[Cluster]]
@@ -94,15 +94,15 @@ class Exports:
         )
         self._must_compact = False
         addresses.on_changed = self._services_changed
-        if host.catalogue is not None:
-            host.catalogue.clusterset = self._zone
-            host.catalogue.is_syncing = lambda: not self.is_synced and bool(host.joined())
+        if host.record_store is not None:
+            host.record_store.clusterset = self._zone
+            host.record_store.is_syncing = lambda: not self.is_synced and bool(host.joined())
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this feature."""
         replica = self._addresses.replica
-        return Part(
+        return Component(
             name="exported services",
             recover=self.publisher.recover,
             tasks=(self.publisher.reconciler.run, self._reconciler.run, self._run_allocation),
@@ -148,9 +148,9 @@ class Exports:
         if hosts != self._hosts:
             self._hosts = hosts
             keys.update(self._entries.all_keys())
-            if (catalogue := self._host.catalogue) is not None:
-                catalogue.joined.recently_reachable = hosts.reachable | hosts.recent
-                catalogue.joined_changed()
+            if (record_store := self._host.record_store) is not None:
+                record_store.joined.recently_reachable = hosts.reachable | hosts.recent
+                record_store.joined_changed()
         if hosts.is_connected:
             self._is_connected.set()
         self._over_limit = set()
@@ -179,14 +179,14 @@ class Exports:
             self._imports[key] = service
         addresses = [] if service is None else self._addresses_of(key, service)
         self._host.set_pools(key, {} if service is None else state.pools(service, addresses, self._hosts))
-        if (catalogue := self._host.catalogue) is None:
+        if (record_store := self._host.record_store) is None:
             return
         if is_kubernetes(key):
             self._zone.put(key, None if service is None else state.dns_data(key, service, addresses, self._hosts))
         else:
             name, _, cluster = key.partition(".")
-            catalogue.joined.put_service(self._host.me, name, cluster, addresses)
-        catalogue.joined_changed()
+            record_store.joined.put_service(self._host.me, name, cluster, addresses)
+        record_store.joined_changed()
 
     def _addresses_of(self, key: str, service: Import) -> list[IPAddress]:
         allocated = () if service.settings.is_headless else self._addresses.values.get(key) or ()

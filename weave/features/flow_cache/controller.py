@@ -14,7 +14,7 @@ import trio
 
 from weave.api.report import FlowCacheReport
 from weave.api.samples import Sample, SampleKind
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
 from weave.features.flow_cache.activity import PortActivity, read_packet_counts
 from weave.logs import fields
@@ -65,7 +65,7 @@ class FlowCache:
             debounce_s=DEBOUNCE_S,
             watch=self._wait_for_proposal,
         )
-        self.part = Part(name="flow cache", tasks=() if self._reason else (self._run,), metrics=self._metrics)
+        self.component = Component(name="flow cache", tasks=() if self._reason else (self._run,), metrics=self._metrics)
 
     def containers_changed(self) -> None:
         """Schedule a poll of the container ports' counters, because a container was attached or detached."""

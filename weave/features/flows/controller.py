@@ -6,7 +6,7 @@ import trio
 
 from weave.api.flows import COUNTED_S, FlowQuery, FlowReport, FlowsReport, RequestCountReport, merged
 from weave.api.services import ServiceReport
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.controllers.rpc import Body, RpcChannel, call_all
 from weave.features.flows.aggregation import resolve_services
 from weave.features.flows.collector import FlowCollector
@@ -47,9 +47,9 @@ class Flows:
         self._services = services
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the hooks that the router registers for flow collection."""
-        return Part(
+        return Component(
             name="flows", tasks=(self.run,), messages={KIND: self.calls.message}, refused=lambda: self.calls.refused
         )
 

@@ -9,8 +9,8 @@ import trio
 from store import Store
 from weave.addresses import IPAddress
 from weave.api.control import HostAddresses
+from weave.controllers.component import Component
 from weave.controllers.disk import Persister
-from weave.controllers.part import Part
 from weave.controllers.synced import Synced
 from weave.features.hosts.directory import FEATURE, MAX_ADDRESSES, TABLE, HostDirectory, decode_host, encode_addresses
 from weave.logs import fields
@@ -73,9 +73,9 @@ class Hosts:
         )
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this feature."""
-        return Part(
+        return Component(
             name="host addresses",
             recover=self._recover,
             warnings=self._warnings,

@@ -27,10 +27,10 @@ from weave.cni.result import result_value
 from weave.cni.versions import OLDEST, supports_check
 from weave.controllers.cni.delegation import run_plugin
 from weave.controllers.cni.server import Plugin, to_cni_error
+from weave.controllers.component import Component
 from weave.controllers.containers.leases import namespace_at
 from weave.controllers.containers.records import ContainerLocks
 from weave.controllers.containers.rollback import rollback_on_error
-from weave.controllers.part import Part
 from weave.errors import WeaveError
 from weave.features.networks.records import TABLE, ExtraRecord, Place, decode_record, encode_record, record_key
 from weave.logs import fields
@@ -50,7 +50,7 @@ MOVE_DEVICES = ("host-device", "sriov")
 UseGateways = Callable[[Path, str, Sequence[IPAddress]], Awaitable[None]]
 
 
-class ExtraInterfaces:
+class SecondaryInterfaces:
     """Manages the secondary interfaces of this host's containers."""
 
     def __init__(
@@ -83,9 +83,9 @@ class ExtraInterfaces:
         self._dead_since: dict[tuple[str, str], float] = {}
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the garbage collection task and the warnings that the router registers."""
-        return Part(
+        return Component(
             name="interfaces of other networks", recover=self.recover, tasks=(self.sweep,), warnings=self._stuck.values
         )
 

@@ -16,7 +16,7 @@ from weave.controllers.cni.net import raise_together
 from weave.controllers.cni.server import Plugin
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import WeaveError
-from weave.features.networks.controller import ExtraInterfaces
+from weave.features.networks.controller import SecondaryInterfaces
 from weave.features.networks.pods import PodInterfaces
 from weave.features.networks.records import PLUGIN_DIRECTORIES, Place
 
@@ -24,10 +24,10 @@ from weave.features.networks.records import PLUGIN_DIRECTORIES, Place
 class PodPlugin:
     """Handles the CNI requests for all interfaces of a container."""
 
-    def __init__(self, weave: Plugin, extras: ExtraInterfaces, pods: PodInterfaces) -> None:
+    def __init__(self, weave: Plugin, secondary_interfaces: SecondaryInterfaces, pods: PodInterfaces) -> None:
         """`weave` is the plugin that creates the weave interface."""
         self._weave = weave
-        self._extras = extras
+        self._secondary_interfaces = secondary_interfaces
         self._pods = pods
 
     async def add(self, call: CniCall) -> Result:
@@ -39,19 +39,19 @@ class PodPlugin:
         if not selected:
             return await self._weave.add(call)
         if selected[0].interface == call.interface:  # another default network replaces weave
-            made = await self._extras.add(_place(call), selected)
+            made = await self._secondary_interfaces.add(_place(call), selected)
             return read_result(Fields(made[0].result or {}))
         async with rollback_on_error() as undo:
             result = await self._weave.add(call)
             undo.push_async_callback(self._weave.delete, call)
-            await self._extras.add(_place(call), selected)
+            await self._secondary_interfaces.add(_place(call), selected)
         return result
 
     async def delete(self, call: CniCall) -> None:
         """Run CNI DEL for all interfaces, the weave interface last. Continue after a failure, and raise at the end."""
         failure: WeaveError | None = None
         try:
-            await self._extras.remove(call.container, owner=call.interface)
+            await self._secondary_interfaces.remove(call.container, owner=call.interface)
         except WeaveError as exc:
             failure = exc
         await self._weave.delete(call)
@@ -62,7 +62,7 @@ class PodPlugin:
         """Compare all interfaces with the results of ADD."""
         if not self._is_replaced(call):
             await self._weave.check(call)
-        await self._extras.check(call.container, call.interface)
+        await self._secondary_interfaces.check(call.container, call.interface)
 
     async def collect(self, call: CniCall) -> None:
         """Run CNI GC: delete the interfaces of all attachments that the runtime no longer lists as valid."""
@@ -70,13 +70,15 @@ class PodPlugin:
         if valid is None:
             return await self._weave.collect(call)  # which rejects the request
         failures = []
-        records = [record for record in self._extras.records() if record.place.owner_network == call.conf.name]
+        records = [
+            record for record in self._secondary_interfaces.records() if record.place.owner_network == call.conf.name
+        ]
         for container, owner in sorted({(record.place.container, record.place.owner) for record in records} - valid):
             try:
-                await self._extras.remove(container, owner=owner)
+                await self._secondary_interfaces.remove(container, owner=owner)
             except WeaveError as exc:
                 failures.append(str(exc))
-        kept = frozenset(record.key for record in self._extras.records())
+        kept = frozenset(record.key for record in self._secondary_interfaces.records())
         try:
             await self._weave.collect(replace(call, conf=replace(call.conf, valid=valid | kept)))
         except WeaveError as exc:
@@ -88,7 +90,7 @@ class PodPlugin:
         await self._weave.status(call)
 
     def _is_replaced(self, call: CniCall) -> bool:
-        return any(record.key == (call.container, call.interface) for record in self._extras.records())
+        return any(record.key == (call.container, call.interface) for record in self._secondary_interfaces.records())
 
 
 def _with_keys(call: CniCall, keys: Mapping[str, object]) -> CniCall:

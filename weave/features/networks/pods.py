@@ -21,7 +21,7 @@ from store.changes import Change, Delete, Put
 from weave.cni.errors import CniError, Code
 from weave.cni.extra import ExtraInterface, read_extra
 from weave.cni.reading import Fields, decode, invalid
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.errors import LocalError
 from weave.labels import POD_UID, UNKNOWN_LABELS, Labels, PodLabels, pod_of, read_pod_labels
 from weave.logs import fields
@@ -73,9 +73,9 @@ class PodInterfaces:
         self._changed = trio.Event()
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the startup step that loads the pods' networks from the state file."""
-        return Part(name="networks of pods", recover=self.recover)
+        return Component(name="networks of pods", recover=self.recover)
 
     def watch_labels(self, on_changed: Callable[[], None]) -> None:
         """Keep the pod and namespace labels that the Kubernetes agent reports; call `on_changed` when they change."""

@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from weave.addresses import IPNetwork, is_within
 from weave.api.control import ContainerAttachment
 from weave.cni.netavark import NETWORK_PREFIX
-from weave.controllers.containers.announcer import Announcer
+from weave.controllers.component import Component
+from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.lifecycle import Containers
-from weave.controllers.part import Part
 from weave.system.reconciler import Reconciler
 
 DEBOUNCE_S = 0.2
@@ -38,12 +38,12 @@ class PodmanNetworks:
     def __init__(
         self,
         containers: Containers,
-        announcer: Announcer,
+        endpoint_publisher: EndpointPublisher,
         default_subnets: Sequence[IPNetwork],
         publish: Callable[[Subnets], Awaitable[None]],
     ) -> None:
         self._containers = containers
-        self._announcer = announcer
+        self._endpoint_publisher = endpoint_publisher
         self._default_subnets = default_subnets
         self._publish = publish
         self.reconciler = Reconciler(
@@ -52,9 +52,11 @@ class PodmanNetworks:
             debounce_s=DEBOUNCE_S,
             impact="other hosts do not know this host's Podman networks",
         )
-        self.part = Part(name="Podman networks", tasks=(self.reconciler.run,))
+        self.component = Component(name="Podman networks", tasks=(self.reconciler.run,))
 
     async def _reconcile(self) -> None:
-        announced = {item.mac for item in self._announcer.local()}  # a detach withdraws first, and deletes last
+        announced = {
+            item.mac for item in self._endpoint_publisher.local()
+        }  # a detach withdraws first, and deletes last
         attached = (item for item in self._containers.attachments() if item.mac in announced)
         await self._publish(networks_in_use(attached, self._default_subnets))

@@ -14,7 +14,7 @@ from weave.cni.plan import CniSettings, qualified
 from weave.cni.reading import Fields, decode
 from weave.cni.request import CniCall, Request, Verb, read_variables
 from weave.controllers.cni.server import Plugin
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.dns.labels import registered_name
 from weave.errors import LocalError
@@ -27,10 +27,10 @@ log = logging.getLogger("weave.podman")
 class NetavarkPlugin:
     """Handles the requests of netavark and Podman."""
 
-    def __init__(self, host: CniSettings, net: Plugin, addressing: Addressing, ports: PublishedPorts) -> None:
+    def __init__(self, host: CniSettings, net: Plugin, address_manager: AddressManager, ports: PublishedPorts) -> None:
         self._host = host
         self._net = net
-        self._addressing = addressing
+        self._address_manager = address_manager
         self._ports = ports
 
     async def perform(self, request: Request) -> str:
@@ -49,7 +49,7 @@ class NetavarkPlugin:
     async def _setup(self, call: CniCall, request: Fields) -> dict[str, object]:
         network = netavark.read_network(request.fields("network"), self._host)
         mappings = () if network.is_internal else netavark.read_port_mappings(request)
-        bridge = await self._addressing.bridge_address() if self._host.domain else None
+        bridge = await self._address_manager.bridge_address() if self._host.domain else None
         conf = netavark.netconf_of(request, network, self._host, None if bridge is None else bridge.ip)
         call = replace(call, conf=replace(conf, aliases=tuple(self._valid(netavark.names_of(request, network)))))
         async with rollback_on_error() as undo:

@@ -17,8 +17,8 @@ from weave.addresses import IPAddress
 from weave.cni.netavark import PortMapping, read_port_mappings
 from weave.cni.reading import decode
 from weave.config.settings import Settings
-from weave.controllers.containers.announcer import Announcer
-from weave.controllers.part import Part
+from weave.controllers.component import Component
+from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.podman.ruleset import Published, published_table
 from weave.logs import fields
@@ -39,9 +39,11 @@ TABLE = "router.published_ports"
 class PublishedPorts:
     """Stores the port mappings of this host's containers, and reconciles the nftables table `weave_published`."""
 
-    def __init__(self, store: Store, announcer: Announcer, datapath: Datapath, settings: Settings) -> None:
+    def __init__(
+        self, store: Store, endpoint_publisher: EndpointPublisher, datapath: Datapath, settings: Settings
+    ) -> None:
         self._store = store
-        self._announcer = announcer
+        self._endpoint_publisher = endpoint_publisher
         self._datapath = datapath
         self._ranges = settings.container_ranges
         self._bridge = settings.bridge
@@ -57,9 +59,9 @@ class PublishedPorts:
         self._table.on_applied = self._enable_loopback
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the startup step and the task that publish ports. The router must recover its containers first."""
-        return Part(name="published ports", recover=self._recover, tasks=(self._table.run,))
+        return Component(name="published ports", recover=self._recover, tasks=(self._table.run,))
 
     def containers_changed(self) -> None:
         """Request an update of the DNAT rules, because a container with published ports may have been detached."""
@@ -71,7 +73,7 @@ class PublishedPorts:
         key = _row_key(container, interface)
         if not mappings and key not in self._mappings:
             return
-        attached = {_row_key(item.container, item.interface) for item in self._announcer.local()}
+        attached = {_row_key(item.container, item.interface) for item in self._endpoint_publisher.local()}
         removed = sorted({key, *(self._mappings.keys() - attached)})
         changes: list[Change] = [Delete(TABLE, each) for each in removed if each != key or not mappings]
         await self._store.commit([*changes, *([Put(TABLE, key, _encode(mappings))] if mappings else [])])
@@ -100,7 +102,9 @@ class PublishedPorts:
         return []
 
     def _published(self) -> list[Published]:
-        addresses = {_row_key(item.container, item.interface): item.addresses for item in self._announcer.local()}
+        addresses = {
+            _row_key(item.container, item.interface): item.addresses for item in self._endpoint_publisher.local()
+        }
         return [
             (address.ip, mapping)
             for key, mappings in self._mappings.items()

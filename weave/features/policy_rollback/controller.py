@@ -19,7 +19,7 @@ import trio
 
 from weave.api.errors import Conflict, NotFound
 from weave.api.policy_change import MAX_WATCH_S, PolicyChange, PolicyChangeReport
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.policy_rollback.core import (
     RENEW_S,
@@ -132,9 +132,9 @@ class PolicyChanges:
         )
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the startup step that resumes a pending policy change, and the task that rolls changes back."""
-        return Part(name="policy changes", recover=self.recover, tasks=(self.run,))
+        return Component(name="policy changes", recover=self.recover, tasks=(self.run,))
 
     async def recover(self) -> None:
         """Resume the pending change of the previous router process."""

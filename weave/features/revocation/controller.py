@@ -15,7 +15,7 @@ from store import Store
 from store.changes import Delete, Put
 from weave.api.errors import Conflict, NotFound
 from weave.api.revocation import RevocationHost, RevocationReport
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.errors import CannotStore, LocalError, RemoteError
 from weave.features.revocation.gate import PASSWORD_ID, RevocationGate
 from weave.features.revocation.record import ID_BYTES, Record, Secret
@@ -85,12 +85,12 @@ class Revocations:
             meshes[0].core.add_features({INTER_CLUSTER: True})
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the router's background tasks for revocation.
 
         The router must start them after the tasks of the control connections and of the sleeve tunnel.
         """
-        return Part(
+        return Component(
             name="revocation",
             tasks=(self._reconciler.run, self._merger.run),
             refused=lambda: self._gate.refused,

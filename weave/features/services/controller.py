@@ -24,13 +24,13 @@ from weave.api.services import ServiceReport, ServiceSpec, conflict_lines
 from weave.api.text.ids import short_id
 from weave.api.trace import StepReport
 from weave.config.settings import Settings
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.component import Component
+from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import Containers
-from weave.controllers.containers.names import Naming
+from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.names.name_servers import RESTART_S, RecentPeers
-from weave.controllers.part import Part
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable, ReplicatedMap
 from weave.controllers.synced import Synced
 from weave.errors import EnvironmentFailure, WeaveError
@@ -80,9 +80,9 @@ class Services:
         synced: Synced,
         datapath: Datapath,
         ipam: Allocators | None,
-        addressing: Addressing,
+        address_manager: AddressManager,
         reserve: Reserve,
-        naming: Naming,
+        name_registrar: NameRegistrar,
         exposure: HostExposure,
         containers: Containers,
         endpoints: Callable[[], Iterable[Endpoint]],
@@ -90,7 +90,12 @@ class Services:
     ) -> None:
         """`endpoints` returns the endpoints of this host and of all reachable hosts."""
         self._mesh, self._me, self._synced, self._datapath, self._ipam = mesh, me, synced, datapath, ipam
-        self._naming, self._exposure, self._containers, self._endpoints = naming, exposure, containers, endpoints
+        self._name_registrar, self._exposure, self._containers, self._endpoints = (
+            name_registrar,
+            exposure,
+            containers,
+            endpoints,
+        )
         self._vips, self._state = vips, ServiceState()
         self.on_changed: Callable[[], None] = lambda: None
         """Called when the result of `local_services` may have changed."""
@@ -103,7 +108,7 @@ class Services:
         )
         self._backends = GossipTable(mesh, me, BACKENDS, self._state.backend_table, self._services_changed)
         self._external_ips = ExternalIps(self._state, vips, settings.external_range, settings.container_ranges)
-        self._registry = Registry(self._state, self._definitions, me, addressing, reserve, self._external_ips)
+        self._registry = Registry(self._state, self._definitions, me, address_manager, reserve, self._external_ips)
         self._balancer = ClientBalancer(
             self._state,
             lambda: clients_of(containers.attachments()),
@@ -127,7 +132,7 @@ class Services:
         self._synced_at = inf
         self._is_ready = trio.Event()
         self._selection = Reconciler("service-backends", self._select_backends, impact="backends are not published")
-        self._drains = Drains(self._state, mesh, me, store, naming, endpoints, self._select_all)
+        self._drains = Drains(self._state, mesh, me, store, name_registrar, endpoints, self._select_all)
         self._checks = Reconciler("health-checks", self._check_backends, impact="backend health is not published")
         self._sync = Reconciler(
             "services", self._reconcile, impact="services are not updated on this host", debounce_s=DEBOUNCE_S
@@ -147,9 +152,9 @@ class Services:
         vips.controller.subscribe(self._sync.trigger)
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(
+        return Component(
             name="services",
             tasks=(self.run,),
             channels={
@@ -185,8 +190,8 @@ class Services:
 
         Once the router has completed its initial sync, also wait until the service works on this host.
         """
-        if self._naming.enabled:
-            self._naming.check(spec.name)
+        if self._name_registrar.enabled:
+            self._name_registrar.check(spec.name)
         replaced = await self._registry.add(spec, requests, from_label=from_label)
         service = self._state.definitions.get(spec.name)
         if service is not None and self._synced_at < inf:
@@ -311,9 +316,11 @@ class Services:
 
     def _definitions_changed(self, names: Sequence[str]) -> None:
         self._registry.reserve_addresses(names)
-        for name in names if self._naming.enabled else ():
+        for name in names if self._name_registrar.enabled else ():
             service = self._state.definitions.get(name)
-            self._naming.catalogue.serve_name(name, [] if service is None else [item.ip for item in service.addresses])
+            self._name_registrar.record_store.serve_name(
+                name, [] if service is None else [item.ip for item in service.addresses]
+            )
         self._unselected.update(names)
         self._selection.trigger()
         self._services_changed(names)
@@ -457,8 +464,8 @@ class Services:
 
     def _names_of(self, attachment: ContainerAttachment) -> set[str]:
         names = {*attachment.fqdns}
-        if self._naming.enabled:
-            names.update(*(self._naming.catalogue.names(address.ip) for address in attachment.addresses))
+        if self._name_registrar.enabled:
+            names.update(*(self._name_registrar.record_store.names(address.ip) for address in attachment.addresses))
         return {name.partition(".")[0] for name in names}
 
     # --- status --------------------------------------------------------------------------------------------------

@@ -16,7 +16,7 @@ from weave.addresses import IPAddress
 from weave.api.errors import Conflict, NotFound
 from weave.api.services import check_name
 from weave.api.text.ids import short_id
-from weave.controllers.containers.names import Naming
+from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import ReplicatedMap
 from weave.errors import LocalError, RemoteError
@@ -69,11 +69,17 @@ class Drains:
         mesh: MeshService,
         me: PeerName,
         store: Store,
-        naming: Naming,
+        name_registrar: NameRegistrar,
         endpoints: Callable[[], Iterable[Endpoint]],
         on_changed: Callable[[], None],
     ) -> None:
-        self._state, self._mesh, self._me, self._naming, self._endpoints = state, mesh, me, naming, endpoints
+        self._state, self._mesh, self._me, self._name_registrar, self._endpoints = (
+            state,
+            mesh,
+            me,
+            name_registrar,
+            endpoints,
+        )
         self._drains = LwwMap[tuple[str, str], bool]()
         self.replica = ReplicatedMap(mesh, me, store, DRAINS, self._drains, lambda _keys: on_changed())
         self.is_host_drained = False
@@ -131,7 +137,11 @@ class Drains:
                 await self.replica.put(key, None)
 
     def _aliases(self, address: IPAddress) -> list[str]:
-        names = [name.rstrip(".") for name in self._naming.catalogue.names(address)] if self._naming.enabled else []
+        names = (
+            [name.rstrip(".") for name in self._name_registrar.record_store.names(address)]
+            if self._name_registrar.enabled
+            else []
+        )
         return [str(address), *names, *(name.partition(".")[0] for name in names)]
 
     def _check_supported(self, word: str, hosts: Collection[PeerName]) -> None:

@@ -15,7 +15,7 @@ from weave.addresses import IPAddress
 from weave.api.address_request import DEFAULT_REQUEST, AddressRequest, AnyInSubnet, SpecificAddress
 from weave.api.errors import Conflict, NotFound
 from weave.api.services import ServiceSpec, check_name
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.replicated import ReplicatedMap
 from weave.errors import LocalError
 from weave.features.services.changes import describe_changes
@@ -46,12 +46,12 @@ class Registry:
         state: ServiceState,
         replica: ReplicatedMap[str, Service],
         me: PeerName,
-        addressing: Addressing,
+        address_manager: AddressManager,
         reserve: Reserve,
         external_ips: ExternalIps,
     ) -> None:
         self._state, self._replica, self._me = state, replica, me
-        self._addressing, self._reserve, self._external_ips = addressing, reserve, external_ips
+        self._address_manager, self._reserve, self._external_ips = address_manager, reserve, external_ips
         self._addresses: dict[str, frozenset[IPAddress]] = {}
         self._reserved: Counter[IPAddress] = Counter()
         """The number of services that use each address."""
@@ -73,7 +73,7 @@ class Registry:
                 await self._create(spec, requests or (DEFAULT_REQUEST,), external_ips)
                 return None
             added = [
-                await self._addressing.fulfil(IDENT + spec.name, request)
+                await self._address_manager.fulfil(IDENT + spec.name, request)
                 for request in (_further_subnets(present, spec, requests) if from_label else ())
             ]
             service = Service(spec, (*present.addresses, *added), external_ips)
@@ -138,26 +138,26 @@ class Registry:
         self, spec: ServiceSpec, requests: Sequence[AddressRequest], external_ips: tuple[IPAddress, ...]
     ) -> None:
         """Allocate the service IPs and store the service. Release the IPs if any step fails."""
-        ident, expanded, used = IDENT + spec.name, self._addressing.expand(requests), self._reserved
+        ident, expanded, used = IDENT + spec.name, self._address_manager.expand(requests), self._reserved
         for request in expanded:
             if isinstance(request, SpecificAddress) and request.interface.ip in used:
                 raise Conflict(f"{request.interface.ip} is the address of another service; choose another --address")
         try:
-            addresses = [await self._addressing.fulfil(ident, request) for request in expanded]
+            addresses = [await self._address_manager.fulfil(ident, request) for request in expanded]
             addresses.sort(key=lambda address: (address.version, address.ip.packed))
             await self._store(Service(spec, tuple(addresses), external_ips))
         except BaseException:
             with trio.CancelScope(shield=True), suppress(NotFound):
-                await self._addressing.release(ident, None)
+                await self._address_manager.release(ident, None)
             raise
 
     async def _release_unused(self) -> None:
         used = self._state.addresses()
-        for ident, addresses in sorted(self._addressing.owned().items()):
+        for ident, addresses in sorted(self._address_manager.owned().items()):
             for address in addresses if ident.startswith(IDENT) else ():
                 if address.ip not in used:
                     with suppress(NotFound):
-                        await self._addressing.release(ident, address.ip)
+                        await self._address_manager.release(ident, address.ip)
 
 
 def _further_subnets(service: Service, spec: ServiceSpec, requests: Sequence[AddressRequest]) -> list[AddressRequest]:

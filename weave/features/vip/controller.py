@@ -22,8 +22,8 @@ from weave.api.errors import Conflict
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.vip import IN_USE, VipReport, invalid_vip, ownerless_warnings
 from weave.config.settings import Settings
+from weave.controllers.component import Component
 from weave.controllers.containers.exposure import HostExposure
-from weave.controllers.part import Part
 from weave.controllers.synced import SYNC_TIMEOUT_S, Synced
 from weave.errors import LocalError, WeaveError
 from weave.features.vip import election
@@ -95,10 +95,10 @@ class VipController:
         exposure.on_addresses.append(lambda _addresses: self._election.trigger())
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
         rpc = self._detector.rpc
-        return Part(
+        return Component(
             name="VIPs",
             tasks=(self.run, rpc.run),
             leave=self.shut_down,

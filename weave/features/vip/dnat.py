@@ -10,9 +10,9 @@ from dataclasses import replace
 import trio
 
 from weave.addresses import IPAddress, IPNetwork
+from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
-from weave.controllers.part import Part
 from weave.errors import WeaveError
 from weave.features.balancing.connections import BackendTracker, Destinations
 from weave.features.balancing.conntrack import end_stale_connections
@@ -86,9 +86,9 @@ class DnatController:
         vips.subscribe(self._owners_changed)
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(
+        return Component(
             name="external IPs",
             peers_changed=self._peers_changed,
             tasks=(self._dnat.run, self._return_path.run, self._relay.run, self.reconciler.run, self._conntrack.run),

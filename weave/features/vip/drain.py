@@ -14,7 +14,7 @@ from store import Store
 from store.changes import Delete, Put
 from weave.api.services import ServiceReport
 from weave.api.vip import DrainReport, ownerless_warnings
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
 from weave.features.vip.controller import VipController, poll_until
 
@@ -35,9 +35,9 @@ class HostDrain:
         self.services: Callable[[], Iterable[ServiceReport]] = tuple
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for `weave drain`."""
-        return Part(name="drain", recover=self._recover)
+        return Component(name="drain", recover=self._recover)
 
     async def set(self, *, is_drained: bool) -> DrainReport:
         """Drain or undrain this host. Wait until the setting is stored and the host's VIPs have failed over."""

@@ -47,12 +47,12 @@ class Vips:
         for source in ("services", "kubernetes"):
             self.controller.require(source, self.dnat.reconciler)
         self.drain = HostDrain(store, self.controller, settings.nickname)
-        self.parts = (
-            self.drain.part,
-            self.controller.part,
-            self.dnat.part,
-            reply_routes.part,
-            self.load_balancers.part,
+        self.components = (
+            self.drain.component,
+            self.controller.component,
+            self.dnat.component,
+            reply_routes.component,
+            self.load_balancers.component,
         )
 
     def prepare_restart(self) -> None:

@@ -11,7 +11,7 @@ from store import Store
 from store.changes import Change, Delete, Put
 from weave.addresses import IPAddress
 from weave.cni.reading import Fields, decode
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.errors import LocalError
 from weave.features.vip.controller import VipController
 from weave.features.vip.dnat import DnatController
@@ -57,9 +57,9 @@ class LoadBalancers:
         vips.subscribe(self._apply)
 
     @property
-    def part(self) -> Part:
+    def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Part(
+        return Component(
             name="Kubernetes load balancers",
             recover=self.recover,
             peers_changed=self._peers_changed,

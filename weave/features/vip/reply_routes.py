@@ -8,7 +8,7 @@ from math import ceil
 import trio
 
 from weave.addresses import IPAddress
-from weave.controllers.part import Part
+from weave.controllers.component import Component
 from weave.features.vip.uplinks import FIRST_TABLE, MAX_UPLINKS, Uplink, find_uplinks, is_routing_change, uplink_table
 from weave.net.host import inspection
 from weave.netlink import constants as nl
@@ -47,7 +47,9 @@ class ReplyRoutes:
         self._uplinks: Sequence[Uplink] | None = None
         self._table = ManagedTable("uplink-marks", (UPLINKS,), self._desired, impact=IMPACT)
         self._reconciler = Reconciler("uplinks", self._reconcile, impact=IMPACT)
-        self.part = Part(name="reply routes", tasks=(self._table.run, self._reconciler.run, self._watch_kernel))
+        self.component = Component(
+            name="reply routes", tasks=(self._table.run, self._reconciler.run, self._watch_kernel)
+        )
 
     def set_vips(self, vips: frozenset[IPAddress]) -> None:
         """Set the external IPs whose replies need policy routing, and resync the routes if the IPs have changed."""

@@ -21,7 +21,7 @@ from functools import partial
 
 from weave.errors import EnvironmentFailure
 from weave.net import limits, naming
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 from weave.net.model import DEFAULT_BRIDGE, SLEEVE_VERSION, DatapathConfig
 from weave.net.plan import Alter, Create, DesiredDevice, Device, DeviceStep, Foreign, Remove, plan_devices
 from weave.net.sleeve.io import tap
@@ -203,7 +203,7 @@ def _apply(step: DeviceStep, netlink: Netlink, links: Mapping[str, NetworkDevice
         case Remove(name, index):
             netlink.run([messages.delete_link(index)], f"remove {name}")
         case Create(desired) if desired.kind == TAP_KIND:
-            run_there(namespace, partial(tap.make, desired.name))
+            run_in_netns(namespace, partial(tap.make, desired.name))
         case Create(desired):
             data = {**desired.fixed, **desired.hidden, **desired.options}
             create = messages.create_link(desired.name, desired.kind, desired.mac, data)

@@ -14,7 +14,7 @@ from weave.net import naming
 from weave.net.containers.frames import announcement
 from weave.net.containers.gratuitous import announce
 from weave.net.host import inspection, sysctl
-from weave.net.host.namespace import run_there, run_there_async
+from weave.net.host.namespace import run_in_netns, run_there_async
 from weave.net.model import DatapathConfig, Packed, in_order
 from weave.net.overlay import Overlay
 from weave.net.repairs import Repairs
@@ -155,7 +155,7 @@ class BridgeAddresses:
     def _enable_forwarding(self) -> bool:
         """Enable IPv4 forwarding; return False if it was enabled already."""
         try:
-            was_off = run_there(self._namespace, sysctl.enable_forwarding)
+            was_off = run_in_netns(self._namespace, sysctl.enable_forwarding)
         except OSError as exc:
             raise EnvironmentFailure(
                 f"cannot enable IPv4 forwarding: {exc.strerror}; set net.ipv4.ip_forward=1 with sysctl"

@@ -23,7 +23,7 @@ from weave.net.firewall.port_guard import GuardedPort
 from weave.net.firewall.port_guard_table import PortGuard
 from weave.net.host import inspection
 from weave.net.host.inspection import HostEnd
-from weave.net.host.namespace import OWN, identity, namespace, open_namespace, run_there, run_there_async, visit
+from weave.net.host.namespace import OWN, identity, namespace, open_namespace, run_in_netns, run_there_async, visit
 from weave.net.model import Attachment, AttachRequest, DatapathConfig, Grant, InsideState, Mac, Packed, in_order
 from weave.net.repairs import Repairs
 from weave.netlink import messages
@@ -309,7 +309,7 @@ class VethPairs:
         """Provide a netlink socket for the host's namespace, from a pool of open sockets."""
         async with self._jobs:
             socket = (
-                self._idle.pop() if self._idle else self._sockets.enter_context(run_there(self._namespace, Netlink))
+                self._idle.pop() if self._idle else self._sockets.enter_context(run_in_netns(self._namespace, Netlink))
             )
             try:
                 yield socket

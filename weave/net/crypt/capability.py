@@ -14,7 +14,7 @@ from weave.errors import EnvironmentFailure
 from weave.net.crypt.candidates import KernelAbility
 from weave.net.crypt.keys import ESP_KEY_BYTES
 from weave.net.host import sysctl
-from weave.net.host.namespace import new_namespace, run_there
+from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.net.wireguard.device import create_message
 from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink, NetlinkFailure
@@ -36,7 +36,7 @@ def probe_kernel() -> KernelAbility:
     except (EnvironmentFailure, OSError) as exc:
         return KernelAbility(*[f"cannot test this kernel: {exc}"] * 3)
     try:
-        return run_there(
+        return run_in_netns(
             scratch,
             lambda: KernelAbility(
                 _outcome("WireGuard", "wireguard", _try_wireguard),

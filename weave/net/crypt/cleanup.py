@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 
 from weave.errors import EnvironmentFailure
 from weave.net.firewall.tables import nftables_in
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 from weave.net.ipsec.kernel import Ipsec
 from weave.net.model import DatapathConfig
 from weave.net.wireguard.device import WireGuard
@@ -33,7 +33,7 @@ def managed_table(desired: Callable[[], Iterable[Table] | None], netns: int | No
 async def wipe_links(config: DatapathConfig, *, netns: int | None = None) -> None:
     """Remove the nftables table, the IPsec policies and associations, and the WireGuard device."""
     with (
-        run_there(netns, Netlink) as netlink,
+        run_in_netns(netns, Netlink) as netlink,
         suppress(EnvironmentFailure),
         closing(WireGuard(config, 0, netlink, netns)) as wireguard,
     ):

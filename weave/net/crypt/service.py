@@ -41,7 +41,7 @@ from weave.net.crypt.keys import exchange_psk, wireguard_keys
 from weave.net.crypt.peer import Counterpart, Host
 from weave.net.crypt.probe_sockets import ProbeSockets, source_for
 from weave.net.crypt.ruleset import links_table
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 from weave.net.ipsec.kernel import Ipsec, listen, open_monitor
 from weave.net.ipsec.plan import AssociationId, desired_policies
 from weave.net.model import DatapathConfig
@@ -129,8 +129,8 @@ class SecureLinks:
     async def open(cls, config: CryptConfig, *, netns: int | None = None) -> AsyncIterator["SecureLinks"]:
         """Adopt the tunnels that the previous router process left in a network namespace."""
         async with AsyncExitStack() as stack:
-            netlink = stack.enter_context(run_there(netns, Netlink))
-            sockets = run_there(netns, lambda: ProbeSockets(config.probe_port, enabled=config.ability.overhead > 0))
+            netlink = stack.enter_context(run_in_netns(netns, Netlink))
+            sockets = run_in_netns(netns, lambda: ProbeSockets(config.probe_port, enabled=config.ability.overhead > 0))
             stack.enter_context(closing(sockets))
             links = cls(config, netlink, netns, sockets)
             for owned in (links._wireguard, links._ipsec):
@@ -171,7 +171,7 @@ class SecureLinks:
 
     def address_pair(self, address: IPAddress) -> AddressPair | None:
         """Return the source and destination address of packets to a host; None if there is no route."""
-        source = run_there(self._namespace, lambda: source_for(address))
+        source = run_in_netns(self._namespace, lambda: source_for(address))
         return None if source is None else AddressPair(source, address)
 
     def accepted(self) -> frozenset[IPAddress]:
@@ -220,7 +220,7 @@ class SecureLinks:
             nursery.start_soon(self._wireguard_reconciler.run)
             nursery.start_soon(self._check_kernel)
             if self._ipsec is not None:
-                monitor = run_there(self._namespace, open_monitor)
+                monitor = run_in_netns(self._namespace, open_monitor)
                 nursery.start_soon(self._listen_to_kernel, monitor)
             await nursery.start(self._table.run)
             task_status.started()

@@ -5,7 +5,7 @@ from functools import partial
 from weave.addresses import IPAddress, IPNetwork, ip_address
 from weave.net import naming
 from weave.net.firewall.ruleset import LOCAL, VTEPS, guard_table, masqueraded, nat_table
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 from weave.net.model import DatapathConfig
 from weave.nft.hooks import GUARD, NAT, TableName
 from weave.nft.kernel import Nftables, host_nftables
@@ -15,7 +15,7 @@ from weave.nft.table import IP, Table
 
 def nftables_in(namespace: int | None) -> Nftables:
     """Return the `Nftables` client for a network namespace; None means the namespace of this process."""
-    return host_nftables() if namespace is None else Nftables(namespace, partial(run_there, namespace))
+    return host_nftables() if namespace is None else Nftables(namespace, partial(run_in_netns, namespace))
 
 
 class Firewall:

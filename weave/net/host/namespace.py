@@ -78,7 +78,7 @@ def new_namespace() -> int:
     return _on_own_thread(_unshare_and_open)
 
 
-def run_there(descriptor: int | None, job: Callable[[], T]) -> T:
+def run_in_netns(descriptor: int | None, job: Callable[[], T]) -> T:
     """Run a short blocking job in a network namespace (None: the current namespace), and wait for the result."""
     if descriptor is None:
         return job()

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from weave.errors import EnvironmentFailure
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 from weave.net.host_firewall import iptables, nftables
 from weave.net.host_firewall.rules import Edit, Fill, FilterTable
 from weave.nft import runner as nft
@@ -140,7 +140,9 @@ def legacy_tables(namespace: int | None) -> Mapping[int, bytes]:
 
     The kernel sends no notifications for these tables. An unused table is not read, because that would create it.
     """
-    return run_there(namespace, lambda: {version: _table_info(version) for version in _LEGACY if _is_in_use(version)})
+    return run_in_netns(
+        namespace, lambda: {version: _table_info(version) for version in _LEGACY if _is_in_use(version)}
+    )
 
 
 def _is_in_use(version: int) -> bool:

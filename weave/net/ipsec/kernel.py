@@ -10,7 +10,7 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net.crypt.key_messages import AddressPair
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 from weave.net.ipsec.plan import AssociationId, PolicyChange, missing, orphans, plan_policies
 from weave.netlink import constants as nl
 from weave.netlink import listener, xfrm
@@ -27,7 +27,7 @@ class Ipsec:
     """Manages weave's IPsec security associations and policies in one network namespace."""
 
     def __init__(self, namespace: int | None) -> None:
-        self._netlink = run_there(namespace, lambda: Netlink(nl.NETLINK_XFRM))
+        self._netlink = run_in_netns(namespace, lambda: Netlink(nl.NETLINK_XFRM))
 
     def close(self) -> None:
         """Close the netlink socket. The IPsec SAs and XFRM policies stay in effect."""

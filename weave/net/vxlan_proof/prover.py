@@ -16,7 +16,7 @@ from weave.clock import Timer
 from weave.errors import EnvironmentFailure
 from weave.names import PeerName
 from weave.net.crypt.probe_sockets import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 from weave.net.model import DatapathConfig
 from weave.net.vxlan_proof.probe import ETHERTYPE
 from weave.net.vxlan_proof.proof import Emit, VxlanPath, VxlanProof
@@ -51,12 +51,12 @@ class VxlanProver:
         proof = VxlanProof(config.peer, config.vni, secrets.token_bytes)
         with ExitStack() as stack:
             try:
-                inbox = stack.enter_context(run_there(netns, _inbox))
-                outlets = {4: stack.enter_context(run_there(netns, lambda: _sender(socket.AF_INET)))}
+                inbox = stack.enter_context(run_in_netns(netns, _inbox))
+                outlets = {4: stack.enter_context(run_in_netns(netns, lambda: _sender(socket.AF_INET)))}
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot open the sockets that probe VXLAN: {exc.strerror}") from exc
             with suppress(OSError):  # the host has no IPv6
-                outlets[6] = stack.enter_context(run_there(netns, lambda: _sender(socket.AF_INET6)))
+                outlets[6] = stack.enter_context(run_in_netns(netns, lambda: _sender(socket.AF_INET6)))
             yield cls(config, proof, inbox, outlets)
 
     def mark_broken(self, peers: Collection[PeerName]) -> None:

@@ -13,7 +13,7 @@ from weave.errors import EnvironmentFailure
 from weave.net.bridge import devices
 from weave.net.crypt.keys import INNER_NETWORK, inner_address
 from weave.net.host import inspection
-from weave.net.host.namespace import run_there
+from weave.net.host.namespace import run_in_netns
 from weave.net.model import WIREGUARD_DEVICE as NAME
 from weave.net.model import DatapathConfig
 from weave.net.wireguard.plan import DesiredWireGuardDevice, DeviceChange, plan_device
@@ -50,7 +50,7 @@ class WireGuard:
         self._address = IPv6Interface((inner_address(config.peer), INNER_NETWORK.prefixlen))
         self._mtu = mtu
         self._netlink = netlink
-        self._generic = run_there(namespace, lambda: Netlink(nl.NETLINK_GENERIC))
+        self._generic = run_in_netns(namespace, lambda: Netlink(nl.NETLINK_GENERIC))
         self._family = 0
 
     @property

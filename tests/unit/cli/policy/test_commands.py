@@ -204,7 +204,7 @@ def test_running_controller_is_asked(tmp_path):
 
 
 def test_policy_is_asked_about_a_container_of_a_service_and_its_port(tmp_path, router):
-    router.balancer.made["front"] = {
+    router.services.made["front"] = {
         **SERVICE,
         "Backends": [{**SERVICE["Backends"][0], "Address": "10.32.0.9", "State": "down"}, *SERVICE["Backends"]],
     }

@@ -96,13 +96,13 @@ def test_a_server_whose_only_client_is_denied_gets_a_policy(
 
 
 def test_a_service_is_expanded_to_its_backends(router: FakeControl, run: Run, directory: Path) -> None:
-    router.balancer.made["front"] = {**SERVICE, "Backends": [{**SERVICE["Backends"][0], "Address": "10.32.0.9"}]}
+    router.services.made["front"] = {**SERVICE, "Backends": [{**SERVICE["Backends"][0], "Address": "10.32.0.9"}]}
     words = "policy", "suggest", "--policy-dir", str(directory)
     assert "198.51.100.7/32" in run(*words, "--allow", "front").stdout
     assert "# to " in run(*words).stdout
     denied = run(*words, "--deny", "front")
     assert (denied.exit_code, "# to " in denied.stdout, "# from " in denied.stdout) == (0, False, False)
-    router.balancer.made["front"] = {**SERVICE, "Of": "label:app=db"}
+    router.services.made["front"] = {**SERVICE, "Of": "label:app=db"}
     assert run(*words, "-n", "shop", "--for", "front").stdout == run(*words, "-n", "shop", "--for", "app=db").stdout
 
 

@@ -18,7 +18,7 @@ RANGE = ip_network("10.32.0.0/12")
 CONF = {"cniVersion": "1.1.0", "name": "multus", "type": "weave-net"}
 
 
-class Addressing:
+class AddressManager:
     """Addresses are always available; a request that gets this far has been admitted."""
 
     has_range = False
@@ -33,16 +33,16 @@ class Containers:
 
 def answer(verb: str, *, is_guarded: bool) -> tuple[int, Any]:
     unused: Any = None
-    addressing: Any = Addressing()
+    address_manager: Any = AddressManager()
     containers: Any = Containers()
     host = CniSettings("weave", (RANGE,), (RANGE,), "weave.local.")
     plugin = NetPlugin(
         host=host,
         datapath=unused,
-        addressing=addressing,
+        address_manager=address_manager,
         exposure=unused,
         containers=containers,
-        readiness=Readiness(addressing, lambda: None, lambda: is_guarded),
+        readiness=Readiness(address_manager, lambda: None, lambda: is_guarded),
     )
     environment = {
         "CNI_COMMAND": verb,

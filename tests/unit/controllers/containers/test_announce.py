@@ -11,7 +11,7 @@ import trio.testing
 from trio.testing import MockClock
 
 from weave.addresses import parse_interface
-from weave.controllers.containers.announcer import DEBOUNCE_S, Announcer
+from weave.controllers.containers.endpoint_publisher import DEBOUNCE_S, EndpointPublisher
 from weave.controllers.containers.endpoints import CHANNEL, decode_endpoint, key_of
 from weave.errors import LocalError
 from weave.mesh.service import MeshService
@@ -40,12 +40,12 @@ class Mesh:
 
 
 @asynccontextmanager
-async def announcing() -> AsyncIterator[tuple[Announcer, Mesh]]:
+async def announcing() -> AsyncIterator[tuple[EndpointPublisher, Mesh]]:
     mesh = Mesh()
-    announcer = Announcer(cast(MeshService, mesh), ME)
+    endpoint_publisher = EndpointPublisher(cast(MeshService, mesh), ME)
     async with trio.open_nursery() as nursery:
-        await nursery.start(announcer.reconciler.run)
-        yield announcer, mesh
+        await nursery.start(endpoint_publisher.reconciler.run)
+        yield endpoint_publisher, mesh
         nursery.cancel_scope.cancel()
 
 
@@ -56,11 +56,11 @@ def endpoint(mac: str, *addresses: str) -> Endpoint:
 
 
 async def test_simultaneous_changes_are_debounced_into_one_announcement(autojump_clock: MockClock) -> None:
-    async with announcing() as (announcer, mesh):
+    async with announcing() as (endpoint_publisher, mesh):
         changes: list[int] = []
-        announcer.on_changed = lambda: changes.append(len(mesh.published))
-        announcer.announce(endpoint(MAC, "10.32.0.1/12"))
-        announcer.announce(endpoint(OTHER, "10.32.0.2/12"))
+        endpoint_publisher.on_changed = lambda: changes.append(len(mesh.published))
+        endpoint_publisher.announce(endpoint(MAC, "10.32.0.1/12"))
+        endpoint_publisher.announce(endpoint(OTHER, "10.32.0.2/12"))
         assert not mesh.published
         await trio.sleep(2 * DEBOUNCE_S)
         assert [key for key, _ in mesh.published] == [key_of(MAC), key_of(OTHER)]
@@ -68,21 +68,21 @@ async def test_simultaneous_changes_are_debounced_into_one_announcement(autojump
 
 
 async def test_a_label_is_known_until_its_last_endpoint_loses_it(autojump_clock: MockClock) -> None:
-    async with announcing() as (announcer, _mesh):
+    async with announcing() as (endpoint_publisher, _mesh):
         for mac, value in ((MAC, "a"), (MAC, "b"), (OTHER, "a")):
-            announcer.announce(replace(endpoint(mac, "10.32.0.1/12"), labels={"app": value}))
-        announcer.withdraw(OTHER, "c1", "eth0")
-        assert announcer.has_label("app")
-        announcer.announce(endpoint(MAC, "10.32.0.1/12"))
-        assert not announcer.has_label("app")
+            endpoint_publisher.announce(replace(endpoint(mac, "10.32.0.1/12"), labels={"app": value}))
+        endpoint_publisher.withdraw(OTHER, "c1", "eth0")
+        assert endpoint_publisher.has_label("app")
+        endpoint_publisher.announce(endpoint(MAC, "10.32.0.1/12"))
+        assert not endpoint_publisher.has_label("app")
 
 
 async def test_the_latest_state_is_announced(autojump_clock: MockClock) -> None:
-    async with announcing() as (announcer, mesh):
-        announcer.announce(endpoint(MAC, "10.32.0.1/12"))
-        announcer.announce(endpoint(MAC, "10.32.0.1/12", "10.32.0.9/12"))
-        announcer.announce(endpoint(OTHER, "10.32.0.2/12"))
-        announcer.withdraw(OTHER, "c1", "eth0")
+    async with announcing() as (endpoint_publisher, mesh):
+        endpoint_publisher.announce(endpoint(MAC, "10.32.0.1/12"))
+        endpoint_publisher.announce(endpoint(MAC, "10.32.0.1/12", "10.32.0.9/12"))
+        endpoint_publisher.announce(endpoint(OTHER, "10.32.0.2/12"))
+        endpoint_publisher.withdraw(OTHER, "c1", "eth0")
         await trio.sleep(2 * DEBOUNCE_S)
         published = dict(mesh.published)
         value = published[key_of(MAC)]
@@ -92,36 +92,36 @@ async def test_the_latest_state_is_announced(autojump_clock: MockClock) -> None:
 
 
 async def test_unchanged_state_is_not_announced_again(autojump_clock: MockClock) -> None:
-    async with announcing() as (announcer, mesh):
+    async with announcing() as (endpoint_publisher, mesh):
         for _ in range(3):
-            announcer.announce(endpoint(MAC, "10.32.0.1/12"))
+            endpoint_publisher.announce(endpoint(MAC, "10.32.0.1/12"))
             await trio.sleep(2 * DEBOUNCE_S)
-        announcer.withdraw(OTHER, "c1", "eth0")
+        endpoint_publisher.withdraw(OTHER, "c1", "eth0")
         await trio.sleep(2 * DEBOUNCE_S)
         assert len(mesh.published) == 1
 
 
 async def test_an_entry_that_peers_would_reject_is_refused_immediately(autojump_clock: MockClock) -> None:
-    async with announcing() as (announcer, mesh):
+    async with announcing() as (endpoint_publisher, mesh):
         mesh.refused = key_of(MAC)
         with pytest.raises(LocalError, match="no room"):
-            announcer.announce(endpoint(MAC, "10.32.0.1/12"))
-        assert announcer.local() == []
+            endpoint_publisher.announce(endpoint(MAC, "10.32.0.1/12"))
+        assert endpoint_publisher.local() == []
         await trio.sleep(2 * DEBOUNCE_S)
         assert not mesh.published
 
 
 async def test_a_failed_announcement_does_not_block_the_others(autojump_clock: MockClock) -> None:
-    async with announcing() as (announcer, mesh):
-        announcer.announce(endpoint(MAC, "10.32.0.1/12"))
-        announcer.announce(endpoint(OTHER, "10.32.0.2/12"))
+    async with announcing() as (endpoint_publisher, mesh):
+        endpoint_publisher.announce(endpoint(MAC, "10.32.0.1/12"))
+        endpoint_publisher.announce(endpoint(OTHER, "10.32.0.2/12"))
         mesh.refused = key_of(MAC)
         await trio.sleep(2 * DEBOUNCE_S)
         assert [key for key, _ in mesh.published] == [key_of(OTHER)]
 
 
 async def test_an_endpoint_is_not_withdrawn_for_another_with_its_mac(autojump_clock: MockClock) -> None:
-    async with announcing() as (announcer, _mesh):
-        announcer.announce(endpoint(MAC, "10.32.0.1/12"))
-        announcer.withdraw(MAC, "c2", "eth0")
-        assert [item.mac for item in announcer.local()] == [MAC]
+    async with announcing() as (endpoint_publisher, _mesh):
+        endpoint_publisher.announce(endpoint(MAC, "10.32.0.1/12"))
+        endpoint_publisher.withdraw(MAC, "c2", "eth0")
+        assert [item.mac for item in endpoint_publisher.local()] == [MAC]

@@ -74,7 +74,7 @@ async def test_an_address_that_containers_now_depend_on_is_kept(autojump_clock: 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(expose, made, "net:default", "net:10.32.0.128/25")
             await trio.testing.wait_all_tasks_blocked()
-            assert await made.addressing.bridge_address() == OWN
+            assert await made.address_manager.bridge_address() == OWN
             nursery.cancel_scope.cancel()
         assert made.kernel.bridge == {OWN}
         assert made.service.lookup("weave:expose") == [OWN]
@@ -113,9 +113,9 @@ async def test_after_a_lost_state_the_bridge_keeps_what_can_be_claimed_of_the_ra
         await made.exposure.claim_unrecorded()
         assert made.kernel.bridge == {OWN, parse_interface("192.0.2.9/24")}
         assert made.kernel.masqueraded == set()
-        assert [item.addresses for item in made.announcer.local()] == [(OWN,)]
+        assert [item.addresses for item in made.endpoint_publisher.local()] == [(OWN,)]
         assert made.service.lookup("weave:expose") == [OWN]
-        assert await made.addressing.bridge_address() == OWN
+        assert await made.address_manager.bridge_address() == OWN
         assert made.service.lookup("blue") == [parse_interface("10.32.0.7/24")]
 
 
@@ -127,5 +127,5 @@ async def test_an_address_that_a_person_gave_the_bridge_is_left_alone(autojump_c
         await made.exposure.recover()
         await made.exposure.claim_unrecorded()
         assert (made.kernel.bridge, made.kernel.own) == ({OWN, by_hand}, {OWN})
-        assert [item.addresses for item in made.announcer.local()] == [(OWN,)]
+        assert [item.addresses for item in made.endpoint_publisher.local()] == [(OWN,)]
         assert made.service.lookup("weave:expose") == [OWN]

@@ -36,30 +36,30 @@ def lease(netns: Path) -> Lease:
 
 
 async def test_a_lease_ends_some_time_after_its_namespace(tmp_path: Path, autojump_clock: MockClock) -> None:
-    netns, addressing = tmp_path / "netns", FakeAddressing()
+    netns, address_manager = tmp_path / "netns", FakeAddressing()
     netns.write_text("")
 
-    leases = Leases(MemoryStore(), addressing)  # type: ignore[arg-type]
+    leases = Leases(MemoryStore(), address_manager)  # type: ignore[arg-type]
     await leases.acquire(lease(netns), [AnyInSubnet()])
     async with trio.open_nursery() as nursery:
         await nursery.start(leases.collector.run)
         await trio.sleep(GRACE_S * 3)
-        assert addressing.held
+        assert address_manager.held
         netns.unlink()
         await trio.sleep(GRACE_S - GC_INTERVAL_S)
-        assert addressing.held, "a runtime may still call DEL"
+        assert address_manager.held, "a runtime may still call DEL"
         await trio.sleep(GC_INTERVAL_S * 3)
-        assert not addressing.held
+        assert not address_manager.held
         assert leases.of_network("pods") == []
         nursery.cancel_scope.cancel()
 
 
 async def test_a_lease_outlives_a_restart(tmp_path: Path, autojump_clock: MockClock) -> None:
-    store, addressing = MemoryStore(), FakeAddressing()
+    store, address_manager = MemoryStore(), FakeAddressing()
 
     made = lease(tmp_path)
-    await Leases(store, addressing).acquire(made, [AnyInSubnet()])  # type: ignore[arg-type]
-    again = Leases(store, addressing)  # type: ignore[arg-type]
+    await Leases(store, address_manager).acquire(made, [AnyInSubnet()])  # type: ignore[arg-type]
+    again = Leases(store, address_manager)  # type: ignore[arg-type]
     await again.recover()
     assert again.of_network("pods") == [made]
     assert again.of_network("other") == []
@@ -69,10 +69,10 @@ async def test_a_lease_outlives_a_restart(tmp_path: Path, autojump_clock: MockCl
 
 
 async def test_nothing_is_leased_where_no_address_is_had(tmp_path: Path, autojump_clock: MockClock) -> None:
-    store, addressing = MemoryStore(), FakeAddressing()
-    addressing.is_full = True
+    store, address_manager = MemoryStore(), FakeAddressing()
+    address_manager.is_full = True
 
-    leases = Leases(store, addressing)  # type: ignore[arg-type]
+    leases = Leases(store, address_manager)  # type: ignore[arg-type]
     with pytest.raises(Conflict):
         await leases.acquire(lease(tmp_path), [AnyInSubnet()])
     assert not leases.has("c1", "eth0")

@@ -232,7 +232,7 @@ async def test_of_two_that_come_with_one_mac_one_is_refused(autojump_clock: Mock
         [attached] = made.containers.attachments()
         assert {attached.container, *refused} == {"one", "other"}
         assert sorted(made.kernel.inside) == [(attached.container, "ethwe")]
-        assert {attached.container} < {item.container for item in made.announcer.local()}
+        assert {attached.container} < {item.container for item in made.endpoint_publisher.local()}
 
 
 @pytest.mark.parametrize("taken", ["10.32.0.8/24", "192.0.2.8/24"])
@@ -246,7 +246,7 @@ async def test_an_address_in_use_on_another_host_is_refused(taken: str, autojump
         for job in (
             partial(made.containers.attach, spec("blue", taken)),
             partial(made.exposure.expose, parse_address_requests([taken]), None, masquerade=True),
-            partial(made.addressing.claim, "blue", parse_interface(taken)),
+            partial(made.address_manager.claim, "blue", parse_interface(taken)),
         ):
             with pytest.raises(Conflict, match=f"{taken[:-3]} is in use by far on {THERE}"):
                 await job()
@@ -263,23 +263,23 @@ async def test_a_container_in_no_record_keeps_its_addresses_but_for_those_of_oth
             map(parse_interface, ("10.32.0.5/24", "10.32.0.7/24", "192.0.2.8/24", "192.0.2.9/24"))
         )
         await made.containers.recovery.recover()
-        assert "10.32.0.7" not in str(made.announcer.local())
+        assert "10.32.0.7" not in str(made.endpoint_publisher.local())
         await made.containers.recovery.claim_orphans()
         kept = tuple(map(parse_interface, ("10.32.0.5/24", "192.0.2.9/24")))
         assert made.kernel.inside["blue", "ethwe"] == kept
         assert [item.addresses for item in made.containers.attachments()] == [kept]
-        assert [item.addresses for item in made.announcer.local() if item.container == "blue"] == [kept]
+        assert [item.addresses for item in made.endpoint_publisher.local() if item.container == "blue"] == [kept]
         assert made.service.lookup("blue") == list(kept)
         assert await grants_of(made.store) == {("blue", "ethwe"): Grant(made.containers.attachments()[0].mac, kept)}
 
 
 async def test_the_names_of_a_container_live_as_long_as_its_last_interface(autojump_clock: MockClock) -> None:
     async with fake_host() as made:
-        await made.naming.add("weave:extern", "db.weave.local", ip_address("192.0.2.9"))
+        await made.name_registrar.add("weave:extern", "db.weave.local", ip_address("192.0.2.9"))
         before = await made.state()
         await made.containers.attach(spec(fqdns=["web.weave.local"]))
         await made.containers.attach(spec(interface="eth0", fqdns=["www.weave.local"]))
-        await made.naming.add("blue", "db.weave.local", ip_address("192.0.2.9"))
+        await made.name_registrar.add("blue", "db.weave.local", ip_address("192.0.2.9"))
         await made.containers.detach(DetachSpec("blue", "eth0"))
         assert names(made, "blue") == ["db.weave.local.", "web.weave.local."]
         await made.containers.detach(DetachSpec("blue"))
@@ -290,7 +290,7 @@ async def test_names_survive_an_interface_that_ended_while_no_router_ran(autojum
     async with fake_host() as made:
         for interface in ("eth0", "eth1", "eth2"):
             await made.containers.attach(spec(interface=interface, fqdns=[f"{interface}.weave.local"]))
-        await made.naming.add("blue", "db.weave.local", ip_address("192.0.2.9"))
+        await made.name_registrar.add("blue", "db.weave.local", ip_address("192.0.2.9"))
         del made.kernel.inside["blue", "eth0"], made.kernel.inside["blue", "eth2"]
         await made.containers.recovery.recover()
         assert names(made, "blue") == ["db.weave.local.", "eth1.weave.local."]
@@ -341,14 +341,14 @@ async def test_what_an_attached_container_cannot_become_is_refused(
 
 
 def names(made: FakeHost, container: str) -> list[str]:
-    return [entry.fqdn for entry in made.catalogue.entries() if entry.container == container]
+    return [entry.fqdn for entry in made.record_store.entries() if entry.container == container]
 
 
 async def test_nothing_is_given_away_while_another_machine_has_our_key(autojump_clock: MockClock) -> None:
     async with fake_host() as made:
         core = SimpleNamespace(has_clone=lambda: True)
-        parts = SimpleNamespace(me=ME, mesh=SimpleNamespace(core=core), ipam=made.addressing.ipam)
-        control = RouterControl(parts, on_stop=None)
+        components = SimpleNamespace(me=ME, mesh=SimpleNamespace(core=core), ipam=made.address_manager.ipam)
+        control = RouterControl(components, on_stop=None)
         with pytest.raises(Conflict, match=r"another machine runs with the key .*--force"):
             await control.hand_over()
         assert made.service.view().owners[0].peer == ME
@@ -359,8 +359,8 @@ async def test_nothing_is_given_away_while_another_machine_has_our_key(autojump_
 @pytest.mark.parametrize(("ident", "instead"), [("weave:expose", "weave hide"), ("weave:extern", "weave dns-remove")])
 async def test_what_is_no_container_is_not_treated_as_one(ident: str, instead: str, autojump_clock: MockClock) -> None:
     async with fake_host() as made:
-        parts = SimpleNamespace(addressing=made.addressing)
-        control = RouterControl(parts, on_stop=None)
+        components = SimpleNamespace(address_manager=made.address_manager)
+        control = RouterControl(components, on_stop=None)
         before = await made.state()
         assert made.service.owned() == {"weave:expose": list(made.kernel.bridge)}
         for job in (

@@ -21,7 +21,7 @@ def names(store, domain="cluster.local."):
 
 
 def knows(made, name):
-    found = made._catalogue.lookup(labels_of(f"{name}.shop.svc.cluster.local"), 1)
+    found = made._record_store.lookup(labels_of(f"{name}.shop.svc.cluster.local"), 1)
     return found.outcome is LookupOutcome.RECORDS
 
 
@@ -74,9 +74,9 @@ def test_what_did_not_change_is_not_written_again():
         store = MemoryStore()
         made = names(store)
         await made.update(message(WEB))
-        generation = made._catalogue.generation
+        generation = made._record_store.generation
         await made.update(message(WEB, begins=True, ends=True))
-        assert made._catalogue.generation == generation
+        assert made._record_store.generation == generation
 
     trio.run(play)
 

@@ -140,7 +140,7 @@ async def test_only_a_session_that_is_down_for_long_causes_a_warning(
 
 
 def warnings(speaker: BgpSpeaker) -> Sequence[str]:
-    return [*speaker.part.warnings()]
+    return [*speaker.component.warnings()]
 
 
 async def test_unexposed_host_reports_why_it_announces_nothing(nursery: trio.Nursery, mock_clock: MockClock) -> None:
@@ -197,14 +197,14 @@ async def test_an_orderly_stop_withdraws_only_what_a_reachable_host_advertises_t
     shared, stale, own = (ip_address(f"203.0.113.{number}") for number in (1, 2, 3))
     speaker = await start(nursery, accept, lambda: host_routes(ROUTES.networks, [], [shared, stale, own]))
     await until(speaker, "established")
-    speaker.part.channels[ADVERTISED.channel](
+    speaker.component.channels[ADVERTISED.channel](
         [
             ChannelChange(owner=peer, key=address.packed, value=ADVERTISED.encode(True))
             for peer, address in ((REACHABLE, shared), (UNREACHABLE, stale))
         ]
     )
-    assert speaker.part.leave is not None
-    await speaker.part.leave()
+    assert speaker.component.leave is not None
+    await speaker.component.leave()
     assert speaker.reports()[0]["Routes"] == ["10.32.0.0/13", f"{stale}/32", f"{own}/32"]
 
 
@@ -218,7 +218,7 @@ async def test_the_route_to_a_draining_backend_stays_until_another_host_advertis
     selected.append(HostRoutes(frozenset(), draining=frozenset({vip})))
     mock_clock.jump(POLL_INTERVAL_S)
     await until_routes(speaker, [f"{vip}/32"])
-    speaker.part.channels[ADVERTISED.channel](
+    speaker.component.channels[ADVERTISED.channel](
         [ChannelChange(owner=REACHABLE, key=vip.packed, value=ADVERTISED.encode(True))]
     )
     mock_clock.jump(POLL_INTERVAL_S)

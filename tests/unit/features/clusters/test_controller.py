@@ -17,12 +17,12 @@ from weave.addresses import IPNetwork
 from weave.api.errors import Conflict, NotFound
 from weave.clusters import CLUSTER, JOIN_VERSION
 from weave.config.settings import parse_settings
+from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import encode_endpoint
 from weave.controllers.disk import Persister
 from weave.controllers.links.linked_peers import LinkedPeers
-from weave.controllers.part import Parts
-from weave.dns import Catalogue
+from weave.dns import RecordStore
 from weave.errors import LocalError
 from weave.features.clusters import controller
 from weave.features.clusters.controller import ClusterHost, Clusters
@@ -74,7 +74,7 @@ class Host:
             ),
         )
         self.linked, self.endpoints = LinkedPeers(mesh), EndpointTable()
-        self.catalogue = Catalogue(me=self.me, cluster_name=decode_cluster(cluster).name)
+        self.record_store = RecordStore(me=self.me, cluster_name=decode_cluster(cluster).name)
         self.routes, self.host_routes = Routes(list, ()), list[ForeignRoute]()
         self.clusters = Clusters(
             decode_cluster(cluster),
@@ -87,7 +87,7 @@ class Host:
                 store,
                 Persister(store),
                 self.linked,
-                Imports(self.endpoints, self.catalogue, lambda _: None, lambda: None),
+                Imports(self.endpoints, self.record_store, lambda _: None, lambda: None),
                 self.routes,
                 lambda address: "back" if address in ISOLATED else "",
                 lambda _: self.host_routes,
@@ -100,7 +100,7 @@ class Host:
             "endpoints",
             *encode_endpoint(Endpoint(f"02:00:{interface.packed.hex(':')}", (interface,), name, "ethwe", None)),
         )
-        self.mesh.publish("dns", *self.catalogue.add(name, name, interface.ip))
+        self.mesh.publish("dns", *self.record_store.add(name, name, interface.ip))
 
     def containers(self) -> set[str]:
         return {endpoint.container for endpoint in self.endpoints.endpoints()}
@@ -109,14 +109,14 @@ class Host:
         return {row["Name"]: row["State"] for row in self.clusters.reports()}
 
     def warnings(self) -> str:
-        return "\n".join(self.clusters.part.warnings())
+        return "\n".join(self.clusters.component.warnings())
 
 
 @asynccontextmanager
 async def started(*hosts: Host) -> AsyncIterator[None]:
     async with trio.open_nursery() as nursery:
         for host in hosts:
-            for task in (*host.clusters.base_part.tasks, host.mesh.run, *host.clusters.part.tasks):
+            for task in (*host.clusters.base_component.tasks, host.mesh.run, *host.clusters.component.tasks):
                 await nursery.start(task)
         yield
         nursery.cancel_scope.cancel()
@@ -141,7 +141,7 @@ async def test_clusters_share_endpoints_and_names_but_a_router_without_a_name_re
             lambda: (
                 w2.containers() == {"db"}
                 and e1.containers() == {"web"}
-                and w2.catalogue.addresses("db.east") == [ip_address("10.40.0.1")]
+                and w2.record_store.addresses("db.east") == [ip_address("10.40.0.1")]
                 and ("dns", w2.me) in received
                 and ("ipam", w1.me) in received
                 and w2.routes.ranges == {"10.40.0.0/13"}
@@ -181,24 +181,24 @@ async def test_addresses_outside_the_clusters_range_and_names_of_isolated_networ
     async with started(w1, e1):
         for name, address in (("static", "10.32.0.9"), ("hidden", "10.40.9.1"), ("db", "10.40.0.1")):
             e1.run_container(name, address)
-        await until(lambda: w1.catalogue.addresses("db") and w1.containers())
+        await until(lambda: w1.record_store.addresses("db") and w1.containers())
         assert w1.containers() == {"db", "hidden"}
-        assert w1.catalogue.addresses("static") == w1.catalogue.addresses("hidden") == []
+        assert w1.record_store.addresses("static") == w1.record_store.addresses("hidden") == []
 
 
 async def test_weave_check_resolves_qualified_names_and_reports_an_unreachable_cluster_at_once() -> None:
     w1 = Host("w1", WEST)
-    e1, parts = Host("e1", EAST, w1), Parts([w1.clusters.part])
+    e1, components = Host("e1", EAST, w1), ComponentRegistry([w1.clusters.component])
 
     def destinations(name: str) -> list[str]:
-        return [str(end.address) for _, end in find_pairs(parts.with_name(report(), name), "c1", name, ())]
+        return [str(end.address) for _, end in find_pairs(components.with_name(report(), name), "c1", name, ())]
 
     async with started(w1):
         async with started(e1):
             e1.run_container("db", "10.40.0.7")
             e1.run_container("c2", "10.40.0.8")
-            w1.catalogue.entries_changed([(w1.me, *w1.catalogue.add("web", "web", ip_address("10.32.0.9")))])
-            await until(lambda: w1.catalogue.addresses("db") and w1.catalogue.addresses("c2"))
+            w1.record_store.entries_changed([(w1.me, *w1.record_store.add("web", "web", ip_address("10.32.0.9")))])
+            await until(lambda: w1.record_store.addresses("db") and w1.record_store.addresses("c2"))
             assert [destinations(name) for name in ("db.east", "DB.east.weave.local.", "db", "web.west", "c2")] == [
                 ["10.40.0.7"],
                 ["10.40.0.7"],
@@ -206,15 +206,15 @@ async def test_weave_check_resolves_qualified_names_and_reports_an_unreachable_c
                 ["10.32.0.9"],
                 ["10.40.0.1"],
             ]
-            await until(lambda: parts.locate(ip_address("10.40.0.7")))
+            await until(lambda: components.locate(ip_address("10.40.0.7")))
             assert [
                 row and (row["ContainerID"], row["Peer"], row["NickName"], row["Local"])
-                for row in (parts.locate(ip_address("10.40.0.7")), parts.locate(ip_address("10.40.0.99")))
+                for row in (components.locate(ip_address("10.40.0.7")), components.locate(ip_address("10.40.0.99")))
             ] == [("db", e1.me, "e1", False), None]
         await until(lambda: w1.states()["east"] == "unreachable")
-        assert parts.findings()[0]["Cause"] == "no host of the cluster east is reachable"
+        assert components.findings()[0]["Cause"] == "no host of the cluster east is reachable"
         assert destinations("db.east") == ["10.40.0.7"]
-        assert parts.explain(report()["Endpoints"][0], ip_address("10.40.0.7"))[0]["Text"].startswith("no host of")
+        assert components.explain(report()["Endpoints"][0], ip_address("10.40.0.7"))[0]["Text"].startswith("no host of")
         for name in ("db.north", "bad name..east"):
             with pytest.raises(NotFound):
                 destinations(name)
@@ -226,7 +226,7 @@ async def test_a_failed_cluster_peer_is_listed_and_is_an_error_only_if_a_cluster
     settings = replace(parse_settings([], {}), cluster_peer=(address_of(w1.mesh), address_of(down.mesh)))
 
     def findings() -> list[str]:
-        return [item["State"] for item in e1.clusters.part.findings() if "--cluster-peer" in item["Cause"]]
+        return [item["State"] for item in e1.clusters.component.findings() if "--cluster-peer" in item["Cause"]]
 
     async with started(e1, e2):
         e1.mesh.connect([address_of(e2.mesh)])
@@ -286,8 +286,8 @@ async def test_leaving_removes_routes_names_and_endpoints_until_a_new_invitation
             (
                 w1.containers(),
                 e1.containers(),
-                w1.catalogue.addresses("db"),
-                e1.catalogue.addresses("web"),
+                w1.record_store.addresses("db"),
+                e1.record_store.addresses("web"),
                 w1.linked.joined,
                 e1.linked.joined,
             )

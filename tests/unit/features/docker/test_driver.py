@@ -105,13 +105,13 @@ def made(
     daemon = Daemon(engine)  # type: ignore[arg-type]
     networks = Networks(home.store, FakeMesh(), ME)  # type: ignore[arg-type]
     addresses = DockerAddresses(
-        store=home.store, addressing=home.addressing, ranges=ranges, networks=networks, daemon=daemon
+        store=home.store, address_manager=home.address_manager, ranges=ranges, networks=networks, daemon=daemon
     )
     networks.on_changed.append(addresses.update_exclusions)
     return DockerDriver(
         me=ME,
         daemon=daemon,
-        addressing=home.addressing,
+        address_manager=home.address_manager,
         containers=home.containers,
         datapath=home.kernel,  # type: ignore[arg-type]
         names=names_of(home, engine, networks),
@@ -123,18 +123,18 @@ def made(
             networks=networks,
             addresses=addresses,
             ranges=ranges,
-            default_subnets=home.addressing.default_subnets,
+            default_subnets=home.address_manager.default_subnets,
             used=frozenset,
         ),
         hairpin=HairpinRule(is_enabled=False),
-        gateways=lambda: [home.addressing.bridge] if is_gateway and home.addressing.bridge else [],
+        gateways=lambda: [home.address_manager.bridge] if is_gateway and home.address_manager.bridge else [],
     )
 
 
 def names_of(home: FakeHost, engine: object, networks: Networks | None = None) -> DockerNames:
     """Return what answers names on a host."""
     networks = networks or Networks(home.store, FakeMesh(), ME)  # type: ignore[arg-type]
-    return DockerNames(engine, home.containers, home.naming, networks)  # type: ignore[arg-type]
+    return DockerNames(engine, home.containers, home.name_registrar, networks)  # type: ignore[arg-type]
 
 
 async def join(
@@ -251,7 +251,7 @@ async def test_the_bridge_is_the_gateway_where_it_provides_egress(
     is_gateway: bool, is_internal: bool, ports: list[object], expected: bool, autojump_clock: MockClock
 ) -> None:
     async with fake_host() as home, trio.open_nursery() as nursery:
-        bridge = await home.addressing.bridge_address()
+        bridge = await home.address_manager.bridge_address()
         engine = FakeEngine(is_internal=is_internal)
         driver = made(home, engine, is_gateway=is_gateway)
         await nursery.start(driver.run)

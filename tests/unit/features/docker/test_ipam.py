@@ -10,7 +10,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.features.docker.test_driver import ENDPOINT, POOL, FakeEngine, call, join, made
 from weave.addresses import parse_interface
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
 from weave.features.docker.driver.ipam import DEFERRED, UNUSED_S
 from weave.features.docker.driver.network import DockerDriver
@@ -56,7 +56,7 @@ async def test_a_container_that_starts_again_gets_its_last_address_and_a_new_one
 ) -> None:
     async with running_driver() as (home, engine, driver):
         engine.containers = [listed("web"), listed("new", state="created")]
-        await driver._addresses.remember("web", [[next(iter(home.addressing.ipam.owned().values()))[0] + 4]])
+        await driver._addresses.remember("web", [[next(iter(home.address_manager.ipam.owned().values()))[0] + 4]])
         assert (await join(driver))[0] != "10.32.0.5/24"
         engine.locked = {"web"}
         assert (await join(driver, OTHER))[0] == "10.32.0.5/24"
@@ -146,8 +146,8 @@ async def test_a_container_that_starts_before_docker_answers_gets_its_id_and_las
 
 async def test_a_router_without_an_ipam_range_keeps_resyncing(autojump_clock: MockClock) -> None:
     async with fake_host() as home, trio.open_nursery() as nursery:
-        without_range = Addressing(None, home.kernel, [], RemoteEndpoints(list))  # type: ignore[arg-type]
-        await nursery.start(made(replace(home, addressing=without_range), FakeEngine(), ranges=()).run)
+        without_range = AddressManager(None, home.kernel, [], RemoteEndpoints(list))  # type: ignore[arg-type]
+        await nursery.start(made(replace(home, address_manager=without_range), FakeEngine(), ranges=()).run)
         await trio.sleep(2 * UNUSED_S)
         [reconciler] = [item for item in running_reconcilers() if item.name == "docker"]
         assert (reconciler.passes > 1, reconciler.failures) == (True, 0)

@@ -60,9 +60,9 @@ async def test_a_new_name_takes_the_place_of_the_former_one(autojump_clock: Mock
     async with fake_host() as home:
         names = names_of(home, Engine("front", "shop"))
         await attached(home, names)
-        assert home.catalogue.addresses("web")
+        assert home.record_store.addresses("web")
         await names.handle_event(ContainerEvent("rename", ID))
-        assert [home.catalogue.addresses(name) != [] for name in ("web", "front", "shop")] == [False, True, True]
+        assert [home.record_store.addresses(name) != [] for name in ("web", "front", "shop")] == [False, True, True]
         assert home.containers.attachments()[0].fqdns == ("front.weave.local.", "shop.weave.local.")
 
 

@@ -14,9 +14,9 @@ from store import MemoryStore
 from tests.unit.features.clusters.test_controller import Host
 from tests.unit.features.exports.api_server import ApiServer
 from tests.unit.kube.server import asking
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.component import ComponentRegistry
+from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
-from weave.controllers.part import Parts
 from weave.dns.labels import labels_of
 from weave.features.exports.addresses import ClusterSetIps
 from weave.features.exports.controller import ExportHost, Exports
@@ -56,7 +56,7 @@ class Router(Host):
             self.mesh,
             self.me,
             self.store,
-            Addressing(self.ipam, None, [subnet], RemoteEndpoints(list)),
+            AddressManager(self.ipam, None, [subnet], RemoteEndpoints(list)),
             self.ipam.others_use,
         )
         self.exports = Exports(
@@ -66,7 +66,7 @@ class Router(Host):
                 local.ranges,
                 self.inter,
                 self.store,
-                self.catalogue,
+                self.record_store,
                 self.clusters.members,
                 lambda: self.clusters.state.joined,
                 self.linked.reachable,
@@ -78,10 +78,10 @@ class Router(Host):
         )
         self.clusters.channels[EXPORTS_CHANNEL] = self.exports.table.receive
         self.clusters.on_members_changed = self.exports.hosts_changed
-        self.parts = Parts([self.clusters.part, self.exports.part])
-        self.mesh.core.add_features(self.parts.features())
-        self.mesh.on_changed = self.parts.entries_changed
-        self.mesh.on_peers_changed = lambda: self.parts.peers_changed(self.mesh.core.reachable())
+        self.components = ComponentRegistry([self.clusters.component, self.exports.component])
+        self.mesh.core.add_features(self.components.features())
+        self.mesh.on_changed = self.components.entries_changed
+        self.mesh.on_peers_changed = lambda: self.components.peers_changed(self.mesh.core.reachable())
         self.scope = trio.CancelScope()
 
     async def run(self, task_status=trio.TASK_STATUS_IGNORED):
@@ -90,9 +90,9 @@ class Router(Host):
                 await self.exports.publisher.recover()
                 for task in (
                     self.ipam.run,
-                    *self.clusters.base_part.tasks,
+                    *self.clusters.base_component.tasks,
                     self.mesh.run,
-                    *(task for part in self.parts.parts for task in part.tasks),
+                    *(task for component in self.components.components for task in component.tasks),
                 ):
                     await nursery.start(task)
                 self.ipam.assume_standalone()
@@ -100,7 +100,7 @@ class Router(Host):
 
     def resolve(self, name=NAME, rtype="A"):
         """Return the records of a name as text."""
-        found = self.catalogue.lookup(labels_of(f"{name}."), dns.rdatatype.from_text(rtype))
+        found = self.record_store.lookup(labels_of(f"{name}."), dns.rdatatype.from_text(rtype))
         return {dns.rdata.from_wire("IN", rtype, data, 0, len(data)).to_text() for data in found.rdatas}
 
     def backends(self, key="shop/web", port=80):

@@ -207,7 +207,7 @@ async def test_an_export_over_a_limit_fails_with_the_reason():
         await until(
             lambda: west.conditions().get("Ready") == west.conditions(name="large").get("Ready") == "False/Failed"
         )
-        large, web = west.exports.part.warnings()
+        large, web = west.exports.component.warnings()
         assert "shop/large: its ports, labels, annotations and backends on this host exceed" in large
         assert "shop/web: the ports should be a list of up to 32 items" in web
 

@@ -15,7 +15,7 @@ from weave.api.virtual_servers import VirtualServer
 from weave.dns.container_view import ContainerView
 from weave.features.balancing.pools import Frontend, Pool, Target
 from weave.features.exports import addresses, controller
-from weave.features.exports.cleanup import cleanup_part
+from weave.features.exports.cleanup import cleanup_component
 from weave.features.exports.publisher import TABLE
 from weave.features.services.gossip import Service
 
@@ -75,7 +75,7 @@ async def test_a_weave_service_resolves_to_a_local_ip_in_other_clusters_and_hide
             "5432/tcp,70-72/udp",
         ]
         assert east.exports.reports() == []
-        assert west.parts.imported_at(ip) == VirtualServer(
+        assert west.components.imported_at(ip) == VirtualServer(
             "db.east",
             ip,
             {("tcp", 5432): 6432, ("udp", 70): 70},
@@ -84,7 +84,7 @@ async def test_a_weave_service_resolves_to_a_local_ip_in_other_clusters_and_hide
             is_pinned=True,
             is_imported=True,
         )
-        assert west.parts.explain(None, ip) == []
+        assert west.components.explain(None, ip) == []
         east.services = {}
         east.exports.publisher.reconciler.trigger()
         await until(lambda: west.resolve("db.east.weave.local") == {str(BACKEND)})
@@ -117,7 +117,7 @@ async def test_docker_containers_resolve_exported_services_unless_their_network_
     async with running(west, east):
         await sync(east, "web")
         await until(west.resolve)
-        view, query, missing = ContainerView(west.catalogue), make_query(NAME, "A"), make_query(f"x.{NAME}", "A")
+        view, query, missing = ContainerView(west.record_store), make_query(NAME, "A"), make_query(f"x.{NAME}", "A")
         assert {item.address for item in read(view.reply(query.to_wire(), [""]), query).answer[0]} == west.resolve()
         assert rcode(read(view.reply(missing.to_wire(), [""]), missing)) == "NXDOMAIN"
         assert view.reply(query.to_wire(), ["shop_back"]) is None
@@ -127,11 +127,11 @@ async def test_dns_waits_for_the_initial_sync_only_if_a_cluster_has_joined(monke
     monkeypatch.setattr(controller, "CATCH_UP_S", 60)
     west = Router("w1", WEST)
     async with running(west):
-        assert not west.catalogue.is_syncing()
+        assert not west.record_store.is_syncing()
         async with running(Router("e1", EAST, west)):
-            await until(west.catalogue.is_syncing)
+            await until(west.record_store.is_syncing)
             west.exports._is_synced.set()
-            assert not west.catalogue.is_syncing()
+            assert not west.record_store.is_syncing()
 
 
 async def test_the_names_of_a_cluster_outlive_a_short_outage(monkeypatch):
@@ -156,10 +156,10 @@ async def test_imports_over_the_limit_are_reported_and_take_the_place_of_removed
         await sync(east, "web")
         await until(west.backends)
         await sync(east, "db", "web")
-        await until(lambda: "1 services, such as shop/db, do not work" in "".join(west.exports.part.warnings()))
+        await until(lambda: "1 services, such as shop/db, do not work" in "".join(west.exports.component.warnings()))
         assert west.backends()
         await sync(east, "db")
-        await until(lambda: west.backends("shop/db") and not list(west.exports.part.warnings()))
+        await until(lambda: west.backends("shop/db") and not list(west.exports.component.warnings()))
 
 
 async def test_a_restarted_router_exports_without_the_agent_and_cleans_up_without_a_cluster_name():
@@ -171,6 +171,6 @@ async def test_a_restarted_router_exports_without_the_agent_and_cleans_up_withou
         await until(lambda: west.backends() == east.backends() == {"10.40.0.1:8080"})
         assert await east.exports.publisher.update(b"{}") == {"complete": False, "refused": {}}
         east.addresses._is_leader = lambda: False  # a router without a name allocates nothing
-        [task] = cleanup_part(east.addresses, before.store).tasks
+        [task] = cleanup_component(east.addresses, before.store).tasks
         await task.__self__.reconcile_now()
         assert not any((east.ipam.owned(), east.addresses.values.all_keys(), await before.store.read(TABLE)))

@@ -42,7 +42,7 @@ def test_the_router_starts_without_the_cache_if_the_kernel_refuses_it(
 ) -> None:
     refuse(monkeypatch, code)
     cache = FlowCache(pytest.fail, 6784, enabled=True)
-    assert cache.part.tasks == ()
+    assert cache.component.tasks == ()
     assert flow_cache_state(cache.report()).startswith("off (")
     assert reason in cache.report()["Reason"]
     assert cache.take_bytes() == {}
@@ -63,7 +63,7 @@ async def test_the_programs_are_loaded_for_the_first_busy_port_and_a_failure_tur
     monkeypatch.setattr(controller, "DEVICE_COUNTERS", tmp_path / "dev")
     count(0)
     cache = FlowCache(lambda: PORTS, 6784, enabled=True)
-    await nursery.start(*cache.part.tasks)
+    await nursery.start(*cache.component.tasks)
     await trio.sleep(10)
     assert cache.report()["Enabled"]
     count(1000)
@@ -74,5 +74,5 @@ async def test_the_programs_are_loaded_for_the_first_busy_port_and_a_failure_tur
 
 def test_a_disabled_cache_has_no_task_and_names_its_option() -> None:
     cache = FlowCache(pytest.fail, 6784, enabled=False)
-    assert cache.part.tasks == ()
+    assert cache.component.tasks == ()
     assert "flow-cache" in cache.report()["Reason"]

@@ -16,7 +16,7 @@ from weave.cni.reading import Fields
 from weave.cni.request import CniCall
 from weave.cni.result import Interface, Result, ResultAddress
 from weave.controllers.cni import delegation
-from weave.features.networks.controller import GRACE_S, SWEEP_INTERVAL_S, ExtraInterfaces
+from weave.features.networks.controller import GRACE_S, SWEEP_INTERVAL_S, SecondaryInterfaces
 from weave.features.networks.records import TABLE, Place
 from weave.net.containers.secondary_links import SecondaryLinks
 
@@ -79,8 +79,8 @@ class Host:
         self.place = Place("c1", str(self.netns), "eth0")
         self.extras = self.started()
 
-    def started(self) -> ExtraInterfaces:
-        return ExtraInterfaces(self.store, {"wire": self.plugin}, self._use_gateways, Path("/nowhere"), self.links)
+    def started(self) -> SecondaryInterfaces:
+        return SecondaryInterfaces(self.store, {"wire": self.plugin}, self._use_gateways, Path("/nowhere"), self.links)
 
     async def _use_gateways(self, netns: Path, interface: str, gateways: Sequence[IPAddress]) -> None:
         self.gateways.append((interface, gateways))
@@ -127,12 +127,12 @@ async def test_removal_works_after_a_restart_and_is_repeated_after_a_failure(
     with pytest.raises(CniError, match="net2 in network lan"):
         await again.remove("c1", owner="eth0")
     assert [record.extra.interface for record in again.records()] == ["net2"], "net1 was tried too"
-    assert "cannot remove an interface of container c1: net2 in network lan" in next(iter(again.part.warnings()))
+    assert "cannot remove an interface of container c1: net2 in network lan" in next(iter(again.component.warnings()))
     host.plugin.fails = set()
     await again.remove("c1", owner="eth0")
     await again.remove("c1", owner="eth0")
     assert host.plugin.calls[-2:] == ["DEL net1", "DEL net2"]
-    assert not list(again.part.warnings())
+    assert not list(again.component.warnings())
 
 
 async def test_a_container_that_started_again_gets_its_interface_again(

@@ -12,8 +12,8 @@ import trio
 from store.memory import MemoryStore
 from tests.unit.mesh.loopback import address_of, connected_to, make_service, until
 from weave.api.errors import Conflict, NotFound
+from weave.controllers.component import ComponentRegistry
 from weave.controllers.disk import Disk
-from weave.controllers.part import Parts
 from weave.errors import LocalError
 from weave.features.revocation import controller
 from weave.features.revocation.controller import PENDING_KEY, RECORD_KEY, TABLE, Revocations, Tunnels
@@ -57,7 +57,9 @@ class Host:
         self.revocations = Revocations(
             self.name, [password], self.meshes, Disk(self.store), Tunnels(self._set_psks, self._remove_unknown)
         )
-        self.mesh.on_peers_changed = lambda: Parts([self.revocations.part]).peers_changed(self.mesh.core.reachable())
+        self.mesh.on_peers_changed = lambda: ComponentRegistry([self.revocations.component]).peers_changed(
+            self.mesh.core.reachable()
+        )
 
     def _set_psks(self, psks: tuple[bytes, ...]) -> None:
         self.tunnel_psks = psks
@@ -85,7 +87,7 @@ async def running(*hosts: Host) -> AsyncIterator[None]:
     async with trio.open_nursery() as nursery:
         for host in hosts:
             await host.revocations.load()
-            for task in (*(mesh.run for mesh in reversed(host.meshes)), *host.revocations.part.tasks):
+            for task in (*(mesh.run for mesh in reversed(host.meshes)), *host.revocations.component.tasks):
                 await nursery.start(task)
         yield
         nursery.cancel_scope.cancel()
@@ -176,7 +178,7 @@ async def test_gossip_of_a_member_without_the_new_password_is_dropped() -> None:
     async with running(a, y), trio.open_nursery() as nursery:
         await nursery.start(deaf.run)  # a member that ignores the record
         deaf.connect([address_of(a.mesh), address_of(y.mesh)])
-        await until(lambda: connected_to(deaf) == {"a", "y"} and a.revocations.part.refused())
+        await until(lambda: connected_to(deaf) == {"a", "y"} and a.revocations.component.refused())
         assert [peer.nickname for peer in a.mesh.core.peers() if peer.uid] == ["a"]
         nursery.cancel_scope.cancel()
 

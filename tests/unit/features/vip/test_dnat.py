@@ -43,12 +43,12 @@ class Host:
         self.dnat = DnatController([ip_network("10.32.0.0/12")], "weave", mesh, self.me, self.vips, list)
 
     async def start(self, nursery: trio.Nursery) -> None:
-        for task in self.dnat.part.tasks:
+        for task in self.dnat.component.tasks:
             await nursery.start(task)
 
     def reach(self, *peers: PeerName) -> None:
-        assert self.dnat.part.peers_changed is not None
-        self.dnat.part.peers_changed(frozenset({self.me, *peers}))
+        assert self.dnat.component.peers_changed is not None
+        self.dnat.component.peers_changed(frozenset({self.me, *peers}))
 
     async def transactions(self) -> list[str]:
         await trio.sleep(1)
@@ -61,7 +61,9 @@ async def test_a_failed_host_changes_only_one_set(
 ) -> None:
     host = Host(monkeypatch)
     await host.start(nursery)
-    host.vips.part.channels[CHANNEL]([ChannelChange(OWNER, VIP.packed, encode_claim(Claim(term=1, is_owner=True)))])
+    host.vips.component.channels[CHANNEL](
+        [ChannelChange(OWNER, VIP.packed, encode_claim(Claim(term=1, is_owner=True)))]
+    )
     host.reach(OWNER, FORMER)
     host.dnat.set_pools("test", POOLS)
     return_path, balancer = await host.transactions()

@@ -86,7 +86,7 @@ class Host:
         self.reach(H1, H2)
 
     def reach(self, *peers: PeerName) -> None:
-        handle = self.balancers.part.peers_changed
+        handle = self.balancers.component.peers_changed
         assert handle is not None
         handle(frozenset(peers))
 

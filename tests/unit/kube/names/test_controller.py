@@ -198,7 +198,7 @@ async def test_services_are_synced_if_the_router_serves_the_cluster_domain(scene
     ]
 
     async with scene.playing():
-        await until(lambda: scene.control.services)
-    message = json.loads(scene.control.services[0])
+        await until(lambda: scene.control.service_updates)
+    message = json.loads(scene.control.service_updates[0])
     assert (message["begins"], message["ends"]) == (True, True)
     assert message["changed"][0]["addresses"] == ["10.96.0.9"]

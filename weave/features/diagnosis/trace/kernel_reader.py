@@ -23,7 +23,7 @@ from weave.features.diagnosis.gather.underlay import loss_causes
 from weave.features.diagnosis.trace.endpoints import End, link_to, underlay_of
 from weave.features.diagnosis.trace.path import Flow, KernelState
 from weave.net import Datapath
-from weave.net.host.namespace import namespace, run_there, run_there_async
+from weave.net.host.namespace import namespace, run_in_netns, run_there_async
 
 T = TypeVar("T")
 MAX_CONTAINERS = 100
@@ -218,7 +218,7 @@ def _inspect_all(items: Sequence[ContainerAttachment]) -> list[tuple[ContainerAt
     for item in items:
         assert item.netns is not None, "the caller skips containers without a known network namespace"
         with suppress(WeaveError), namespace(item.netns) as descriptor:
-            inside = run_there(descriptor, partial(kernel.interface_state, item.interface, reads_sockets=True))
+            inside = run_in_netns(descriptor, partial(kernel.interface_state, item.interface, reads_sockets=True))
             if inside is not None:
                 found.append((item, inside))
     return found

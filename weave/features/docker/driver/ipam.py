@@ -35,7 +35,7 @@ from weave.addresses import (
 )
 from weave.api.address_request import AnyInSubnet, SpecificAddress
 from weave.api.errors import Conflict, NotFound
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.containers.addresses import AddressManager
 from weave.errors import LocalError
 from weave.features.docker.daemon import Daemon, ListedContainer
 from weave.features.docker.driver.protocol import Request
@@ -80,10 +80,16 @@ class DockerAddresses:
     """Handles the requests of Docker's IPAM plugin protocol."""
 
     def __init__(
-        self, *, store: Store, addressing: Addressing, ranges: Sequence[IPNetwork], networks: Networks, daemon: Daemon
+        self,
+        *,
+        store: Store,
+        address_manager: AddressManager,
+        ranges: Sequence[IPNetwork],
+        networks: Networks,
+        daemon: Daemon,
     ) -> None:
         self._store = store
-        self._addressing = addressing
+        self._address_manager = address_manager
         self._ranges = ranges
         self._networks = networks
         self._daemon = daemon
@@ -112,8 +118,8 @@ class DockerAddresses:
     def update_exclusions(self) -> None:
         """Exclude from dynamic allocation the dedicated subnets, the static IPs, and each container's previous IPs."""
         last = [address for addresses in self._last.values() for address in addresses]
-        if self._addressing.has_range:
-            self._addressing.ipam.set_exclusions(
+        if self._address_manager.has_range:
+            self._address_manager.ipam.set_exclusions(
                 self._networks.isolated_subnets(), {*self._networks.static_ips(), *last}
             )
 
@@ -126,7 +132,7 @@ class DockerAddresses:
     async def request_pool(self, request: Request) -> Mapping[str, object]:
         """Handle Docker's `RequestPool`: validate the subnet and `--ip-range`, and return the pool."""
         version = 6 if request.get("V6") else 4
-        default = next((subnet for subnet in self._addressing.default_subnets if subnet.version == version), None)
+        default = next((subnet for subnet in self._address_manager.default_subnets if subnet.version == version), None)
         if default is None:
             raise LocalError(f"weave has no IPv{version} range; add one to `weave launch --ipalloc-range`")
         chosen, part = str(request.get("Pool") or ""), str(request.get("SubPool") or "")
@@ -166,7 +172,7 @@ class DockerAddresses:
 
     def reachable_space(self, range_: IPNetwork) -> list[tuple[int, int]]:
         """Return the parts of an IPAM range that reachable hosts own; empty until the ring is initialised."""
-        [view] = [view for view in self._addressing.ipam.views() if view.network.version == range_.version]
+        [view] = [view for view in self._address_manager.ipam.views() if view.network.version == range_.version]
         reachable = {owner.peer for owner in view.owners if owner.reachable}
         return [
             (int(part.token), int(part.token) + part.size)
@@ -192,7 +198,7 @@ class DockerAddresses:
             await self._hold(parse_address(requested), subnet)
             if requested
             else await self._reclaim(start.last, subnet)
-            or await self._addressing.fulfil(_new_owner(), AnyInSubnet(part))
+            or await self._address_manager.fulfil(_new_owner(), AnyInSubnet(part))
         )
         return {"Address": f"{found.ip}/{found.max_prefixlen if start.is_host_address else subnet.prefixlen}"}
 
@@ -204,7 +210,7 @@ class DockerAddresses:
         return address
 
     async def _hold(self, address: IPAddress, subnet: IPNetwork) -> IPInterface:
-        return await self._addressing.fulfil(
+        return await self._address_manager.fulfil(
             _new_owner(), SpecificAddress(parse_interface(f"{address}/{subnet.prefixlen}"))
         )
 
@@ -224,7 +230,7 @@ class DockerAddresses:
             for address in reversed(addresses)
             if self._subnet_of(address) == subnet and address not in used
         }
-        is_common = subnet in self._addressing.default_subnets
+        is_common = subnet in self._address_manager.default_subnets
         containers = await self._daemon.containers()
         if containers is None:
             if len(last) > 1 and not is_static and not self._daemon.is_serving():
@@ -249,7 +255,7 @@ class DockerAddresses:
         for owner, held in self.held():
             if held.ip in addresses:
                 with suppress(NotFound):
-                    await self._addressing.release(owner, held.ip)
+                    await self._address_manager.release(owner, held.ip)
 
     async def free_unused(self, now: float) -> None:
         """Release the IPs of containers for which Docker never called `Join`."""
@@ -262,11 +268,11 @@ class DockerAddresses:
                     extra=fields(address=interface),
                 )
                 with suppress(NotFound):
-                    await self._addressing.release(owner, interface.ip)
+                    await self._address_manager.release(owner, interface.ip)
 
     def held(self) -> list[tuple[str, IPInterface]]:
         """Return the provisional IPAM owner id and the IP of each container for which Docker has not called `Join`."""
-        owned = self._addressing.ipam.owned() if self._addressing.has_range else {}
+        owned = self._address_manager.ipam.owned() if self._address_manager.has_range else {}
         return [
             (owner, address)
             for owner, addresses in sorted(owned.items())
@@ -325,7 +331,7 @@ class DockerAddresses:
         return next(
             (
                 subnet
-                for subnet in [*subnets, *self._addressing.default_subnets]
+                for subnet in [*subnets, *self._address_manager.default_subnets]
                 if address.version == subnet.version and address in subnet
             ),
             None,

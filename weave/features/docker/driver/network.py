@@ -22,7 +22,7 @@ import trio
 from weave.addresses import IPInterface, parse_interface, parse_network
 from weave.api.address_request import SpecificAddress
 from weave.api.control import DEFAULT_INTERFACE, AttachSpec, DetachSpec
-from weave.controllers.containers.addresses import Addressing
+from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.lifecycle import Containers
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.docker.daemon import Daemon
@@ -78,7 +78,7 @@ class DockerDriver:
         *,
         me: PeerName,
         daemon: Daemon,
-        addressing: Addressing,
+        address_manager: AddressManager,
         containers: Containers,
         datapath: Datapath,
         names: DockerNames,
@@ -92,7 +92,7 @@ class DockerDriver:
         """`gateways` returns this host's `weave expose` addresses whose subnets are masqueraded."""
         self._me = me
         self._daemon = daemon
-        self._addressing = addressing
+        self._address_manager = address_manager
         self._containers = containers
         self._names = names
         self._networks = networks
@@ -300,7 +300,7 @@ class DockerDriver:
         usable = {gateway.version: gateway for gateway in self._gateways() if gateway.network in subnets}
         if 4 not in usable:
             return {}
-        bridge = self._addressing.bridge  # unlike an exposed address, this address stays after `weave hide`
+        bridge = self._address_manager.bridge  # unlike an exposed address, this address stays after `weave hide`
         ipv4 = bridge if bridge is not None and bridge.network == usable[4].network else usable[4]
         return {
             "Gateway": str(ipv4.ip),

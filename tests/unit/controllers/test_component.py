@@ -1,10 +1,10 @@
-"""Parts describe themselves; events reach those that want them."""
+"""Components describe themselves; events reach those that want them."""
 
 from collections import Counter
 
 import pytest
 
-from weave.controllers.part import Part, Parts
+from weave.controllers.component import Component, ComponentRegistry
 from weave.errors import EnvironmentFailure
 from weave.names import PeerName
 from weave.system.reconciler import Reconciler
@@ -14,32 +14,32 @@ PEER = PeerName("02:00:00:00:00:01")
 
 def test_events_reach_the_parts_that_want_them() -> None:
     seen: list[object] = []
-    parts = Parts(
+    components = ComponentRegistry(
         [
-            Part(
+            Component(
                 name="first",
                 channels={"dns": lambda changes: seen.append(("first", changes))},
                 messages={"ask": lambda peer, octets: seen.append((peer, octets))},
             ),
-            Part(
+            Component(
                 name="second",
                 peers_changed=seen.append,
                 channels={"dns": lambda changes: seen.append(("second", changes))},
             ),
         ]
     )
-    parts.entries_changed("dns", [])
-    parts.entries_changed("of a newer version", [])
-    parts.message("ask", PEER, b"1")
-    parts.message("of a newer version", PEER, b"2")
-    parts.peers_changed(frozenset({PEER}))
+    components.entries_changed("dns", [])
+    components.entries_changed("of a newer version", [])
+    components.message("ask", PEER, b"1")
+    components.message("of a newer version", PEER, b"2")
+    components.peers_changed(frozenset({PEER}))
     assert seen == [("first", []), ("second", []), (PEER, b"1"), frozenset({PEER})]
 
 
 async def test_features_metrics_and_warnings_of_all_parts_are_combined() -> None:
-    parts = Parts(
+    components = ComponentRegistry(
         [
-            Part(
+            Component(
                 name=name,
                 warnings=lambda name=name: [f"{name} is full"],
                 features={name: True},
@@ -48,16 +48,16 @@ async def test_features_metrics_and_warnings_of_all_parts_are_combined() -> None
             for name in ("disk", "queue")
         ]
     )
-    assert parts.warnings() == ["disk is full", "queue is full"]
-    assert parts.refused() == {"malformed": 4}
-    assert parts.metrics() == []
-    assert parts.features() == {"disk": True, "queue": True}
+    assert components.warnings() == ["disk is full", "queue is full"]
+    assert components.refused() == {"malformed": 4}
+    assert components.metrics() == []
+    assert components.features() == {"disk": True, "queue": True}
 
 
 def test_two_parts_cannot_take_the_same_messages() -> None:
-    part = Part(name="flows", messages={"flows": lambda *_: None})
+    component = Component(name="flows", messages={"flows": lambda *_: None})
     with pytest.raises(ValueError, match="flows handles the same message kind"):
-        Parts([part, part])
+        ComponentRegistry([component, component])
 
 
 async def test_a_failing_reconciler_appears_in_warnings_and_metrics(nursery) -> None:
@@ -65,9 +65,9 @@ async def test_a_failing_reconciler_appears_in_warnings_and_metrics(nursery) -> 
         raise EnvironmentFailure("nft is not installed")
 
     await nursery.start(Reconciler("egress", fail, impact="egress rules are not applied").run)
-    parts = Parts([])
-    assert parts.warnings() == ["egress rules are not applied: nft is not installed"]
-    assert {(metric.name, metric.labels, metric.value) for metric in parts.metrics()} == {
+    components = ComponentRegistry([])
+    assert components.warnings() == ["egress rules are not applied: nft is not installed"]
+    assert {(metric.name, metric.labels, metric.value) for metric in components.metrics()} == {
         (f"weave_reconcile_{name}", (("reconciler", "egress"),), 1)
         for name in ("passes_total", "failures_total", "failing")
     }

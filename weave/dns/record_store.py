@@ -53,7 +53,7 @@ _EntryKey = tuple[PeerName, bytes]
 
 
 @dataclass(frozen=True, slots=True)
-class CatalogueEntry:
+class NameRecord:
     """One DNS record (name, address, container and peer), for the status report."""
 
     fqdn: str
@@ -79,7 +79,7 @@ class Found:
     """Whether the address belongs to this host."""
 
 
-class Catalogue:
+class RecordStore:
     """Stores the DNS records of all peers."""
 
     def __init__(
@@ -345,10 +345,10 @@ class Catalogue:
         """Return the sorted DNS names that resolve to an address."""
         return sorted(self._live_names(reverse_of(address)))
 
-    def entries(self) -> list[CatalogueEntry]:
+    def entries(self) -> list[NameRecord]:
         """Return all DNS registrations, sorted by name, address, owner and container."""
         rows = [
-            CatalogueEntry(entry.fqdn, entry.address, entry.container, owner, owner in self._reachable)
+            NameRecord(entry.fqdn, entry.address, entry.container, owner, owner in self._reachable)
             for (owner, _), entry in self._entries.items()
         ]
         return sorted(rows, key=lambda r: (r.fqdn, r.address.version, r.address, r.origin, r.container))

@@ -1,7 +1,7 @@
-"""`Part`: the interface between the router and each controller or feature.
+"""`Component`: the interface between the router and each controller or feature.
 
-A part lists its tasks, the gossip channels and messages that it handles, and its metrics and warnings. The router
-only iterates over the parts, and knows nothing else about them.
+A component lists its tasks, the gossip channels and messages that it handles, and its metrics and warnings. The router
+only iterates over the components, and knows nothing else about them.
 """
 
 from collections import Counter
@@ -26,14 +26,14 @@ from weave.wire import Plain
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Part:
+class Component:
     """A controller or feature as the router sees it: tasks, event handlers, metrics and warnings."""
 
     name: str
     recover: Callable[[], Awaitable[None]] | None = None
-    """Loads the stored state after a restart. The parts recover one at a time."""
+    """Loads the stored state after a restart. The components recover one at a time."""
     tasks: tuple[Callable[..., Awaitable[Any]], ...] = ()
-    """Started in this order by `nursery.start`, once all parts have recovered."""
+    """Started in this order by `nursery.start`, once all components have recovered."""
     leave: Callable[[], Awaitable[None]] | None = None
     """Called during a graceful shutdown, while the mesh is still connected."""
     channels: Mapping[str, Callable[[Sequence[ChannelChange]], None]] = field(default_factory=dict)
@@ -41,7 +41,7 @@ class Part:
     messages: Mapping[str, Callable[[PeerName, bytes], None]] = field(default_factory=dict)
     """The handlers of messages from other peers, by kind."""
     features: Mapping[str, Plain] = field(default_factory=dict)
-    """The capabilities that this host advertises, so that peers know whether it supports and enables the part."""
+    """The capabilities that this host advertises, so that peers know whether it supports and enables the component."""
     peers_changed: Callable[[frozenset[PeerName]], None] | None = None
     """Called with all reachable peers after a change."""
     metrics: Callable[[], Iterable[Metric]] = tuple
@@ -52,9 +52,9 @@ class Part:
     virtual_servers: Callable[[], Iterable[VirtualServer]] = tuple
     """The service IPs and VIPs that `weave check` probes."""
     explain: Callable[[EndpointReport | None, IPAddress], Iterable[StepReport]] = lambda _client, _destination: ()
-    """Why this part keeps a client from reaching an address. The client is None if it is outside the weave network.
+    """Why this component keeps a client from reaching an address. A client outside the weave network is None.
 
-    `weave check` calls it after a probe has failed, and searches for other causes only if no part has a reason."""
+    `weave check` calls it after a probe has failed, and searches for other causes only if no component has a reason."""
     resolve: Callable[[str], Iterable[IPAddress]] = lambda _fqdn: ()
     """The addresses of a name in the weave domain that the report does not list, as a destination of `weave check`."""
     locate: Callable[[IPAddress], EndpointReport | None] = lambda _address: None
@@ -63,27 +63,27 @@ class Part:
     """Number of refused entries and messages of other peers, by reason."""
 
 
-class Parts:
-    """Dispatches events to the router's components (`Part`), and collects their metrics and warnings."""
+class ComponentRegistry:
+    """Dispatches events to the router's components (`Component`), and collects their metrics and warnings."""
 
-    def __init__(self, parts: Sequence[Part]) -> None:
-        """`parts` lists the router's components in start-up order."""
-        self.parts = tuple(parts)
+    def __init__(self, components: Sequence[Component]) -> None:
+        """`components` lists the router's components in start-up order."""
+        self.components = tuple(components)
         self._channels: dict[str, list[Callable[[Sequence[ChannelChange]], None]]] = {}
         self._messages: dict[str, Callable[[PeerName, bytes], None]] = {}
-        for part in parts:
-            for channel, handle in part.channels.items():
+        for component in components:
+            for channel, handle in component.channels.items():
                 self._channels.setdefault(channel, []).append(handle)
-            if self._messages.keys() & part.messages.keys():
-                raise ValueError(f"{part.name} handles the same message kind as another component")
-            self._messages |= part.messages
+            if self._messages.keys() & component.messages.keys():
+                raise ValueError(f"{component.name} handles the same message kind as another component")
+            self._messages |= component.messages
 
     async def leave(self) -> None:
         """Run the graceful shutdown of all components concurrently."""
         async with trio.open_nursery() as nursery:
-            for part in self.parts:
-                if part.leave is not None:
-                    nursery.start_soon(part.leave)
+            for component in self.components:
+                if component.leave is not None:
+                    nursery.start_soon(component.leave)
 
     def entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
         """Dispatch changed gossip entries by channel. Ignore unknown channels, which newer versions may have."""
@@ -98,30 +98,30 @@ class Parts:
 
     def peers_changed(self, reachable: frozenset[PeerName]) -> None:
         """Notify all components of the reachable peers."""
-        for part in self.parts:
-            if part.peers_changed is not None:
-                part.peers_changed(reachable)
+        for component in self.components:
+            if component.peers_changed is not None:
+                component.peers_changed(reachable)
 
     def features(self) -> dict[str, Plain]:
         """Return the capabilities that the components advertise to peers."""
-        return {name: value for part in self.parts for name, value in part.features.items()}
+        return {name: value for component in self.components for name, value in component.features.items()}
 
     def metrics(self) -> list[Metric]:
         """Return the metrics of all components and of all running reconcilers."""
-        return [*(metric for part in self.parts for metric in part.metrics()), *_reconciler_metrics()]
+        return [*(metric for component in self.components for metric in component.metrics()), *_reconciler_metrics()]
 
     def warnings(self) -> list[str]:
         """Return the warnings of all components, and the last error of each failing reconciler."""
         errors = [reconciler.error for reconciler in running_reconcilers() if reconciler.error is not None]
-        return list(dict.fromkeys([*(text for part in self.parts for text in part.warnings()), *errors]))
+        return list(dict.fromkeys([*(text for component in self.components for text in component.warnings()), *errors]))
 
     def findings(self) -> list[FindingReport]:
         """Return the findings of all components for `weave check`."""
-        return [item for part in self.parts for item in part.findings()]
+        return [item for component in self.components for item in component.findings()]
 
     def virtual_servers(self) -> list[VirtualServer]:
         """Return the service IPs and VIPs of all components."""
-        return [item for part in self.parts for item in part.virtual_servers()]
+        return [item for component in self.components for item in component.virtual_servers()]
 
     def imported_at(self, address: IPAddress) -> VirtualServer | None:
         """Return the imported service that has this ClusterSet IP, if any. The status report lists no such services."""
@@ -129,11 +129,11 @@ class Parts:
 
     def explain(self, client: EndpointReport | None, destination: IPAddress) -> list[StepReport]:
         """Ask each component why a client cannot reach `destination`, and return all their explanations."""
-        return [item for part in self.parts for item in part.explain(client, destination)]
+        return [item for component in self.components for item in component.explain(client, destination)]
 
     def locate(self, address: IPAddress) -> EndpointReport | None:
         """Return the endpoint of an address that the status report does not list; None if no component knows one."""
-        return next(filter(None, (part.locate(address) for part in self.parts)), None)
+        return next(filter(None, (component.locate(address) for component in self.components)), None)
 
     def with_name(self, report: Report, name: str) -> Report:
         """Return the status report, extended with the addresses to which the router's components resolve `name`.
@@ -148,14 +148,14 @@ class Parts:
             return report
         rows = [
             NameReport(Hostname=fqdn, Origin="", ContainerID="", Address=str(address), Reachable=True)
-            for part in self.parts
-            for address in part.resolve(fqdn)
+            for component in self.components
+            for address in component.resolve(fqdn)
         ]
         return {**report, "DNS": {**dns, "Entries": [*dns["Entries"], *rows]}}
 
     def refused(self) -> Counter[str]:
         """Return the counts of rejected gossip entries and peer messages, by reason."""
-        return sum((part.refused() for part in self.parts), Counter[str]())
+        return sum((component.refused() for component in self.components), Counter[str]())
 
 
 def _reconciler_metrics() -> Iterator[Sample]:

@@ -23,7 +23,7 @@ log = logging.getLogger("weave.announce")
 DEBOUNCE_S = 0.002
 
 
-class Announcer:
+class EndpointPublisher:
     """Announces this host's container interfaces to other peers, in the gossip channel `endpoints`."""
 
     def __init__(self, mesh: MeshService, me: PeerName) -> None:
