@@ -13,7 +13,7 @@ BY_GROUP := --dist loadgroup --no-loadscope-reorder
 # Collecting all tests would take longer than most of these tests.
 TIMING_TESTS = $(shell grep -rl --include='test_*.py' mark.timing tests | sort)
 DOCKER_VERSIONS ?= installed 26 28
-DOCKER_TESTS ?= tests/lab/test_docker_networks.py tests/lab/test_compose.py tests/docker
+DOCKER_TESTS ?= tests/lab/runtimes/test_docker_networks.py tests/lab/runtimes/test_compose.py tests/docker
 # Also noble, with a debootstrap that knows it: make test-install SUITES=noble MIRROR=http://archive.ubuntu.com/ubuntu
 SUITES ?= bookworm trixie
 SANITIZE := -g -U_FORTIFY_SOURCE -fsanitize=address,undefined -fno-sanitize-recover=all

@@ -23,7 +23,7 @@ Talk = tuple[str, str, str, int]
 ROOT = Path(__file__).resolve().parents[3]
 COMPOSED = [
     path
-    for pattern in ("examples/*/compose.yaml", "tests/lab/applications/*.yaml")
+    for pattern in ("examples/*/compose.yaml", "tests/lab/runtimes/applications/*.yaml")
     for path in sorted(ROOT.glob(pattern))
     if "network_mode" not in path.read_text(encoding="utf-8")
 ]

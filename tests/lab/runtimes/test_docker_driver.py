@@ -17,7 +17,7 @@ from weave.lab import probes
 from weave.lab.names import underlay_address
 
 pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker", "docker-compose")]
-EXAMPLE = Path(__file__).parents[2] / "examples" / "docker" / "compose.yaml"
+EXAMPLE = Path(__file__).parents[3] / "examples" / "docker" / "compose.yaml"
 SLEEP = (IMAGE, "sleep", "600")
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.test_sleeve import sleeve_pid, sleeved
+from tests.lab.datapath.test_sleeve import sleeve_pid, sleeved
 from tests.lab.world import LAB, SECRET, World, fresh, names_of
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, namespace

@@ -12,7 +12,7 @@ from weave.lab.lab import temporary
 from weave.npc.explain.terminal_wording import for_terminal
 
 pytestmark = LAB
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "policy.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "policy.md"
 ADDRESS = re.compile(r"\b10(\.\d+){3}\b")
 
 

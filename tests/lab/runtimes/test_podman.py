@@ -25,12 +25,12 @@ from tests.lab.world import LAB, World, world
 from weave.lab import kernel
 from weave.lab.names import namespace
 
-DOCUMENT = Path(__file__).parents[2] / "docs" / "cni.md"
+DOCUMENT = Path(__file__).parents[3] / "docs" / "cni.md"
 pytestmark = [*LAB, pytest.mark.needs("podman", "runc", "/usr/lib/cni/portmap")]
 IMAGE = "lab.local/busybox:1"
 LIMITS = '[containers]\ndefault_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]\n'
 """Podman would raise them beyond ours, which a root without CAP_SYS_RESOURCE cannot."""
-EXAMPLE = Path(__file__).parents[2] / "examples" / "podman" / "compose.yaml"
+EXAMPLE = Path(__file__).parents[3] / "examples" / "podman" / "compose.yaml"
 
 
 @dataclass(frozen=True, slots=True)

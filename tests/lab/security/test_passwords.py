@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.test_sleeve import command_of
+from tests.lab.datapath.test_sleeve import command_of
 from tests.lab.world import LAB, SECRET, TRUSTED, World, fresh, names_of
 from weave.lab import kernel, probes
 from weave.lab.names import UNDERLAY, namespace, underlay_address

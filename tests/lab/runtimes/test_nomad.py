@@ -20,7 +20,7 @@ from weave.lab import kernel
 from weave.lab.names import namespace
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("/usr/lib/cni/portmap", "iptables")]
-PAGE = Path(__file__).parents[2] / "docs" / "nomad.md"
+PAGE = Path(__file__).parents[3] / "docs" / "nomad.md"
 ALLOCATION = str(uuid.UUID(int=0xA110C))
 ARGUMENTS = (
     "IgnoreUnknown=true;NOMAD_REGION=global;NOMAD_NAMESPACE=default;NOMAD_JOB_ID=shop;NOMAD_GROUP_NAME=web;"

@@ -16,7 +16,7 @@ import trio
 
 from store import Delete, Put, open_store
 from tests.conformance.cni.plugins import REFERENCE
-from tests.lab.test_cni import SHIM
+from tests.lab.runtimes.test_cni import SHIM
 from tests.lab.world import LAB, TRUSTED, World, names_of, view_of, world
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, namespace

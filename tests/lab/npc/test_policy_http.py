@@ -426,7 +426,7 @@ def test_the_proxy_runs_in_its_own_container_and_its_successor_takes_over(runnin
 
 def as_in_kubernetes() -> list[str]:
     """Return the command prefix for the capabilities and the read-only /proc/sys of the container http-proxy."""
-    manifest = Path(__file__).parents[2] / "deploy/kubernetes/http-proxy.yaml"
+    manifest = Path(__file__).parents[3] / "deploy/kubernetes/http-proxy.yaml"
     [added] = re.findall(r"add: \[(.*?)]", manifest.read_text())
     return [
         "unshare",

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.lab.test_sleeve import RECOVERY_S, outage_after_kill, pinging, sleeve_pid, sleeve_pids, sleeved
+from tests.lab.datapath.test_sleeve import RECOVERY_S, outage_after_kill, pinging, sleeve_pid, sleeve_pids, sleeved
 from tests.lab.world import LAB, SECRET, World, names_of, world
 from weave.lab import kernel
 from weave.lab.names import namespace

@@ -10,7 +10,7 @@ import pytest
 from tests.lab.world import LAB, World, world
 
 pytestmark = LAB
-RESOLVER = Path(__file__).with_name("resolver.py")
+RESOLVER = Path(__file__).parents[1] / "resolver.py"
 FIRST, SECOND = "169.254.253.53", "169.254.253.54"
 BIND_PORT_53 = """
 import socket, sys

@@ -1,0 +1,1 @@
+"""Attaching containers: addresses, subnets, secondary interfaces and `weave expose`."""

@@ -1,0 +1,1 @@
+"""Names of containers, and forwarding to upstream resolvers."""

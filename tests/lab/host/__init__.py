@@ -1,0 +1,1 @@
+"""Coexistence with the firewall and settings of a host, and uninstalling."""

@@ -1,0 +1,1 @@
+"""Membership of hosts, and joined clusters."""

@@ -1,0 +1,1 @@
+"""Network policy, enforced by `weave-npc`."""

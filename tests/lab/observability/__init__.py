@@ -1,0 +1,1 @@
+"""`weave check`, `weave trace`, `weave flows`, metrics and the web UI."""

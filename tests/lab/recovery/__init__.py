@@ -1,0 +1,1 @@
+"""Restarts, reboots, full disks, and repair of kernel state."""

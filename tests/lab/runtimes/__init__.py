@@ -1,0 +1,1 @@
+"""Container runtimes and orchestrators: CNI, Docker, Podman, containerd and Nomad."""

@@ -1,0 +1,1 @@
+"""`weave lab` and `weave demo`."""

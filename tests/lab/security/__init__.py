@@ -1,0 +1,1 @@
+"""Admission, encryption, revocation, anti-spoofing and malformed input."""

@@ -1,0 +1,1 @@
+"""Services, external IPs, egress IPs and BGP."""
