@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Literal, NotRequired, TypedDict, cast
 
-from weave.api.trace import BROKEN, WARNING, State, StepReport, TraceReport, sentence
+from weave.api.trace import BROKEN, WARNING, State, StepReport, TraceReport, join_message
 
 FindingState = Literal["broken", "doubt", "repaired", "note"]
 LABELS: Mapping[FindingState, str] = {BROKEN: "BROKEN", WARNING: "?", "repaired": "WAS BROKEN", "note": "ok"}
@@ -121,7 +121,7 @@ def finding(
         "State": state,
         "Subject": subject,
         "Host": host,
-        "Text": sentence(cause, remedy, command),
+        "Text": join_message(cause, remedy, command),
         "Cause": cause,
         "Remedy": remedy,
         "Command": command,
@@ -170,7 +170,7 @@ def conclude(
     findings: Sequence[FindingReport],
     *,
     hosts: Sequence[str],
-    silent: Sequence[str],
+    unresponsive: Sequence[str],
     summary: str,
     paths: Sequence[PathReport] = (),
 ) -> CheckReport:
@@ -180,15 +180,15 @@ def conclude(
     verdict: VerdictReport = {"State": "ok", "Text": summary}
     if broken:
         verdict = {"State": BROKEN, "Text": plural(broken, "problem")}
-    elif silent:
-        verdict = {"State": WARNING, "Text": f"{len(hosts)} of {len(hosts) + len(silent)} hosts answered"}
+    elif unresponsive:
+        verdict = {"State": WARNING, "Text": f"{len(hosts)} of {len(hosts) + len(unresponsive)} hosts answered"}
     elif warnings:
         verdict = {"State": WARNING, "Text": f"{summary}; {plural(warnings, 'warning')}"}
     return {
         "Verdict": verdict,
         "Findings": list(findings),
         "Hosts": list(hosts),
-        "Silent": list(silent),
+        "Silent": list(unresponsive),
         "Summary": summary,
         "Paths": list(paths),
     }
@@ -207,7 +207,7 @@ def complete(received: object) -> CheckReport:
     return conclude(
         cast("list[FindingReport]", findings),
         hosts=report["Hosts"],
-        silent=report["Silent"],
+        unresponsive=report["Silent"],
         summary=report["Summary"],
         paths=paths,
     )

@@ -236,7 +236,7 @@ class ServiceNames(Protocol):
 class Bundles(Protocol):
     """Collects support bundles: the files to attach to a bug report."""
 
-    async def everywhere(self) -> Mapping[str, Mapping[str, str]]:
+    async def all_hosts(self) -> Mapping[str, Mapping[str, str]]:
         """Collect the report, logs and kernel state of each host; return them as `{host: {file name: text}}`."""
 
 

@@ -48,7 +48,7 @@ class DirectionReport(TypedDict):
     Steps: list[StepReport]
 
 
-class TraceEndReport(TypedDict):
+class TraceEndpointReport(TypedDict):
     """The source or the destination of a trace."""
 
     Word: str
@@ -65,8 +65,8 @@ class TraceEndReport(TypedDict):
 class TraceReport(TypedDict):
     """A trace between two endpoints."""
 
-    From: TraceEndReport
-    To: TraceEndReport
+    From: TraceEndpointReport
+    To: TraceEndpointReport
     Legs: list[DirectionReport]
 
 
@@ -77,13 +77,13 @@ def step(
 
     Without `remedy` and `command`, the result has only the keys `Step`, `State` and `Text`.
     """
-    found: StepReport = {"Step": name, "State": state, "Text": sentence(cause, remedy, command)}
+    found: StepReport = {"Step": name, "State": state, "Text": join_message(cause, remedy, command)}
     if remedy or command:
         found |= {"Cause": cause, "Remedy": remedy, "Command": command, "Seen": seen, "Safe": safe}
     return found
 
 
-def sentence(cause: str, remedy: str, command: str) -> str:
+def join_message(cause: str, remedy: str, command: str) -> str:
     """Join a problem's cause, the instruction for fixing it (`remedy`) and the fix command into one string."""
     quoted = f"`{command}`" if command and f"`{command}`" not in remedy else ""
     return "; ".join(filter(None, (cause, ": ".join(filter(None, (remedy, quoted))))))
@@ -103,18 +103,22 @@ def broken(trace: TraceReport) -> list[str]:
 
 def render_trace(trace: TraceReport) -> str:
     """Return a trace as text."""
-    lines = [f"{end_text(trace['From'])} -> {end_text(trace['To'])}"]
+    lines = [f"{endpoint_text(trace['From'])} -> {endpoint_text(trace['To'])}"]
     titles = "from {}", "and back, from {}" if trace["To"]["Peer"] else "then on {}"
     for direction, title in zip(trace[DIRECTIONS], titles, strict=False):
         lines += ["", title.format(direction["NickName"]), *_steps(direction["Steps"])]
     return "\n".join([*lines, "", _verdict(trace), ""])
 
 
-def end_text(end: TraceEndReport) -> str:
+def endpoint_text(endpoint: TraceEndpointReport) -> str:
     """Describe a source or destination: the name that the user specified, the address, the interface and the host."""
-    interface = f"{end['Interface']} " if end["Interface"] else ""
-    where = f", {interface}on {end['NickName']}" if end["NickName"] else ""
-    return f"{end['Word']} ({end['Address']}{where})" if end["Word"] != end["Address"] else end["Address"] + where
+    interface = f"{endpoint['Interface']} " if endpoint["Interface"] else ""
+    where = f", {interface}on {endpoint['NickName']}" if endpoint["NickName"] else ""
+    return (
+        f"{endpoint['Word']} ({endpoint['Address']}{where})"
+        if endpoint["Word"] != endpoint["Address"]
+        else endpoint["Address"] + where
+    )
 
 
 def _steps(steps: Iterable[StepReport]) -> Iterable[str]:

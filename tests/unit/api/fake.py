@@ -402,7 +402,7 @@ class FakeControl:
         )
         broken = finding("broken", "container", "h2", "eth0 it is", "set it up", "ip link set eth0 up")
         return conclude(
-            [] if state == "ok" else [broken], hosts=["h1", "h2"], silent=[], summary="2 hosts", paths=paths
+            [] if state == "ok" else [broken], hosts=["h1", "h2"], unresponsive=[], summary="2 hosts", paths=paths
         )
 
     async def everywhere(self) -> Mapping[str, Mapping[str, str]]:

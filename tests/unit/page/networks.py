@@ -179,7 +179,7 @@ class Network(FakeControl):
         if source is None:
             found = [*mesh_findings(known), *service_findings(known["Services"]), *denials(self.flows.found["Flows"])]
             return conclude(
-                found, hosts=self.hosts, silent=unreachable_hosts(known), summary=overview(known, len(self.hosts))
+                found, hosts=self.hosts, unresponsive=unreachable_hosts(known), summary=overview(known, len(self.hosts))
             )
         self.checks.append((source, destination, port, repair))
         hops = [
@@ -202,7 +202,7 @@ class Network(FakeControl):
         return conclude(
             [cause],
             hosts=self.hosts,
-            silent=[],
+            unresponsive=[],
             summary="",
             paths=[
                 {

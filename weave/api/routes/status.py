@@ -42,7 +42,7 @@ async def _check(call: ApiCall) -> ApiReply:
 
 
 async def _bundle(call: ApiCall) -> ApiReply:
-    return ApiReply(value=await call.components.diagnosis.bundles.everywhere())
+    return ApiReply(value=await call.components.diagnosis.bundles.all_hosts())
 
 
 async def _metrics(call: ApiCall) -> ApiReply:

@@ -6,7 +6,7 @@
 from collections.abc import Iterable, Sequence
 
 from weave.api.check import LABELS, CheckReport, FindingReport, HopReport, PathReport
-from weave.api.trace import BROKEN, end_text
+from weave.api.trace import BROKEN, endpoint_text
 
 
 def render_check(report: CheckReport) -> str:
@@ -30,7 +30,7 @@ def tried(path: PathReport) -> Iterable[str]:
 
     If probes were lost, also yield the number of packets seen at each interface on the path.
     """
-    yield f"tried: {end_text(path['Trace']['From'])} -> {end_text(path['Trace']['To'])}"
+    yield f"tried: {endpoint_text(path['Trace']['From'])} -> {endpoint_text(path['Trace']['To'])}"
     shown: Sequence[HopReport] = ()
     for packets in path["Packets"]:
         is_lossy = packets["Answered"] < packets["Sent"]

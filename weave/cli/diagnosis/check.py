@@ -14,7 +14,7 @@ import click
 
 from weave.api.check import CheckReport, complete, is_well
 from weave.api.text.check import render_check
-from weave.api.trace import WARNING, sentence
+from weave.api.trace import WARNING, join_message
 from weave.cli import completion
 from weave.cli.common import client, print_json, printing, terminal
 from weave.cli.diagnosis.liveness import check_without_router, diagnose_router
@@ -54,7 +54,7 @@ def fix(report: CheckReport) -> int:
             continue
         click.echo(f"{item['Cause']}" + (f" (on {item['Host']})" if item["Host"] else ""))
         if not item["Safe"]:
-            click.echo(f"  fix this manually: {sentence('', item['Remedy'], item['Command']) or 'no fix is known'}")
+            click.echo(f"  fix this manually: {join_message('', item['Remedy'], item['Command']) or 'no fix is known'}")
         elif click.confirm(f"  run `{item['Command']}`?", default=False):
             fixed += _run(item["Command"])
     return fixed

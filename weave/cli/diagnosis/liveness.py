@@ -24,7 +24,7 @@ def diagnose_router(
 ) -> FindingReport | None:
     """Diagnose an unresponsive router; None if the router responds. Raise `LocalError` if socket access is denied."""
     from weave.features.diagnosis.findings.offline import ProcessorUse, router_finding
-    from weave.features.diagnosis.gather.log import why_it_ended
+    from weave.features.diagnosis.gather.log import exit_reason
     from weave.features.diagnosis.gather.process import process, processor_time
 
     host, start = socket.gethostname(), start_command(router.socket_path)
@@ -33,7 +33,7 @@ def diagnose_router(
     except Unreachable as exc:
         if isinstance(exc.__cause__, PermissionError):
             raise LocalError(f"only root can open the socket {router.socket_path}; use `sudo weave check`") from exc
-        reason, log = why_it_ended(log_files(router))
+        reason, log = exit_reason(log_files(router))
         return router_finding(host, None, router.socket_path, reason=reason, log=log, start=start)
     found, started, before = process(pid), time.monotonic(), processor_time(pid)
     for wait_s in (timeout_s, busy_timeout_s):
@@ -80,7 +80,7 @@ def check_without_router(why: FindingReport) -> CheckReport:
     """Check this host's sysctls, firewall, routes and bridge directly, because the router does not respond."""
     from weave.features.diagnosis.findings.host import host_findings
     from weave.features.diagnosis.findings.offline import kernel_finding
-    from weave.features.diagnosis.findings.verdict import in_order
+    from weave.features.diagnosis.findings.verdict import merge_findings
     from weave.features.diagnosis.gather.offline import read_host_state
 
     host = why["Host"]
@@ -90,4 +90,4 @@ def check_without_router(why: FindingReport) -> CheckReport:
         findings += [kernel_finding(host, facts), *host_findings(report, facts, vxlan_port=6784, is_gateway=False)]
     except WeaveError as exc:
         findings.append(finding(WARNING, "bridge", host, str(exc)))
-    return conclude(in_order(findings), hosts=[], silent=[host], summary="")
+    return conclude(merge_findings(findings), hosts=[], unresponsive=[host], summary="")

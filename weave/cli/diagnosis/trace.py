@@ -62,10 +62,10 @@ def query_path(operation: str, source: str, destination: str, port: str | None =
     except Refused as exc:
         if exc.reason != "not-found":
             raise
-        words = _identified(source), _identified(destination)
-        if words == (source, destination):
+        args = _identified(source), _identified(destination)
+        if args == (source, destination):
             raise
-    result = _request(operation, *words, port)
+    result = _request(operation, *args, port)
     if "From" in result:
         result["From"]["Word"], result["To"]["Word"] = source, destination
     return result
@@ -82,9 +82,9 @@ def _request(operation: str, source: str, destination: str, port: str | None) ->
     return cast("TraceReport", client().value("GET", operation, query=query))
 
 
-def _identified(word: str) -> str:
+def _identified(arg: str) -> str:
     """Resolve an argument to a local container ID; return pod names and unknown names unchanged."""
-    return word if "/" in word and not word.startswith("/") else identify(word).ident
+    return arg if "/" in arg and not arg.startswith("/") else identify(arg).ident
 
 
 def _policy(result: "TraceReport", port: str, protocol: "tuple[Protocol | None, int]", npc_socket: str) -> "StepReport":

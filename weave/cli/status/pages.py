@@ -16,7 +16,7 @@ from weave.api.text.status import all_connections, flow_cache_state, routes_line
 from weave.cli.service_tables import service_tables
 from weave.cli.tables import Cell, Screen, Value
 from weave.features.diagnosis.findings.mesh import mesh_findings
-from weave.features.diagnosis.findings.verdict import in_order
+from weave.features.diagnosis.findings.verdict import merge_findings
 
 _STATES = {"established": "ok", "pending": "warning", "connecting": "warning", "waiting": "faint"}
 _HOST_STATES = {"connected": "ok", "no path": "bad", "unreachable": "bad"}
@@ -32,7 +32,7 @@ def render_page(report: Report, part: str | None, screen: Screen) -> str:
 
 
 def _overview(report: Report, screen: Screen) -> Iterable[str]:
-    findings = in_order(mesh_findings(report))
+    findings = merge_findings(mesh_findings(report))
     broken = sum(item["State"] == "broken" for item in findings)
     others = [peer for peer in report["Router"]["Peers"] if peer["Name"] != report["Router"]["Name"]]
     reached = sum(peer["Reachable"] for peer in others)

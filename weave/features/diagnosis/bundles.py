@@ -16,7 +16,7 @@ import trio
 from weave.api.report import Report
 from weave.config.settings import Settings
 from weave.controllers.rpc import Body, RpcChannel, call_all
-from weave.features.diagnosis.findings.network import titled
+from weave.features.diagnosis.findings.network import unique_names
 from weave.features.diagnosis.gather.bundle import collect
 from weave.names import PeerName
 from weave.wire import Plain, WireError, expect_bytes, expect_int
@@ -39,7 +39,7 @@ class Bundles:
         self._report = report
         self._chunks: list[bytes] = []
 
-    async def everywhere(self) -> dict[str, Files]:
+    async def all_hosts(self) -> dict[str, Files]:
         """Return the files of this host and of all reachable hosts, by host."""
         report = self._report()
         me = report["Router"]["Name"]
@@ -48,7 +48,7 @@ class Bundles:
             for peer in report["Router"]["Peers"]
             if peer["Reachable"] and peer["Name"] != me
         }
-        hosts = {title: PeerName(name) for name, title in titled(others).items()}
+        hosts = {display_name: PeerName(name) for name, display_name in unique_names(others).items()}
         responses, missing = await call_all(hosts, lambda peer, _: self._fetch(peer), HOST_DEADLINE_S)
         return {
             report["Router"]["NickName"]: await self._collect(),

@@ -41,23 +41,23 @@ from weave.features.diagnosis.conclusion import (
 from weave.features.diagnosis.facts import ArpReplies, SharedSettings
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
-from weave.features.diagnosis.findings.network import denials, outdated, overview, titled, unresponsive_router
+from weave.features.diagnosis.findings.network import denials, outdated, overview, unique_names, unresponsive_router
 from weave.features.diagnosis.findings.underlay import mismatch_findings, neighbour_findings
-from weave.features.diagnosis.findings.verdict import in_order, without_harmless
+from weave.features.diagnosis.findings.verdict import merge_findings, without_unused_suspects
 from weave.features.diagnosis.host_check import HostChecker
-from weave.features.diagnosis.lan_check import LanPaths
+from weave.features.diagnosis.lan_check import LanPathChecker
 from weave.features.diagnosis.link_quality import is_changing
-from weave.features.diagnosis.path_check import MAX_PROBES, MAX_SERVICES, Paths, used_ports
+from weave.features.diagnosis.path_check import MAX_PROBES, MAX_SERVICES, PathChecker, used_ports
 from weave.features.diagnosis.prober import Captures, Prober
 from weave.features.diagnosis.trace.endpoints import (
     LAN,
-    End,
+    TraceEndpoint,
     at_address,
-    find_ends,
+    find_endpoints,
     find_pairs,
     is_known,
-    is_registered_here,
-    named_end,
+    is_weave_dns_name,
+    named_endpoint,
     names_container,
 )
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
@@ -82,8 +82,10 @@ MAX_ADDRESSES = 8
 """The maximum number of addresses of one name that are probed."""
 MAX_BACKENDS = 6
 """The maximum number of backends of a service that are probed one by one."""
-RETRY_DEADLINE_S = {True: 25.0, False: 10.0}
-"""When a repeated check is abandoned: for `weave check FROM TO`, and for the probes of plain `weave check`."""
+THOROUGH_RETRY_DEADLINE_S = 25.0
+"""When `weave check FROM TO` abandons a repeated check."""
+QUICK_RETRY_DEADLINE_S = 10.0
+"""When plain `weave check` abandons a repeated check of a VIP or a service IP."""
 STRUCTURED = 2
 """The format version in which a finding has separate fields for cause, fix and evidence."""
 Flows = Callable[[FlowQuery], Awaitable[Sequence[FlowReport]]]
@@ -116,8 +118,8 @@ class Checker:
         self.calls = RpcChannel(mesh, CHECK, self._respond, 3 * MAX_PROBES)
         self.captures = Captures(linked, reader, report, tunnels)
         prober = Prober(linked, self.calls, reader, self.captures, components)
-        self._paths = Paths(tracer, prober, reader, self.calls, report, components)
-        self._lan = LanPaths(mesh, self.calls, self._paths, prober, tracer, report)
+        self._paths = PathChecker(tracer, prober, reader, self.calls, report, components)
+        self._lan = LanPathChecker(mesh, self.calls, self._paths, prober, tracer, report)
         self._components = components
         self.bundles = Bundles(settings, self.calls, report)
         self._host_checker = host_checker
@@ -141,7 +143,7 @@ class Checker:
                 "." not in destination
                 or is_address(destination)
                 or source in unknown
-                or (is_registered_here(report, destination))
+                or (is_weave_dns_name(report, destination))
             ):
                 raise not_found
             resolved = await self._resolve_external(report, source, destination)
@@ -151,7 +153,7 @@ class Checker:
         pairs = [
             (src, replace(dst, server=dst.server or self._components.imported_at(dst.address))) for src, dst in pairs
         ]
-        if flow.is_chosen and pairs[0][1].server is not None:  # services with different ports can share a VIP
+        if flow.is_explicit_port and pairs[0][1].server is not None:  # services with different ports can share a VIP
             pairs = [
                 (src, dst) for src, dst in pairs if dst.server and dst.server.target(flow.protocol, flow.port)
             ] or pairs[:1]
@@ -162,18 +164,20 @@ class Checker:
             or dst.server.backends
             or (dst.server.ports and dst.address.version == pairs[0][1].address.version)
         ] or pairs
-        found = await self._settled(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
+        found = await self._check_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
         gone = [arg for arg in (source, destination) if is_known(report, arg) and not is_known(self._report(), arg)]
         if (lost := await self._lost_containers(gone)) is not None:
             return lost
         is_open = all(passes(path) or is_partly_open(path) for path in found["Paths"])
-        return tolerate_denials(found) if is_open and not flow.is_chosen else found
+        return tolerate_denials(found) if is_open and not flow.is_explicit_port else found
 
-    async def _settled(self, pairs: Sequence[tuple[End, End]], flow: Flow, *, is_thorough: bool) -> CheckReport:
+    async def _check_with_retry(
+        self, pairs: Sequence[tuple[TraceEndpoint, TraceEndpoint]], flow: Flow, *, is_thorough: bool
+    ) -> CheckReport:
         """Check paths, and check them again after an unexplained loss: links may have changed in the meantime."""
         errors: list[LocalError] = []
 
-        async def check(pair: tuple[End, End]) -> list[PathReport]:
+        async def check(pair: tuple[TraceEndpoint, TraceEndpoint]) -> list[PathReport]:
             is_fallback = pair[1].address.version != pairs[0][1].address.version
             is_deep = is_thorough and not is_fallback
             try:
@@ -194,7 +198,8 @@ class Checker:
             ]  # IPv6 would only repeat a fault of IPv4
             return path_report([path for paths in found for path in paths] if all(map(passes, first)) else first)
 
-        report, deadline = self._report(), trio.current_time() + RETRY_DEADLINE_S[is_thorough]
+        report = self._report()
+        deadline = trio.current_time() + (THOROUGH_RETRY_DEADLINE_S if is_thorough else QUICK_RETRY_DEADLINE_S)
         found = await check_all()
         with trio.move_on_at(deadline):
             for delay_s in SETTLE_S:
@@ -205,37 +210,42 @@ class Checker:
                 found = await check_all()
         return found
 
-    async def _check(self, src: End, dst: End, flow: Flow, *, is_fallback: bool, is_thorough: bool) -> list[PathReport]:
+    async def _check(
+        self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow, *, is_fallback: bool, is_thorough: bool
+    ) -> list[PathReport]:
         """Check the path to one address. Also check a service's backends if a probe fails or `is_thorough` is set.
 
         Set `is_fallback` if clients that are refused at `dst` can fall back to an IPv4 address of the same name.
         """
         server = dst.server
-        ports = [Flow(protocol, port, is_chosen=True) for protocol, port in server.ports] if server else []
-        served = [flow] if flow.is_chosen or not flow.port else ports or await self._services(src, dst)
-        served = [replace(item, is_chosen=item.is_chosen and not is_fallback) for item in served]
-        flows = [
-            replace(item, repairs=flow.repairs, resolves=flow.resolves and not is_fallback) for item in served or [flow]
+        ports = [Flow(protocol, port, is_explicit_port=True) for protocol, port in server.ports] if server else []
+        listening_flows = [flow] if flow.is_explicit_port or not flow.port else ports or await self._services(src, dst)
+        listening_flows = [
+            replace(item, is_explicit_port=item.is_explicit_port and not is_fallback) for item in listening_flows
         ]
-        if src.endpoint is None:
+        flows = [
+            replace(item, repairs=flow.repairs, resolves=flow.resolves and not is_fallback)
+            for item in listening_flows or [flow]
+        ]
+        if src.record is None:
             return [await self._lan.check(src, dst, flows)]
         if server is None:
-            return [await self._paths.check(src, dst, flows if not flow.port else [*flows, PING], served)]
-        path = await self._paths.check(src, dst, flows, served)
-        path["Names"] += [] if flow.is_chosen else server.untested_ports()
+            return [await self._paths.check(src, dst, flows if not flow.port else [*flows, PING], listening_flows)]
+        path = await self._paths.check(src, dst, flows, listening_flows)
+        path["Names"] += [] if flow.is_explicit_port else server.untested_ports()
         is_working = all(map(is_answered, path["Packets"]))
         if path["Trace"][DIRECTIONS][0]["Steps"] or (is_working and (server.is_pinned or not is_thorough)):
             return [path]
         report, failed = self._report(), failed_flows(path)
         targets = [
             replace(item, port=port, resolves=False)
-            for item in sorted(flows, key=lambda item: item.title not in failed)
+            for item in sorted(flows, key=lambda item: item.display_name not in failed)
             if (port := server.target(item.protocol, item.port))
         ][:MAX_SERVICES]
         backends = server.backends_for(src.address, src.network)
         tried = [*targets, PING] if is_thorough else targets
         found = await gather(
-            lambda item: self._paths.check(src, named_end(report, item), tried, targets), backends[:MAX_BACKENDS]
+            lambda item: self._paths.check(src, named_endpoint(report, item), tried, targets), backends[:MAX_BACKENDS]
         )
         current = {
             str(item) for each in self._components.virtual_servers() for item in each.backends
@@ -253,7 +263,7 @@ class Checker:
                     probe_findings,
                     report,
                     servers,
-                    lambda src, dst, flow: self._settled([(src, dst)], flow, is_thorough=False),
+                    lambda src, dst, flow: self._check_with_retry([(src, dst)], flow, is_thorough=False),
                 ),
             ],
         )
@@ -266,39 +276,41 @@ class Checker:
         """Return a report on the containers in `args` that have lost their weave interface; None if there are none."""
         if not args or any("." in arg for arg in args):  # a name with a dot is external
             return None
-        report = await self.everywhere()
+        report = await self.all_hosts()
         found = [
             item
             for item in report["Findings"]
             if "Container" in item and any(names_container(arg, item["Container"]) for arg in args)
         ]
-        return conclude(found, hosts=report["Hosts"], silent=(), summary="") if found else None
+        return conclude(found, hosts=report["Hosts"], unresponsive=(), summary="") if found else None
 
-    async def _resolve_external(self, report: Report, source: str, name: str) -> tuple[End, End] | CheckReport:
+    async def _resolve_external(
+        self, report: Report, source: str, name: str
+    ) -> tuple[TraceEndpoint, TraceEndpoint] | CheckReport:
         """Resolve an external DNS name with the resolver that `source` uses.
 
         Return the source and the destination of the path to check, or a report of why the name does not resolve.
         """
-        src, _ = find_ends(report, source, str(EXTERNAL[4]))
+        src, _ = find_endpoints(report, source, str(EXTERNAL[4]))
         if src.is_host or not src.is_local:
-            find_ends(report, source, name)  # raises an error that explains what is wrong with the name
+            find_endpoints(report, source, name)  # raises an error that explains what is wrong with the name
         steps, addresses = await self._paths.resolve(report, src, name)
         if addresses:
             return src, at_address(report, addresses[0], name)
         host = report["Router"]["NickName"]
         causes = [read_finding(BROKEN, "names", host, item["Text"]) for item in steps]
-        return conclude(causes, hosts=[host], silent=(), summary="")
+        return conclude(causes, hosts=[host], unresponsive=(), summary="")
 
-    async def _services(self, src: End, dst: End) -> list[Flow]:
+    async def _services(self, src: TraceEndpoint, dst: TraceEndpoint) -> list[Flow]:
         """Return the ports to probe: the listening ports of `dst`, or else its TCP ports that `src` has used."""
-        served = await self._paths.listening(dst)
-        if dst.endpoint is not None and served:
-            return served
+        listening_flows = await self._paths.listening(dst)
+        if dst.record is not None and listening_flows:
+            return listening_flows
         with trio.move_on_after(FLOWS_S):
             return used_ports(await self._flows(FlowQuery(source=str(src.address), destination=str(dst.address))))
         return []
 
-    async def everywhere(self) -> CheckReport:
+    async def all_hosts(self) -> CheckReport:
         """Check all hosts and return the merged findings."""
         report = self._report()
         local: list[FindingReport] = []
@@ -316,17 +328,17 @@ class Checker:
                 local.extend(denials(await self._flows(FlowQuery(denied=True))))
 
         targets = [peer for peer in self._mesh.core.peers() if peer.reachable and not peer.is_self]
-        titles = titled({peer.name: peer.nickname for peer in targets})
-        old = sorted(titles[peer.name] for peer in targets if CHECKS_FEATURE not in peer.features)
+        display_names = unique_names({peer.name: peer.nickname for peer in targets})
+        old = sorted(display_names[peer.name] for peer in targets if CHECKS_FEATURE not in peer.features)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(check_host)
             nursery.start_soon(check_network)
             responses, missing = await call_all(
-                {titles[peer.name]: peer.name for peer in targets if CHECKS_FEATURE in peer.features},
+                {display_names[peer.name]: peer.name for peer in targets if CHECKS_FEATURE in peer.features},
                 self._query_host,
                 TIMEOUT_S + EXTRA_TIMEOUT_S,
             )
-        silent, responses = sorted(missing), dict(sorted(responses.items()))
+        unresponsive, responses = sorted(missing), dict(sorted(responses.items()))
         remote_settings = {name: response.settings for name, response in responses.items()}
         found = [
             *local,
@@ -335,15 +347,15 @@ class Checker:
             ),  # older routers report their repairs
             *mismatch_findings(host, settings[host], remote_settings),
             *neighbour_findings(
-                host, arp_replies, {**settings, **remote_settings}, [*silent, *unreachable_hosts(report)]
+                host, arp_replies, {**settings, **remote_settings}, [*unresponsive, *unreachable_hosts(report)]
             ),
-            *(unresponsive_router(name, host) for name in silent),
+            *(unresponsive_router(name, host) for name in unresponsive),
             *(outdated(name) for name in old),
         ]
         return conclude(
-            without_harmless(in_order(found)),
+            without_unused_suspects(merge_findings(found)),
             hosts=[host, *responses],
-            silent=[*silent, *old, *unreachable_hosts(report)],
+            unresponsive=[*unresponsive, *old, *unreachable_hosts(report)],
             summary=overview(report, 1 + len(responses)),
         )
 
@@ -364,10 +376,10 @@ class Checker:
     async def _host_response(self, request: Body) -> Mapping[str, Plain]:
         """Respond to another router with the findings of this host."""
         report = self._report()
-        found = in_order(await self._own_findings(report, is_initiator=False))
+        found = merge_findings(await self._own_findings(report, is_initiator=False))
         structured = request.get("v") == STRUCTURED
         return {
-            **encode_findings(found if structured else without_harmless(found), structured=structured),
+            **encode_findings(found if structured else without_unused_suspects(found), structured=structured),
             "i": encode_settings(await self._host_checker.settings(report)),
         }
 

@@ -20,7 +20,7 @@ from weave.api.check import (
 from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport, step
 from weave.features.diagnosis.findings.packets import PROXY, SIZE
 from weave.features.diagnosis.findings.underlay import FILTER, QUEUE
-from weave.features.diagnosis.findings.verdict import LINK, in_order
+from weave.features.diagnosis.findings.verdict import LINK, merge_findings
 from weave.features.diagnosis.firewall.required_flows import LIMIT
 
 QUALITY = "quality"
@@ -39,10 +39,10 @@ SUSPECTS = frozenset({"container", "firewall", FILTER, LIMIT, QUEUE})
 
 def path_report(paths: Sequence[PathReport]) -> CheckReport:
     """Return the findings of the paths to all addresses of the destination, and to the backends behind them."""
-    source, near = paths[0]["Trace"]["From"]["Word"], paths[0]["Trace"][DIRECTIONS][0]["NickName"]
+    source, source_host = paths[0]["Trace"]["From"]["Word"], paths[0]["Trace"][DIRECTIONS][0]["NickName"]
     found = [(path, item) for path in paths for item in _findings(path)]
     has_cause = any(item["State"] == BROKEN and path["Trace"]["To"]["Peer"] for path, item in found)
-    findings = in_order(
+    findings = merge_findings(
         item
         for path, item in found  # a failing backend explains the failure of its service IP
         if path["Trace"]["To"]["Peer"] or item["Subject"] != PACKETS or not has_cause
@@ -62,30 +62,30 @@ def path_report(paths: Sequence[PathReport]) -> CheckReport:
             finding(
                 BROKEN,
                 PACKETS,
-                near,
+                source_host,
                 "no probe was answered, and the cause is unknown",
                 "for more detail, run `weave check` without arguments, and `weave trace`",
             ),
         )
     hosts = sorted({direction["NickName"] for path in paths for direction in path["Trace"][DIRECTIONS]})
-    is_certain = any(item["Verdict"]["State"] == "ok" for item in _decisive(paths[0])) and (
+    is_certain = any(item["Verdict"]["State"] == "ok" for item in _deciding_probes(paths[0])) and (
         paths[0]["Trace"]["From"]["Peer"] or all(item["Subject"] != "router" for item in findings)
     )
     verb = "reaches" if is_certain else "may reach"  # a silent router cannot evaluate policy for an external client
     summary = f"{source} does not reach {', '.join(lost)}" if lost else f"{source} {verb} {', '.join(reached)}"
-    report = conclude(findings, hosts=hosts, silent=(), summary=summary, paths=paths)
+    report = conclude(findings, hosts=hosts, unresponsive=(), summary=summary, paths=paths)
     if report["Verdict"]["State"] == BROKEN:
         report["Verdict"]["Text"] = summary if lost else f"{summary}, with {report['Verdict']['Text']}"
     return report
 
 
-def weigh_pings(path: PathReport) -> list[StepReport]:
+def compare_ping_with_ports(path: PathReport) -> list[StepReport]:
     """Return the steps in `Names`, after comparing the results of ping with those of the TCP and UDP probes.
 
     Firewalls often limit or block ICMP. So lost pings are only a warning if the ports work, and large packets are
     untested if neither a ping nor a full-sized TCP segment was answered.
     """
-    steps, ports = path["Names"], [item for item in _decisive(path) if item["Flow"] != "icmp"]
+    steps, ports = path["Names"], [item for item in _deciding_probes(path) if item["Flow"] != "icmp"]
     sizes = [item for item in steps if item["Step"] == SIZE]
     if lost := [item for item in sizes if item["State"] == BROKEN]:
         return [*(item for item in steps if item["Step"] not in (SIZE, QUALITY)), {**lost[0], "Step": QUALITY}]
@@ -130,7 +130,7 @@ def tolerate_denials(report: CheckReport) -> CheckReport:
     return conclude(
         [{**item, "State": WARNING} if item in broken else item for item in report["Findings"]],
         hosts=report["Hosts"],
-        silent=(),
+        unresponsive=(),
         summary=report["Summary"],
         paths=report["Paths"],
     )
@@ -144,16 +144,18 @@ def is_unexplained(report: CheckReport) -> bool:
 
 def _destination_name(path: PathReport) -> str:
     """Return the name of the destination, followed by its address unless the name is the address."""
-    end = path["Trace"]["To"]
-    return f"{end['Word']} ({end['Address']})" if end["Word"] != end["Address"] else end["Word"]
+    endpoint = path["Trace"]["To"]
+    return (
+        f"{endpoint['Word']} ({endpoint['Address']})" if endpoint["Word"] != endpoint["Address"] else endpoint["Word"]
+    )
 
 
 def failed_flows(path: PathReport) -> list[str]:
     """Return the probed protocols and ports that failed. ICMP counts only if no port is served."""
-    return [item["Flow"] for item in _decisive(path) if item["Verdict"]["State"] == BROKEN]
+    return [item["Flow"] for item in _deciding_probes(path) if item["Verdict"]["State"] == BROKEN]
 
 
-def _decisive(path: PathReport) -> list[PacketsReport]:
+def _deciding_probes(path: PathReport) -> list[PacketsReport]:
     """Return the probes of the served ports. If there are none, return those that a proxy answered, or else all."""
     if path["Services"]:
         return [item for item in path["Packets"] if item["Flow"] in path["Services"]]
@@ -178,10 +180,10 @@ def passes(path: PathReport) -> bool:
 
     Unanswered UDP probes, or a single lost probe, count as a failure only if the trace found a fault or a dead host.
     """
-    answered = {item["Flow"] for item in _decisive(path) if is_answered(item)}
+    answered = {item["Flow"] for item in _deciding_probes(path) if is_answered(item)}
     steps = [item for direction in path["Trace"][DIRECTIONS] for item in direction["Steps"]]
     return (bool(answered) and answered >= {*path["Services"]}) or (
-        len(_decisive(path)) >= max(1, len(path["Services"]))
+        len(_deciding_probes(path)) >= max(1, len(path["Services"]))
         and not failed_flows(path)
         and all(item["State"] != BROKEN and HOST_DOWN not in item["Text"] for item in steps)
     )
@@ -189,23 +191,23 @@ def passes(path: PathReport) -> bool:
 
 def _findings(path: PathReport) -> Iterator[FindingReport]:
     """Yield the findings for one path: root causes first, then unexplained symptoms."""
-    near, is_proven = path["Trace"][DIRECTIONS][0]["NickName"], passes(path)
-    causes = list(_causes(path, is_proven=is_proven))
-    if not is_proven:
-        causes = _of_silent_routers(causes)
-    others = list(_names_and_quality(path, near, causes))
+    source_host, has_passed = path["Trace"][DIRECTIONS][0]["NickName"], passes(path)
+    causes = list(_causes(path, has_passed=has_passed))
+    if not has_passed:
+        causes = _merge_unresponsive_router(causes)
+    others = list(_names_and_quality(path, source_host, causes))
     quality = [item for item in others if item["Subject"] == QUALITY]
-    lost = [found for item in _decisive(path) if (found := _finding(item["Verdict"], near)) is not None]
-    lost = [{**item, "State": WARNING} for item in lost[:1]] if is_proven else lost[:1]
+    lost = [found for item in _deciding_probes(path) if (found := _finding(item["Verdict"], source_host)) is not None]
+    lost = [{**item, "State": WARNING} for item in lost[:1]] if has_passed else lost[:1]
     for item in lost:  # for an external destination, state how the packets left the weave network
         item["Seen"] += "".join(
             step["Text"]
             for step in path["Trace"][DIRECTIONS][0]["Steps"]
             if (step["Step"], step["State"]) == ("forward", "ok")
         )
-    if is_proven and quality:
+    if has_passed and quality:
         lost = []  # the probe bursts measure loss more accurately
-    symptoms = quality if is_proven else [*lost, *quality]
+    symptoms = quality if has_passed else [*lost, *quality]
     if not symptoms:
         causes = [item for item in causes if item["Subject"] not in (LIMIT, QUEUE)]
     elif _explain(causes, symptoms[0]):
@@ -213,14 +215,17 @@ def _findings(path: PathReport) -> Iterator[FindingReport]:
     yield from (*causes, *lost, *others)
 
 
-def _names_and_quality(path: PathReport, near: str, causes: Sequence[FindingReport]) -> Iterator[FindingReport]:
+def _names_and_quality(path: PathReport, source_host: str, causes: Sequence[FindingReport]) -> Iterator[FindingReport]:
     """Yield the DNS and link quality findings. Omit DNS failures caused by a broken container or router."""
     is_isolated = any(
         item["State"] == BROKEN
-        and (item["Subject"] in ("router", "isolation") or (item["Subject"] == "container" and item["Host"] == near))
+        and (
+            item["Subject"] in ("router", "isolation")
+            or (item["Subject"] == "container" and item["Host"] == source_host)
+        )
         for item in causes
     )
-    for item in filter(None, (_finding(found, near) for found in path["Names"])):
+    for item in filter(None, (_finding(found, source_host) for found in path["Names"])):
         if not (is_isolated and item["Subject"] == "names"):
             yield {**item, "State": WARNING} if item["Subject"] == "router" and passes(path) else item
 
@@ -241,39 +246,39 @@ def _explain(causes: Sequence[FindingReport], symptom: FindingReport) -> bool:
     return True
 
 
-def _of_silent_routers(causes: list[FindingReport]) -> list[FindingReport]:
+def _merge_unresponsive_router(causes: list[FindingReport]) -> list[FindingReport]:
     """Collapse the link failures caused by an unresponsive router into one finding about that router."""
-    silent = next((item for item in causes if item["Subject"] == "router" and item["Command"]), None)
+    unresponsive = next((item for item in causes if item["Subject"] == "router" and item["Command"]), None)
     links = [item for item in causes if item["Subject"] == LINK]
-    if silent is None or not (links or HOST_DOWN in silent["Cause"]):
+    if unresponsive is None or not (links or HOST_DOWN in unresponsive["Cause"]):
         return causes
-    silent["State"], silent["Seen"] = BROKEN, links[0]["Cause"] if links else ""
+    unresponsive["State"], unresponsive["Seen"] = BROKEN, links[0]["Cause"] if links else ""
     return [item for item in causes if item not in links]
 
 
-def _causes(path: PathReport, *, is_proven: bool) -> Iterator[FindingReport]:
+def _causes(path: PathReport, *, has_passed: bool) -> Iterator[FindingReport]:
     """Yield a finding for each trace step that reports a problem, on the source host and the destination host."""
-    is_poor = any(item["Step"] == QUALITY for item in path["Names"])
+    is_lossy = any(item["Step"] == QUALITY for item in path["Names"])
     hosts = [direction["NickName"] for direction in path["Trace"][DIRECTIONS]]
     for direction, other in zip(path["Trace"][DIRECTIONS], reversed(hosts), strict=True):
         for found in direction["Steps"]:
-            item = _finding(found, direction["NickName"], is_proven=is_proven, is_poor=is_poor)
+            item = _finding(found, direction["NickName"], has_passed=has_passed, is_lossy=is_lossy)
             if item is not None and item["Subject"] != "names":  # real queries have tested DNS
                 yield {**item, "Other": other} if item["Subject"] == LINK else item
 
 
-def _finding(step: StepReport, host: str, *, is_proven: bool = False, is_poor: bool = False) -> FindingReport | None:
+def _finding(step: StepReport, host: str, *, has_passed: bool = False, is_lossy: bool = False) -> FindingReport | None:
     """Convert a trace step to a finding; return None if the step reports no problem.
 
-    If the path passed its probes (`is_proven`), omit the warnings that the replies contradict. If some probes were
-    lost (`is_poor`), report every possible cause of packet loss.
+    If the path passed its probes (`has_passed`), omit the warnings that the replies contradict. If some probes were
+    lost (`is_lossy`), report every possible cause of packet loss.
     """
-    is_suspect = is_poor and step["Step"] in SUSPECTS and "Command" in step
+    is_suspect = is_lossy and step["Step"] in SUSPECTS and "Command" in step
     if step["State"] == "ok" or (
-        is_proven and step["State"] == WARNING and step["Step"] in DISPROVED_BY_REPLY and not is_suspect
+        has_passed and step["State"] == WARNING and step["Step"] in DISPROVED_BY_REPLY and not is_suspect
     ):
         return None
-    is_broken = step["State"] == BROKEN and not (is_proven and step["Step"] in DISPROVED_BY_REPLY)
+    is_broken = step["State"] == BROKEN and not (has_passed and step["Step"] in DISPROVED_BY_REPLY)
     state: FindingState = BROKEN if is_broken else WARNING
     if "Cause" not in step:
         return read_finding(state, step["Step"], host, step["Text"])

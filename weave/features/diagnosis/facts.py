@@ -127,8 +127,8 @@ class InterfaceState:
 class ContainerFacts:
     """The assigned and the actual state of one container."""
 
-    title: str
-    ident: str
+    display_name: str
+    container_id: str
     """The container's name for `weave attach`."""
     interface: str
     namespace: str
@@ -156,7 +156,7 @@ class SpoofedSource:
 
 
 @dataclass(frozen=True, slots=True)
-class Quality:
+class BurstResult:
     """The result of a probe burst: probe and reply counts for small, MTU-sized and back-to-back probes."""
 
     small: int = 0

@@ -166,9 +166,9 @@ def _addresses(report: Report) -> Iterator[IPAddress]:
     yield from {*underlay_addresses(report), *own_addresses(report).values()}
     subnets = [ip_interface(text).network for text in report["Bridge"]["Addresses"]]
     remote = (ip_interface(text).ip for row in report["Endpoints"] if not row["Local"] for text in row["Addresses"])
-    near = (
+    on_link = (
         address
         for address in remote
         if any(address in subnet for subnet in subnets if subnet.version == address.version)
     )
-    yield from (address for address, _ in zip(near, range(MAX_CONTAINERS), strict=False))
+    yield from (address for address, _ in zip(on_link, range(MAX_CONTAINERS), strict=False))

@@ -20,10 +20,10 @@ from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
 from weave.errors import LocalError
 from weave.features.diagnosis.conclusion import is_answered, is_denial
 from weave.features.diagnosis.findings.packets import NO_ROUTE
-from weave.features.diagnosis.path_check import TIMEOUT_S, Paths, is_denied, untraced
+from weave.features.diagnosis.path_check import TIMEOUT_S, PathChecker, is_denied, untraced
 from weave.features.diagnosis.prober import Prober
 from weave.features.diagnosis.trace import messages
-from weave.features.diagnosis.trace.endpoints import End, at_address, bridge_of, named_end
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint, at_address, bridge_of, named_endpoint
 from weave.features.diagnosis.trace.filters import FORWARDED
 from weave.features.diagnosis.trace.path import Flow
 from weave.features.diagnosis.trace.tracer import HOST_STEPS, Tracer
@@ -40,14 +40,14 @@ BACKEND_STEPS = frozenset({"container", "admission", "policy", "firewall", "serv
 Blocks = Mapping[tuple[str, str], StepReport]  # by host and step name
 
 
-class LanPaths:
+class LanPathChecker:
     """Checks paths that start outside the weave network."""
 
     def __init__(
         self,
         mesh: MeshService,
         calls: RpcChannel,
-        paths: Paths,
+        paths: PathChecker,
         prober: Prober,
         tracer: Tracer,
         report: Callable[[], Report],
@@ -55,13 +55,13 @@ class LanPaths:
         self._mesh, self._calls, self._report = mesh, calls, report
         self._paths, self._prober, self._tracer = paths, prober, tracer
 
-    async def check(self, src: End, dst: End, flows: Sequence[Flow]) -> PathReport:
+    async def check(self, src: TraceEndpoint, dst: TraceEndpoint, flows: Sequence[Flow]) -> PathReport:
         """Probe each flow from the LAN. If `src` has an address, trace the hosts' settings for that address."""
         report = self._report()
-        backends = [dst] if dst.server is None else [named_end(report, item) for item in dst.server.backends]
+        backends = [dst] if dst.server is None else [named_endpoint(report, item) for item in dst.server.backends]
         owner = next((vip["Holder"] for vip in report["Outside"] if vip["Address"] == str(dst.address)), "")
         ingress = (bridge_of(report, owner, backends[0] if backends else dst) if owner else None) or dst
-        hosts = {end.host for end in backends}
+        hosts = {endpoint.host for endpoint in backends}
         senders = [
             peer
             for peer in self._mesh.core.peers()
@@ -85,14 +85,16 @@ class LanPaths:
                         "Trace": untraced(replace(src, address=sources[0]), dst, peer.nickname),
                         "Packets": [*packets],
                         "Names": [],
-                        "Services": [flow.title for flow in flows],
+                        "Services": [flow.display_name for flow in flows],
                     },
                 )
-        near = [owner] if owner else [*sorted(hosts), report["Router"]["NickName"]]
-        bridge, path = await self._from_bridge(near, dst, flows)
+        candidates = [owner] if owner else [*sorted(hosts), report["Router"]["NickName"]]
+        bridge, path = await self._from_bridge(candidates, dst, flows)
         return await self._explain(bridge, src, dst, ingress, backends, flows, path)
 
-    async def _from_bridge(self, hosts: Sequence[str], dst: End, flows: Sequence[Flow]) -> tuple[End, PathReport]:
+    async def _from_bridge(
+        self, hosts: Sequence[str], dst: TraceEndpoint, flows: Sequence[Flow]
+    ) -> tuple[TraceEndpoint, PathReport]:
         """Probe `dst` from the bridge of the first of `hosts` that has a route to `dst`. Also return that bridge."""
         for local in filter(None, (bridge_of(self._report(), host, dst) for host in hosts[:MAX_SENDERS])):
             path = await self._paths.probe(local, dst, flows, flows)
@@ -111,11 +113,11 @@ class LanPaths:
 
     async def _explain(
         self,
-        sender: End,
-        client: End,
-        dst: End,
-        ingress: End,
-        backends: Sequence[End],
+        sender: TraceEndpoint,
+        client: TraceEndpoint,
+        dst: TraceEndpoint,
+        ingress: TraceEndpoint,
+        backends: Sequence[TraceEndpoint],
         flows: Sequence[Flow],
         path: PathReport,
     ) -> PathReport:
@@ -123,46 +125,55 @@ class LanPaths:
         is_named = not client.address.is_unspecified
         results = {item["Flow"]: item for item in path["Packets"]}
 
-        async def trace(flow: Flow, source: End = client if is_named else sender) -> TraceReport:
+        async def trace(flow: Flow, source: TraceEndpoint = client if is_named else sender) -> TraceReport:
             found = [] if flow.is_healthy and not is_named else await self._trace(source, dst, ingress, backends, flow)
             return {**path["Trace"], DIRECTIONS: [path["Trace"][DIRECTIONS][0], *found]}
 
-        for flow in (item for item in flows if is_named and item.title in results):
-            result = results[flow.title]
+        for flow in (item for item in flows if is_named and item.display_name in results):
+            result = results[flow.display_name]
             traced = await trace(replace(flow, is_healthy=True))  # policy first: a slow firewall must not hide a denial
-            path["Names"] += unevaluated(traced, flow, client.title)
+            path["Names"] += unevaluated(traced, flow, client.display_name)
             if is_denied(traced):
-                result["Verdict"] = step(PACKETS, BROKEN, f"{flow.title}: policy denies {client.title}")
+                result["Verdict"] = step(PACKETS, BROKEN, f"{flow.display_name}: policy denies {client.display_name}")
             elif (blocked := blocks(await trace(flow))) or not is_answered(result):
                 result["Verdict"] = client_verdict(
-                    result, client.title, sender.title, blocked, blocks(await trace(flow, sender))
+                    result, client.display_name, sender.display_name, blocked, blocks(await trace(flow, sender))
                 )
         return await self._paths.explain(
             sender, dst, flows, lambda flow: trace(replace(flow, is_healthy=flow.is_healthy and not is_named)), path
         )  # a firewall may drop only the client
 
     async def _trace(
-        self, source: End, dst: End, ingress: End, backends: Sequence[End], flow: Flow
+        self,
+        source: TraceEndpoint,
+        dst: TraceEndpoint,
+        ingress: TraceEndpoint,
+        backends: Sequence[TraceEndpoint],
+        flow: Flow,
     ) -> list[DirectionReport]:
         """Trace the firewall and the return route of the VIP's owner, and the settings of the backends."""
         report, server, frontend = self._report(), dst.server, (dst.address, flow.port)
-        flow = replace(flow, is_back=True, port=(server and server.target(flow.protocol, flow.port)) or flow.port)
+        flow = replace(
+            flow, is_return_path=True, port=(server and server.target(flow.protocol, flow.port)) or flow.port
+        )
 
-        async def follow(end: End) -> DirectionReport:
+        async def follow(endpoint: TraceEndpoint) -> DirectionReport:
             # Policy sees the client on the host at which the connection enters, even if that host masquerades it.
-            is_masqueraded = server and end.address in server.masqueraded and ingress.host not in ("", end.host)
-            seen = bridge_of(report, ingress.host, end) if is_masqueraded else None
-            is_owner = end is ingress and end.is_host
+            is_masqueraded = (
+                server and endpoint.address in server.masqueraded and ingress.host not in ("", endpoint.host)
+            )
+            seen = bridge_of(report, ingress.host, endpoint) if is_masqueraded else None
+            is_owner = endpoint is ingress and endpoint.is_host
             found = await self._tracer.direction(
                 report,
-                end,
+                endpoint,
                 seen or source,
                 flow
                 if not is_owner
                 else replace(flow, container=backends[0].address if server and backends else None, frontend=frontend),
             )
             steps = [item for item in found["Steps"] if item["Step"] in (HOST_STEPS if is_owner else BACKEND_STEPS)]
-            is_entry = server and end.host == ingress.host  # other hosts may only bridge the connection
+            is_entry = server and endpoint.host == ingress.host  # other hosts may only bridge the connection
             return {
                 **found,
                 "Steps": [
@@ -170,14 +181,16 @@ class LanPaths:
                 ],
             }
 
-        ends = [ingress, *backends[:MAX_TRACED]] if server else [dst]
-        return await gather(follow, [end for end in ends if end.endpoint])
+        traced = [ingress, *backends[:MAX_TRACED]] if server else [dst]
+        return await gather(follow, [endpoint for endpoint in traced if endpoint.record])
 
-    async def _send(self, peer: PeerView, dst: End, ingress: End, flow: Flow) -> tuple[PacketsReport, IPAddress] | None:
+    async def _send(
+        self, peer: PeerView, dst: TraceEndpoint, ingress: TraceEndpoint, flow: Flow
+    ) -> tuple[PacketsReport, IPAddress] | None:
         """Have a host probe one flow. Return None if the host cannot, or does not respond."""
         request = {
             **messages.encode_request(
-                messages.TraceRequest(ingress.address, dst.address, flow, (ingress.arg, dst.title))
+                messages.TraceRequest(ingress.address, dst.address, flow, (ingress.arg, dst.display_name))
             ),
             "o": "lan",
         }
@@ -212,14 +225,20 @@ def blocks(trace: TraceReport) -> Blocks:
     }
 
 
-def client_verdict(probes: PacketsReport, client: str, sender: str, of_client: Blocks, of_sender: Blocks) -> StepReport:
+def client_verdict(
+    probes: PacketsReport, client: str, sender: str, client_blocks: Blocks, sender_blocks: Blocks
+) -> StepReport:
     """Return the verdict for a client: that of the sender's probes, unless something blocks only one of the two."""
     cause = f"{probes['Flow']}: the probes came from {sender}, not from {client}"
-    own = sorted(of_client.keys() - of_sender.keys(), key=lambda key: (of_client[key]["State"] != BROKEN, key))
+    own = sorted(
+        client_blocks.keys() - sender_blocks.keys(), key=lambda key: (client_blocks[key]["State"] != BROKEN, key)
+    )
     if probes["Verdict"]["State"] != BROKEN and own:
-        return step(PACKETS, of_client[own[0]]["State"], cause, f"on {own[0][0]}, {of_client[own[0]]['Text']}")
-    if probes["Verdict"]["State"] == BROKEN and of_sender.keys() > of_client.keys():
-        return step(PACKETS, WARNING, f"{cause}, and {min(of_sender)[0]} blocks only {sender}", "test from the client")
+        return step(PACKETS, client_blocks[own[0]]["State"], cause, f"on {own[0][0]}, {client_blocks[own[0]]['Text']}")
+    if probes["Verdict"]["State"] == BROKEN and sender_blocks.keys() > client_blocks.keys():
+        return step(
+            PACKETS, WARNING, f"{cause}, and {min(sender_blocks)[0]} blocks only {sender}", "test from the client"
+        )
     return probes["Verdict"]
 
 
@@ -229,7 +248,7 @@ def unevaluated(trace: TraceReport, flow: Flow, client: str) -> list[StepReport]
         step(
             "router",
             WARNING,
-            f"{flow.title}: policy was not evaluated for {client}, because the router or "
+            f"{flow.display_name}: policy was not evaluated for {client}, because the router or "
             f"weave-npc on {direction['NickName']} did not respond",
             "to find the cause, run",
             "weave check",

@@ -8,13 +8,13 @@ import trio
 from weave.addresses import IPAddress, ip_interface
 from weave.api.report import SLEEVE_STARTS, Report
 from weave.api.text.hosts import EXPOSE
-from weave.features.diagnosis.facts import Quality
+from weave.features.diagnosis.facts import BurstResult
 from weave.features.diagnosis.gather.bursts import MAX_TARGETS, EchoBurst
 from weave.system.concurrency import gather
 
 SETTLE_S = 1.5
 """The time that both peers need to switch a link to another mode."""
-PROOF_S = 9.0
+DEAD_LINK_DETECTION_S = 9.0
 """The maximum time that the router's liveness probes need to detect a dead link."""
 POLL_S = 0.5
 
@@ -23,14 +23,14 @@ class LinkMeter:
     """Measures links, and measures again if a link changes its mode during the measurement."""
 
     def __init__(
-        self, report: Callable[[], Report], measure: Callable[..., Awaitable[Mapping[str, Quality]]] | None = None
+        self, report: Callable[[], Report], measure: Callable[..., Awaitable[Mapping[str, BurstResult]]] | None = None
     ) -> None:
         self._report = report
         self._measure = measure or measure_links
         self._without_ping: set[str] = set()
         """Hosts that do not answer echo requests, although their links work."""
 
-    async def measure(self, report: Report, *, is_initiator: bool) -> tuple[Report, Mapping[str, Quality]]:
+    async def measure(self, report: Report, *, is_initiator: bool) -> tuple[Report, Mapping[str, BurstResult]]:
         """Return the router's status report at the time of the measurement, and the quality of each link."""
         found = await self._measure(report, is_initiator=is_initiator)
         if any(item.is_flapping for item in found.values()):
@@ -38,20 +38,20 @@ class LinkMeter:
             before, report = report, self._report()
             if is_changing(before, report) or not any(item.small_replies for item in found.values()):
                 found = await self._measure(report, is_initiator=is_initiator)
-        silent = {name for name, item in found.items() if not item.is_alive}
-        self._without_ping &= silent
-        if silent - self._without_ping:
+        unresponsive = {name for name, item in found.items() if not item.is_alive}
+        self._without_ping &= unresponsive
+        if unresponsive - self._without_ping:
             report, found = await self._measure_after_change(report, found, is_initiator=is_initiator)
         return report, found
 
     async def _measure_after_change(
-        self, report: Report, found: Mapping[str, Quality], *, is_initiator: bool
-    ) -> tuple[Report, Mapping[str, Quality]]:
+        self, report: Report, found: Mapping[str, BurstResult], *, is_initiator: bool
+    ) -> tuple[Report, Mapping[str, BurstResult]]:
         """Wait for the router to switch unresponsive links to another transport, then measure the links again.
 
-        If no link switches within `PROOF_S`, assume that the links work and that the silent peers block ICMP.
+        If no link switches within `DEAD_LINK_DETECTION_S`, assume that the links work and that the peers block ICMP.
         """
-        with trio.move_on_after(PROOF_S):
+        with trio.move_on_after(DEAD_LINK_DETECTION_S):
             while True:
                 await trio.sleep(POLL_S)
                 now = self._report()
@@ -78,11 +78,11 @@ def _is_starting(report: Report) -> bool:
     return any(link["Reason"].startswith(SLEEVE_STARTS) for link in report["Links"])
 
 
-async def measure_links(report: Report, *, is_initiator: bool) -> Mapping[str, Quality]:
+async def measure_links(report: Report, *, is_initiator: bool) -> Mapping[str, BurstResult]:
     """Measure the links to other hosts with probe bursts; return the results by the nickname of the host."""
     targets = host_addresses(report, is_initiator=is_initiator)
 
-    async def measure(version: int) -> Mapping[IPAddress, Quality]:
+    async def measure(version: int) -> Mapping[IPAddress, BurstResult]:
         if addresses := [address for address in targets if address.version == version]:
             # If the host lacks this address family or cannot open sockets, the quality stays unknown.
             with suppress(OSError), closing(EchoBurst(addresses, report["Bridge"]["MTU"])) as burst:
@@ -95,7 +95,7 @@ async def measure_links(report: Report, *, is_initiator: bool) -> Mapping[str, Q
 def host_addresses(report: Report, *, is_initiator: bool) -> dict[IPAddress, str]:
     """Map overlay IP to nickname for each host to probe. Only reachable hosts in the bridge's subnets qualify."""
     me = report["Router"]["Name"]
-    near = [ip_interface(text).network for text in report["Bridge"]["Addresses"]]
+    subnets = [ip_interface(text).network for text in report["Bridge"]["Addresses"]]
     others = {
         peer["Name"]: peer["NickName"] or peer["Name"]
         for peer in report["Router"]["Peers"]
@@ -106,7 +106,7 @@ def host_addresses(report: Report, *, is_initiator: bool) -> dict[IPAddress, str
         if row["ContainerID"] != EXPOSE or row["Peer"] not in others or len(found) == MAX_TARGETS:
             continue
         addresses = [ip_interface(text).ip for text in row["Addresses"]]
-        address = next((item for item in addresses for subnet in near if item in subnet), None)
+        address = next((item for item in addresses for subnet in subnets if item in subnet), None)
         if address is not None:
             found[address] = others.pop(row["Peer"])
     return found

@@ -22,13 +22,13 @@ from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport, TraceReport
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
-from weave.features.diagnosis.conclusion import QUALITY, is_answered, is_denial, weigh_pings
+from weave.features.diagnosis.conclusion import QUALITY, compare_ping_with_ports, is_answered, is_denial
 from weave.features.diagnosis.findings.names import candidates, file_steps, names_steps
 from weave.features.diagnosis.findings.packets import unsent
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.prober import Prober
 from weave.features.diagnosis.trace import messages
-from weave.features.diagnosis.trace.endpoints import End, at_address, spellings
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint, at_address, name_variants
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.path import Flow, as_step
 from weave.features.diagnosis.trace.tracer import Tracer
@@ -47,7 +47,7 @@ MAX_SERVICES = 4
 """The maximum number of ports that are probed."""
 
 
-class Paths:
+class PathChecker:
     """Checks paths that start at a local container. Other paths are delegated to the source container's router."""
 
     def __init__(
@@ -67,16 +67,20 @@ class Paths:
         self._calls = calls
         self._report = report
 
-    async def check(self, src: End, dst: End, flows: Sequence[Flow], served: Sequence[Flow]) -> PathReport:
-        """Probe and trace `flows` from `src` to `dst`. `served` are the flows for which `dst` should have a server."""
+    async def check(
+        self, src: TraceEndpoint, dst: TraceEndpoint, flows: Sequence[Flow], listening_flows: Sequence[Flow]
+    ) -> PathReport:
+        """Probe and trace `flows` from `src` to `dst`. `dst` should have a server for each of `listening_flows`."""
 
         async def trace(flow: Flow) -> TraceReport:
             return untraced(src, dst, src.host) if dst.server else await self._tracer.between(report, src, dst, flow)
 
         report = self._report()
-        return await self.explain(src, dst, flows, trace, await self.probe(src, dst, flows, served))
+        return await self.explain(src, dst, flows, trace, await self.probe(src, dst, flows, listening_flows))
 
-    async def probe(self, src: End, dst: End, flows: Sequence[Flow], served: Sequence[Flow]) -> PathReport:
+    async def probe(
+        self, src: TraceEndpoint, dst: TraceEndpoint, flows: Sequence[Flow], listening_flows: Sequence[Flow]
+    ) -> PathReport:
         """Probe `flows` from `src` to `dst`, and return the results without a trace."""
 
         async def send(flow: Flow) -> tuple[list[PacketsReport], list[StepReport]]:
@@ -90,14 +94,14 @@ class Paths:
             "Trace": untraced(src, dst, src.host),
             "Packets": [item for packets, _ in sent for item in packets],
             "Names": [item for number, item in enumerate(steps) if item not in steps[:number]],
-            "Services": [flow.title for flow in served],
+            "Services": [flow.display_name for flow in listening_flows],
         }
-        return {**path, "Names": weigh_pings(path)}
+        return {**path, "Names": compare_ping_with_ports(path)}
 
     async def explain(
         self,
-        src: End,
-        dst: End,
+        src: TraceEndpoint,
+        dst: TraceEndpoint,
         flows: Sequence[Flow],
         trace: Callable[[Flow], Awaitable[TraceReport]],
         path: PathReport,
@@ -110,51 +114,54 @@ class Paths:
         failed = [
             flow
             for flow in flows
-            if flow.title not in answered and (flow.title in path["Services"] or not (path["Services"] or answered))
+            if flow.display_name not in answered
+            and (flow.display_name in path["Services"] or not (path["Services"] or answered))
         ]
-        if failed and (reasons := [*_unserved(dst, failed[0])] or self._components.explain(src.endpoint, dst.address)):
+        if failed and (
+            reasons := [*_unforwarded_port(dst, failed[0])] or self._components.explain(src.record, dst.address)
+        ):
             path["Trace"][DIRECTIONS][0]["Steps"] += reasons
             return path
-        is_healthy = flows[0].title in answered and all(item["Step"] != QUALITY for item in path["Names"])
+        is_healthy = flows[0].display_name in answered and all(item["Step"] != QUALITY for item in path["Names"])
         traces: dict[str, TraceReport] = {}
         for flow in failed or [replace(flows[0], is_healthy=is_healthy)]:
-            traces[flow.title] = await trace(flow)
-            if not is_denied(traces[flow.title]):
+            traces[flow.display_name] = await trace(flow)
+            if not is_denied(traces[flow.display_name]):
                 break
-        title = min(traces, key=lambda title: is_denied(traces[title]))
-        path["Packets"].sort(key=lambda row: row["Flow"] != title)
-        return {**path, "Trace": traces[title]}
+        display_name = min(traces, key=lambda display_name: is_denied(traces[display_name]))
+        path["Packets"].sort(key=lambda row: row["Flow"] != display_name)
+        return {**path, "Trace": traces[display_name]}
 
-    async def listening(self, end: End) -> list[Flow]:
+    async def listening(self, endpoint: TraceEndpoint) -> list[Flow]:
         """Return an endpoint's listening TCP ports, sorted. If there are none, return its UDP ports."""
-        if end.endpoint is None:
+        if endpoint.record is None:
             return []
-        request: Mapping[str, Plain] = {"o": "ports", "t": end.address.packed}
+        request: Mapping[str, Plain] = {"o": "ports", "t": endpoint.address.packed}
         with trio.move_on_after(PORTS_S), suppress(WireError):
-            peer = PeerName(end.endpoint["Peer"])
-            response = await (self.ports(request) if end.is_local else self._calls.call(peer, request))
+            peer = PeerName(endpoint.record["Peer"])
+            response = await (self.ports(request) if endpoint.is_local else self._calls.call(peer, request))
             return _services(messages.decode_ports(response.get("l")))
         return []
 
     async def ports(self, request: Body) -> Mapping[str, Plain]:
         """Respond to a router with the listening ports of a local endpoint."""
-        end = at_address(self._report(), messages.decode_address(request.get("t")))
-        if not end.is_local:
-            raise WireError(f"the endpoint {end.address} is not on this host")
+        endpoint = at_address(self._report(), messages.decode_address(request.get("t")))
+        if not endpoint.is_local:
+            raise WireError(f"the endpoint {endpoint.address} is not on this host")
         try:
-            found = await self._reader.inside(end, kernel.listeners)
+            found = await self._reader.inside(endpoint, kernel.listeners)
         except WeaveError:
             found = ()
-        ports = sorted({(item.protocol, item.port) for item in found if item.serves(end.address)})
+        ports = sorted({(item.protocol, item.port) for item in found if item.serves(endpoint.address)})
         return {"l": [[protocol, port] for protocol, port in ports[: messages.MAX_PORTS]]}
 
     async def _send(
-        self, report: Report, src: End, dst: End, flow: Flow
+        self, report: Report, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
     ) -> tuple[list[PacketsReport], list[StepReport]]:
-        assert src.endpoint is not None
+        assert src.record is not None
         if src.is_local:
-            return await self._from_here(report, src, dst, flow)
-        peer, title = PeerName(src.endpoint["Peer"]), src.endpoint["NickName"]
+            return await self._probe_locally(report, src, dst, flow)
+        peer, display_name = PeerName(src.record["Peer"]), src.record["NickName"]
         decoded = messages.TraceRequest(src.address, dst.address, flow, (src.arg, dst.arg))
         request = {**messages.encode_request(decoded), "o": "path"}
         with trio.move_on_after(TIMEOUT_S):
@@ -166,27 +173,27 @@ class Paths:
                     step(
                         "router",
                         BROKEN,
-                        f"no probe was sent: the router of {title} sent an invalid response ({exc})",
-                        f"upgrade weave on {title}",
+                        f"no probe was sent: the router of {display_name} sent an invalid response ({exc})",
+                        f"upgrade weave on {display_name}",
                     )
                 ]
         return [], [
             step(
                 "router",
                 BROKEN,
-                f"no probe was sent: the router of {title} does not respond",
-                f"check whether the router of {title} is suspended, overloaded or of an older version",
+                f"no probe was sent: the router of {display_name} does not respond",
+                f"check whether the router of {display_name} is suspended, overloaded or of an older version",
             )
         ]
 
-    async def _from_here(
-        self, report: Report, src: End, dst: End, flow: Flow
+    async def _probe_locally(
+        self, report: Report, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
     ) -> tuple[list[PacketsReport], list[StepReport]]:
         async def probe() -> list[StepReport]:
             try:
                 sent, steps = await self._prober.probe(report, src, dst, flow)
             except (OSError, WeaveError) as exc:
-                return [unsent(src.title, flow.title, exc)]
+                return [unsent(src.display_name, flow.display_name, exc)]
             packets.append(sent)
             if sent["Verdict"]["State"] == BROKEN and flow.port:  # such as the errors of failing reconcilers
                 steps += [as_step(read_finding(WARNING, "router", "", text)) for text in report["Router"]["Warnings"]]
@@ -206,12 +213,12 @@ class Paths:
         """Check a path for another router."""
         decoded, report = messages.decode_request(request), self._report()
         src = at_address(report, decoded.source, decoded.args[0])
-        if src.endpoint is None or not src.is_local:
+        if src.record is None or not src.is_local:
             raise WireError(f"the probe source {src.address} is not on this host")
-        packets, steps = await self._from_here(report, src, self.destination(report, decoded), decoded.flow)
+        packets, steps = await self._probe_locally(report, src, self.destination(report, decoded), decoded.flow)
         return {**messages.encode_steps(steps), **messages.encode_packets(packets)}
 
-    def destination(self, report: Report, request: messages.TraceRequest) -> End:
+    def destination(self, report: Report, request: messages.TraceRequest) -> TraceEndpoint:
         """Return the destination of another router's request, which may be a service IP or a VIP."""
         return replace(
             at_address(report, request.destination, request.args[1]),
@@ -219,20 +226,24 @@ class Paths:
         )
 
     async def resolve(
-        self, report: Report, src: End, name: str, dst: End | None = None
+        self, report: Report, src: TraceEndpoint, name: str, dst: TraceEndpoint | None = None
     ) -> tuple[list[StepReport], list[IPAddress]]:
         """Resolve the name of `dst`, or else an external name, as a local container would. Also return its IPs."""
         dns, is_requested = report["DNS"], dst is None or name == dst.arg
         assert dns is not None, "without weave DNS, a destination has no name"
-        full = spellings(dns, name)
+        full = name_variants(dns, name)
         files = await trio.to_thread.run_sync(names.find_files, self._reader.namespace_of(src), [name, *full])
         if files is None:
             return [
-                step("names", WARNING, f"the resolv.conf of {src.title} could not be found, so DNS was not checked")
+                step(
+                    "names",
+                    WARNING,
+                    f"the resolv.conf of {src.display_name} could not be found, so DNS was not checked",
+                )
             ], []
         rows = [row for row in dns["Entries"] if row["Hostname"].rstrip(".") in full]
         known = [row["Address"] for row in rows]
-        if found := file_steps(src.title, name, files, known, is_requested=is_requested):
+        if found := file_steps(src.display_name, name, files, known, is_requested=is_requested):
             return found, [item for item in map(ip_address, files.listed) if item.version == src.address.version]
         responses = await gather(
             lambda server: self._reader.inside(
@@ -243,7 +254,7 @@ class Paths:
         lost = dst.host if dst and rows and not any(row["Reachable"] for row in rows) else ""
         weave_dns = [*(str(ip_interface(text).ip) for text in report["Bridge"]["Addresses"]), *dns["SharedAddresses"]]
         steps = names_steps(
-            src.title,
+            src.display_name,
             name,
             files.conf,
             responses,
@@ -257,7 +268,7 @@ class Paths:
         return steps, [ip_address(text) for response in responses for text in response.addresses]
 
 
-def untraced(src: End, dst: End, host: str) -> TraceReport:
+def untraced(src: TraceEndpoint, dst: TraceEndpoint, host: str) -> TraceReport:
     """Return a trace that has no steps yet. `host` sends the probes."""
     return {
         "From": src.report(),
@@ -271,7 +282,7 @@ def is_denied(trace: TraceReport) -> bool:
     return any(is_denial(item["Step"], item["Text"]) for direction in trace[DIRECTIONS] for item in direction["Steps"])
 
 
-def _unserved(dst: End, flow: Flow) -> list[StepReport]:
+def _unforwarded_port(dst: TraceEndpoint, flow: Flow) -> list[StepReport]:
     """Return a step if the destination is a service IP or VIP that does not forward the flow."""
     if dst.server is None or dst.server.target(flow.protocol, flow.port) is not None:
         return []
@@ -280,7 +291,7 @@ def _unserved(dst: End, flow: Flow) -> list[StepReport]:
         step(
             "service",
             BROKEN,
-            f"{dst.address} ({dst.server.name}) does not forward {flow.title}",
+            f"{dst.address} ({dst.server.name}) does not forward {flow.display_name}",
             f"use a port that it forwards: {ports}" if ports else "add a service with this external IP",
         )
     ]
@@ -288,7 +299,7 @@ def _unserved(dst: End, flow: Flow) -> list[StepReport]:
 
 def _services(ports: Sequence[tuple[str, int]]) -> list[Flow]:
     """Return a flow to probe for each open port. Skip UDP if a TCP port is open: UDP servers may ignore probes."""
-    found = [Flow(protocol, port, is_chosen=True) for protocol, port in ports]
+    found = [Flow(protocol, port, is_explicit_port=True) for protocol, port in ports]
     return ([flow for flow in found if flow.protocol == "tcp"] or found)[:MAX_SERVICES]
 
 
@@ -299,12 +310,18 @@ def used_ports(connections: Iterable[FlowReport]) -> list[Flow]:
     )
 
 
-def _name_of(report: Report, end: End) -> str:
+def _name_of(report: Report, endpoint: TraceEndpoint) -> str:
     """Return the DNS name that the user specified for an endpoint, or else its first registered name, if any."""
     dns = report["DNS"]
     if dns is None:
         return ""
-    held = [row["Hostname"].rstrip(".") for row in dns["Entries"] if row["Address"] == str(end.address)]
-    if any(end.arg.lower().rstrip(".") in (name.lower(), name.partition(".")[0].lower()) for name in held):
-        return end.arg
-    return held[0] if held else "" if is_address(end.arg) or "/" in end.arg or ":" in end.arg else end.arg
+    registered = [row["Hostname"].rstrip(".") for row in dns["Entries"] if row["Address"] == str(endpoint.address)]
+    if any(endpoint.arg.lower().rstrip(".") in (name.lower(), name.partition(".")[0].lower()) for name in registered):
+        return endpoint.arg
+    return (
+        registered[0]
+        if registered
+        else ""
+        if is_address(endpoint.arg) or "/" in endpoint.arg or ":" in endpoint.arg
+        else endpoint.arg
+    )

@@ -29,13 +29,13 @@ from weave.controllers.rpc import CAPTURE, Body, RpcChannel
 from weave.features.diagnosis.conclusion import QUALITY, is_answered
 from weave.features.diagnosis.findings.host import EXTERNAL, own_addresses, underlay_addresses
 from weave.features.diagnosis.findings.packets import ANSWERS, PROXY, SIZE, evaluate_probes, lan_fault, large_fault
-from weave.features.diagnosis.findings.quality import LARGE_FIX, defects
+from weave.features.diagnosis.findings.quality import LARGE_FIX, quality_findings
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.gather.bursts import HEADERS, EchoBurst
-from weave.features.diagnosis.gather.frames import PacketCounter, ProbePacket
-from weave.features.diagnosis.gather.probes import Attempt, AttemptOutcome, open_attempts, passes_large
+from weave.features.diagnosis.gather.frames import PacketCounter, ProbeFilter
+from weave.features.diagnosis.gather.probes import Probe, ProbeOutcome, open_probes, passes_large
 from weave.features.diagnosis.gather.process import run
-from weave.features.diagnosis.trace.endpoints import End, at_address, bridge_of, egress_rule, is_external
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint, at_address, bridge_of, egress_rule, is_external
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import decode_address, decode_hop
 from weave.features.diagnosis.trace.path import Flow, as_step
@@ -52,7 +52,7 @@ CAPTURE_S = 5.0
 """The maximum duration of a capture for another router."""
 MAX_CAPTURES = 48
 MAX_MARKS = 8
-MAX_PLACES = 8
+MAX_COUNTED_HOPS = 8
 HEADERS_BYTES = 60
 """The size of an IPv6 header and a TCP header."""
 TRANSPORTS = ("tcp", "udp", "icmp")
@@ -72,9 +72,9 @@ class Captures:
         self._counters: dict[int, tuple[float, PacketCounter]] = {}
         self._number = 0
 
-    def places(self, end: End, *, is_first: bool) -> dict[str, str]:
+    def hop_devices(self, endpoint: TraceEndpoint, *, is_first: bool) -> dict[str, str]:
         """Return the local interfaces that a probe passes, in order. Each key is a label, such as `tunnel DEVICE`."""
-        port = self._reader.place_of(end)
+        port = self._reader.hop_of(endpoint)
         tunnels = {f"tunnel {device}": device for device in self._devices}
         return {**port, PROXY: HTTP_PROXY, **tunnels} if is_first else {**tunnels, PROXY: HTTP_PROXY, **port}
 
@@ -87,21 +87,21 @@ class Captures:
     def _begin(self, request: Body) -> Mapping[str, Plain]:
         """Start a packet capture that counts another router's probes on this host."""
         probe, report = _probe(request), self._report()
-        end = at_address(report, probe.destination)
-        is_egress = any(rule["Address"] == str(end.address) for rule in report.get("Egress", ()))
-        if not (end.is_local or is_egress) or len(self._counters) >= MAX_CAPTURES:
+        endpoint = at_address(report, probe.destination)
+        is_egress = any(rule["Address"] == str(endpoint.address) for rule in report.get("Egress", ()))
+        if not (endpoint.is_local or is_egress) or len(self._counters) >= MAX_CAPTURES:
             raise WireError(
                 f"cannot count packets for {probe.destination}: it is not an endpoint on this host, or too "
                 "many packet captures are running"
             )
         counter = (
-            PacketCounter(replace(probe, source=end.address), {f"the egress IP {end.address}": ""})
+            PacketCounter(replace(probe, source=endpoint.address), {f"the egress IP {endpoint.address}": ""})
             if is_egress
-            else PacketCounter(probe, self.places(end, is_first=False))
+            else PacketCounter(probe, self.hop_devices(endpoint, is_first=False))
         )
         self._number += 1
         self._counters[self._number] = trio.current_time() + CAPTURE_S, counter
-        return {"w": self._number, "u": 0 if is_egress else kernel.device_mtus().get(self._reader.port_of(end), 0)}
+        return {"w": self._number, "u": 0 if is_egress else kernel.device_mtus().get(self._reader.port_of(endpoint), 0)}
 
     def _end(self, request: Body) -> Mapping[str, Plain]:
         """Stop a packet capture that another router started, and return its probe counts."""
@@ -141,215 +141,230 @@ class Prober:
         self._reader = reader
         self._captures = captures
 
-    async def probe(self, report: Report, end: End, other: End, flow: Flow) -> tuple[PacketsReport, list[StepReport]]:
+    async def probe(
+        self, report: Report, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
+    ) -> tuple[PacketsReport, list[StepReport]]:
         """Send probes from a local endpoint. If they are answered, also test large packets and the path's quality."""
-        source = end.address if is_address(end.arg) and other.endpoint is not None else None
-        if other.endpoint is None and other.server is None:  # the address may be in a joined cluster
-            other = replace(other, endpoint=self._components.locate(other.address))
-        places, watched = self._reader.place_of(end), None if other.is_local else other
-        if other.server is None:  # a service's backends are probed one by one
-            places[PROXY] = HTTP_PROXY
-        if other.endpoint is not None:
-            places = (
-                places | self._reader.place_of(other) if other.is_local else self._captures.places(end, is_first=True)
+        source = src.address if is_address(src.arg) and dst.record is not None else None
+        if dst.record is None and dst.server is None:  # the address may be in a joined cluster
+            dst = replace(dst, record=self._components.locate(dst.address))
+        hop_devices, watched = self._reader.hop_of(src), None if dst.is_local else dst
+        if dst.server is None:  # a service's backends are probed one by one
+            hop_devices[PROXY] = HTTP_PROXY
+        if dst.record is not None:
+            hop_devices = (
+                hop_devices | self._reader.hop_of(dst)
+                if dst.is_local
+                else self._captures.hop_devices(src, is_first=True)
             )
-        elif await self._bypasses_bridge(end, other):
-            places = {}
+        elif await self._bypasses_bridge(src, dst):
+            hop_devices = {}
         elif (
-            other.server is None
-            and is_external(report, other)
-            and other.address not in (*underlay_addresses(report), *own_addresses(report).values())
+            dst.server is None
+            and is_external(report, dst)
+            and dst.address not in (*underlay_addresses(report), *own_addresses(report).values())
         ):  # hosts are exempt from egress rules
-            watched = _egress_owner(report, end)
+            watched = _egress_owner(report, src)
         opened = partial(
             self._reader.inside,
-            end,
-            partial(open_attempts, flow.transport, other.address, flow.port, source, is_balanced=other.is_balanced),
+            src,
+            partial(open_probes, flow.transport, dst.address, flow.port, source, is_balanced=dst.is_balanced),
         )
-        outcomes, hops, far_mtu = await self._run(await opened(), flow, end, watched, places)
-        packets = _report(flow, (end.title, other.title), outcomes, hops, end.host if other.server else other.host)
-        is_ping = flow.protocol == "icmp" and flow.is_chosen and packets["Answered"]
-        if not (is_ping or (flow.protocol == "tcp" and other.server is None and is_answered(packets))):
+        outcomes, hops, remote_mtu = await self._run(await opened(), flow, src, watched, hop_devices)
+        packets = _report(
+            flow, (src.display_name, dst.display_name), outcomes, hops, src.host if dst.server else dst.host
+        )
+        is_ping = flow.protocol == "icmp" and flow.is_explicit_port and packets["Answered"]
+        if not (is_ping or (flow.protocol == "tcp" and dst.server is None and is_answered(packets))):
             return packets, []
         mtus = kernel.device_mtus()  # a container may be attached with a smaller MTU
-        mtu = min(filter(None, (report["Bridge"]["MTU"], far_mtu, *map(mtus.get, places.values()))))
+        mtu = min(filter(None, (report["Bridge"]["MTU"], remote_mtu, *map(mtus.get, hop_devices.values()))))
         if not is_ping:
             size = min(item.mss for item in outcomes) or mtu - HEADERS_BYTES
-            passes = await self._reader.inside(end, partial(passes_large, source, other.address, flow.port, size))
+            passes = await self._reader.inside(src, partial(passes_large, source, dst.address, flow.port, size))
             return packets, [] if passes is None else [
-                step(SIZE, "ok", f"{flow.title}: segments with {size} bytes pass")
+                step(SIZE, "ok", f"{flow.display_name}: segments with {size} bytes pass")
                 if passes
-                else {**large_fault(flow.title, (end.title, other.title), size), "Step": SIZE}
+                else {**large_fault(flow.display_name, (src.display_name, dst.display_name), size), "Step": SIZE}
             ]
-        with closing(await self._reader.inside(end, partial(EchoBurst, [other.address], mtu, source))) as burst:
-            quality = (await burst.measure())[other.address]
+        with closing(await self._reader.inside(src, partial(EchoBurst, [dst.address], mtu, source))) as burst:
+            quality = (await burst.measure())[dst.address]
         if quality.small_replies == quality.small and not quality.large_replies:  # TCP probes test only one direction
             outcomes, hops, _ = await self._run(
-                await opened(), flow, end, watched, places, padding=mtu - HEADERS[other.address.version]
+                await opened(), flow, src, watched, hop_devices, padding=mtu - HEADERS[dst.address.version]
             )
             if hops and hops[-1]["Back"] and not any(item.answer for item in outcomes):
                 return packets, [
                     step(
                         SIZE,
                         BROKEN,
-                        f"large packets from {other.title} to {end.title} are lost, but small packets pass",
+                        f"large packets from {dst.display_name} to {src.display_name} are lost, but small packets pass",
                         LARGE_FIX,
-                        seen=f"the replies left {other.title}",
+                        seen=f"the replies left {dst.display_name}",
                     )
                 ]
         return packets, [
-            as_step({**item, "Subject": QUALITY}) for item in defects(quality, f"{end.title} and {other.title}")
+            as_step({**item, "Subject": QUALITY})
+            for item in quality_findings(quality, f"{src.display_name} and {dst.display_name}")
         ]
 
-    async def _bypasses_bridge(self, end: End, other: End) -> bool:
-        """Return whether packets from `end` to a service or external address `other` might skip `end`'s bridge port."""
-        if other.server is not None:
-            return end.address in other.server.backends
-        route = await self._reader.inside(end, partial(kernel.route, other.address))
-        return end.endpoint is not None and route.device not in ("", end.endpoint["Interface"])
+    async def _bypasses_bridge(self, src: TraceEndpoint, dst: TraceEndpoint) -> bool:
+        """Return whether packets from `src` to a service or external address `dst` might skip `src`'s bridge port."""
+        if dst.server is not None:
+            return src.address in dst.server.backends
+        route = await self._reader.inside(src, partial(kernel.route, dst.address))
+        return src.record is not None and route.device not in ("", src.record["Interface"])
 
     async def probe_from_lan(
-        self, report: Report, other: End, ingress: End, flow: Flow
+        self, report: Report, dst: TraceEndpoint, ingress: TraceEndpoint, flow: Flow
     ) -> tuple[PacketsReport, IPAddress] | None:
         """Probe as an external client. Return the result and the source address; None if no route is suitable.
 
         If `ingress` is an endpoint (a container, or the bridge of the VIP's owner), its host also counts the probes.
         """
-        route, host = kernel.route(other.address), report["Router"]["NickName"]
+        route, host = kernel.route(dst.address), report["Router"]["NickName"]
         is_overlay = route.device == report["Bridge"]["Name"]
         if is_overlay:
-            route = kernel.route(EXTERNAL[other.address.version])
+            route = kernel.route(EXTERNAL[dst.address.version])
         if route.source is None or (ingress.is_host and route.gateway and not is_overlay):
             return None
         if flow.resolves:  # a cached MAC would hide that the VIP's owner does not answer ARP or NDP
-            await trio.to_thread.run_sync(run, "ip", "neighbour", "flush", "to", str(other.address))
-        attempts = open_attempts(flow.transport, other.address, flow.port, is_balanced=other.is_balanced)
+            await trio.to_thread.run_sync(run, "ip", "neighbour", "flush", "to", str(dst.address))
+        attempts = open_probes(flow.transport, dst.address, flow.port, is_balanced=dst.is_balanced)
         for attempt in attempts:
             attempt.leave_by_lan(route.device if is_overlay else "")
         outcomes, hops, _ = await self._run(
             attempts,
             flow,
-            End(host, route.source, None),
+            TraceEndpoint(host, route.source, None),
             None if ingress.is_local else ingress,
             {"the LAN": ""},
             is_reply_filtered=is_overlay,
         )
         hops = [{**hops[0], "Host": host}, *hops[1:][-1:]]
-        packets = _report(flow, (host, other.title), outcomes, hops, ingress.host)
+        packets = _report(flow, (host, dst.display_name), outcomes, hops, ingress.host)
         size = min(item.mss for item in outcomes)
-        if fault := lan_fault(packets, other.address, ingress.host if ingress.is_host else "", is_overlay=is_overlay):
+        if fault := lan_fault(packets, dst.address, ingress.host if ingress.is_host else "", is_overlay=is_overlay):
             packets["Verdict"] = fault
         elif (
             size
             and flow.resolves
             and not is_overlay
-            and await trio.to_thread.run_sync(passes_large, route.source, other.address, flow.port, size, LAN_PROBE)
+            and await trio.to_thread.run_sync(passes_large, route.source, dst.address, flow.port, size, LAN_PROBE)
             is False
         ):
-            packets["Verdict"] = large_fault(flow.title, (host, other.title), size)
+            packets["Verdict"] = large_fault(flow.display_name, (host, dst.display_name), size)
         return packets, route.source
 
     async def _run(
         self,
-        attempts: Sequence[Attempt],
+        attempts: Sequence[Probe],
         flow: Flow,
-        end: End,
-        watched: End | None,
-        places: Mapping[str, str],
+        src: TraceEndpoint,
+        watched: TraceEndpoint | None,
+        hop_devices: Mapping[str, str],
         *,
         padding: int = 0,
         is_reply_filtered: bool = False,
-    ) -> tuple[list[AttemptOutcome], list[HopReport], int]:
-        """Send probes and close their sockets. Count them on the local interfaces `places` and on `watched`'s host.
+    ) -> tuple[list[ProbeOutcome], list[HopReport], int]:
+        """Send probes and close their sockets. Count them on the local `hop_devices` and on `watched`'s host.
 
         Return each probe's outcome, the counts per interface, and the MTU of the endpoint `watched`'s bridge port.
         With `is_reply_filtered`, a captured reply decides the outcome: rp_filter drops a reply from the container range
         that arrives from the LAN.
         """
-        probe = ProbePacket(
-            flow.transport, end.address, attempts[0].destination, tuple(attempt.mark for attempt in attempts)
+        probe = ProbeFilter(
+            flow.transport, src.address, attempts[0].destination, tuple(attempt.mark for attempt in attempts)
         )
         with ExitStack() as stack:
             for attempt in attempts:
                 stack.enter_context(attempt.socket)
-            counter = stack.enter_context(closing(PacketCounter(probe, places)))
+            counter = stack.enter_context(closing(PacketCounter(probe, hop_devices)))
             capture, mtu = await self._start_capture(watched, probe) if watched else (None, 0)
             outcomes = await _send(attempts, padding)
-            here = _without_idle_tunnels(counter.counts(end.host))
+            here = _without_idle_tunnels(counter.counts(src.host))
         # The load balancer drops a backend's reset, so that the client retries at another backend.
         is_refused = {*counter.answers.values()} == {"refused"} and not any(item.answer for item in outcomes)
-        if is_reply_filtered or (is_refused and flow.is_chosen):
+        if is_reply_filtered or (is_refused and flow.is_explicit_port):
             outcomes = [
-                item if item.answer else AttemptOutcome(counter.answers.get(mark, ""))
+                item if item.answer else ProbeOutcome(counter.answers.get(mark, ""))
                 for mark, item in zip(probe.marks, outcomes, strict=True)
             ]
-        far = [] if watched is None or capture is None else await self._counted(watched, capture)
-        return outcomes, [*here, *far], mtu
+        remote = [] if watched is None or capture is None else await self._counted(watched, capture)
+        return outcomes, [*here, *remote], mtu
 
-    async def _start_capture(self, other: End, probe: ProbePacket) -> tuple[int | None, int]:
-        """Ask `other`'s router to count probes. Return (capture id, `other`'s bridge port MTU); (None, 0) on error."""
-        if other.endpoint is None or not (other.is_local or self._peers.is_reachable(PeerName(other.endpoint["Peer"]))):
+    async def _start_capture(self, dst: TraceEndpoint, probe: ProbeFilter) -> tuple[int | None, int]:
+        """Ask `dst`'s router to count probes. Return (capture id, `dst`'s bridge port MTU); (None, 0) on error."""
+        if dst.record is None or not (dst.is_local or self._peers.is_reachable(PeerName(dst.record["Peer"]))):
             return None, 0
         request: Mapping[str, Plain] = {
             "o": "watch",
             "f": probe.source.packed,
-            "t": other.address.packed,
+            "t": dst.address.packed,
             "p": probe.protocol,
             "m": list(probe.marks),
         }
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
-            body = await self._call(other, request)
+            body = await self._call(dst, request)
             return expect_int(body.get("w"), "a watch"), expect_int(body.get("u", 0), "an MTU")
         return None, 0
 
-    async def _counted(self, other: End, capture: int) -> list[HopReport]:
+    async def _counted(self, dst: TraceEndpoint, capture: int) -> list[HopReport]:
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
-            body = await self._call(other, {"o": "count", "w": capture})
-            rows = [expect_list(row, "a count", size=3) for row in expect_list(body.get("c"), "hops", most=MAX_PLACES)]
-            hops = [decode_hop([other.host, *row]) for row in rows]
+            body = await self._call(dst, {"o": "count", "w": capture})
+            rows = [
+                expect_list(row, "a count", size=3) for row in expect_list(body.get("c"), "hops", most=MAX_COUNTED_HOPS)
+            ]
+            hops = [decode_hop([dst.host, *row]) for row in rows]
             return _without_idle_tunnels(
-                [{**hop, "Place": hop["Place"].replace(f"of {other.address}", f"of {other.title}")} for hop in hops]
+                [{**hop, "Place": hop["Place"].replace(f"of {dst.address}", f"of {dst.display_name}")} for hop in hops]
             )
         return []
 
-    async def _call(self, other: End, request: Mapping[str, Plain]) -> Body:
-        """Send a capture request to the router of the endpoint `other`, which may be this router."""
-        peer = PeerName(other.report()["Peer"])
+    async def _call(self, dst: TraceEndpoint, request: Mapping[str, Plain]) -> Body:
+        """Send a capture request to the router of the endpoint `dst`, which may be this router."""
+        peer = PeerName(dst.report()["Peer"])
         calls = self._captures.calls if peer in self._peers.joined else self._calls
-        return await (self._captures.respond(request) if other.is_local else calls.call(peer, request))
+        return await (self._captures.respond(request) if dst.is_local else calls.call(peer, request))
 
 
-def _egress_owner(report: Report, end: End) -> End | None:
+def _egress_owner(report: Report, src: TraceEndpoint) -> TraceEndpoint | None:
     """Return a trace endpoint for a container's egress IP on the host that owns the IP; None without an IP or owner."""
-    rule = egress_rule(report, end)
-    owner = bridge_of(report, rule["Holder"], end) if rule and rule["Holder"] else None
+    rule = egress_rule(report, src)
+    owner = bridge_of(report, rule["Holder"], src) if rule and rule["Holder"] else None
     return replace(owner, address=ip_address(rule["Address"])) if rule and owner else None
 
 
-async def _send(attempts: Sequence[Attempt], padding: int) -> list[AttemptOutcome]:
+async def _send(attempts: Sequence[Probe], padding: int) -> list[ProbeOutcome]:
     """Send all probes concurrently. Return their outcomes once all are answered or the timeout has expired."""
 
-    async def send(attempt: Attempt) -> AttemptOutcome:
+    async def send(attempt: Probe) -> ProbeOutcome:
         with trio.move_on_after(TIMEOUT_S):
             return await attempt.send(padding)
-        return AttemptOutcome()
+        return ProbeOutcome()
 
     return await gather(send, attempts)
 
 
 def _report(
-    flow: Flow, ends: tuple[str, str], outcomes: Sequence[AttemptOutcome], hops: list[HopReport], far_host: str
+    flow: Flow, names: tuple[str, str], outcomes: Sequence[ProbeOutcome], hops: list[HopReport], remote_host: str
 ) -> PacketsReport:
     answered = [outcome for outcome in outcomes if outcome.answer in ANSWERS]
     rtt_ms = min((outcome.rtt_s * 1000 for outcome in answered), default=None)
     return {
-        "Flow": flow.title,
+        "Flow": flow.display_name,
         "Sent": len(outcomes),
         "Answered": len(answered),
         "RTTms": None if rtt_ms is None else round(rtt_ms, 3),
         "Hops": hops,
         "Verdict": evaluate_probes(
-            flow.title, ends, [item.answer for item in outcomes], rtt_ms, hops, far_host, is_served=flow.is_chosen
+            flow.display_name,
+            names,
+            [item.answer for item in outcomes],
+            rtt_ms,
+            hops,
+            remote_host,
+            expects_server=flow.is_explicit_port,
         ),
     }
 
@@ -361,7 +376,7 @@ def _without_idle_tunnels(hops: Sequence[HopReport]) -> list[HopReport]:
     return [hop for hop in hops if hop in used or hop not in tunnels]
 
 
-def _probe(request: Body) -> ProbePacket:
+def _probe(request: Body) -> ProbeFilter:
     protocol = request.get("p")
     if protocol not in TRANSPORTS:
         raise WireError("invalid capture request: the protocol must be tcp, udp or icmp")
@@ -369,6 +384,6 @@ def _probe(request: Body) -> ProbePacket:
     source, destination = decode_address(request.get("f")), decode_address(request.get("t"))
     if source.version != destination.version:
         raise WireError("invalid capture request: the addresses must be of the same IP version")
-    return ProbePacket(
+    return ProbeFilter(
         str(protocol), source, destination, tuple(expect_int(mark, "a mark", high=0xFFFF) for mark in marks)
     )

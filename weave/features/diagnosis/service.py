@@ -20,7 +20,7 @@ from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import LocalError
 from weave.features.diagnosis.checker import Checker, Flows
 from weave.features.diagnosis.host_check import HostChecker
-from weave.features.diagnosis.trace.endpoints import find_ends
+from weave.features.diagnosis.trace.endpoints import find_endpoints
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.path import backend_flow, read_flow
 from weave.features.diagnosis.trace.policy import PolicyController
@@ -86,7 +86,7 @@ class DiagnosisService:
         refuse_extra(self._secondary_interfaces(), (source, destination))
         report = self._report()
         flow = backend_flow(report, destination, read_flow(port))
-        return await self.tracer.between(report, *find_ends(report, source, destination), flow)
+        return await self.tracer.between(report, *find_endpoints(report, source, destination), flow)
 
     async def check(
         self, source: str | None, destination: str | None, port: str | None, *, repair: bool = True
@@ -94,7 +94,7 @@ class DiagnosisService:
         """Check all hosts, or the path between two endpoints."""
         self._report.expire()
         if source is None and destination is None:
-            return await self.checker.everywhere()
+            return await self.checker.all_hosts()
         if source is None or destination is None:
             raise LocalError("specify both a source and a destination, or neither to check all hosts")
         refuse_extra(self._secondary_interfaces(), (source, destination))

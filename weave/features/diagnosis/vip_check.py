@@ -15,23 +15,23 @@ from weave.features.diagnosis.conclusion import is_denial
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.firewall.required_flows import BY_SOURCE
 from weave.features.diagnosis.gather import kernel
-from weave.features.diagnosis.trace.endpoints import LAN, End, at_address, bridge_of, named_end
+from weave.features.diagnosis.trace.endpoints import LAN, TraceEndpoint, at_address, bridge_of, named_endpoint
 from weave.features.diagnosis.trace.path import ANY_FLOW, PING, Flow
 from weave.system.concurrency import gather
 
 MAX_ADDRESSES = 32
 DEADLINE_S = 16.0
 """Less than the time for which a router waits for the findings of another host."""
-QUICK_PING = replace(PING, is_chosen=False, resolves=False)
+QUICK_PING = replace(PING, is_explicit_port=False, resolves=False)
 """Three echo requests, without a probe burst."""
-Check = Callable[[End, End, Flow], Awaitable[CheckReport]]
+Check = Callable[[TraceEndpoint, TraceEndpoint, Flow], Awaitable[CheckReport]]
 
 
 async def probe_findings(report: Report, servers: Sequence[VirtualServer], check: Check) -> list[FindingReport]:
     """Probe the service IPs and VIPs in `servers`, and the egress IPs of local containers. Ignore policy denials."""
     host = report["Router"]["NickName"]
 
-    async def probe(job: tuple[End, End, str]) -> list[FindingReport]:
+    async def probe(job: tuple[TraceEndpoint, TraceEndpoint, str]) -> list[FindingReport]:
         src, dst, what = job
         with trio.move_on_after(DEADLINE_S):
             try:
@@ -44,7 +44,7 @@ async def probe_findings(report: Report, servers: Sequence[VirtualServer], check
                             f"{what} was not tested, because the default gateway of "
                             f"{host} is missing, is link-local or does not answer ping",
                             "test it with an external server",
-                            f"weave check {src.title} SERVER tcp/443",
+                            f"weave check {src.display_name} SERVER tcp/443",
                         )
                     ]
                 found = await check(src, dst, QUICK_PING if dst.server is None else ANY_FLOW)
@@ -60,7 +60,7 @@ async def probe_findings(report: Report, servers: Sequence[VirtualServer], check
                 host,
                 f"the probes of {what} did not finish in {DEADLINE_S:g} s",
                 "for details, run",
-                f"weave check {src.title if src.endpoint else LAN} {dst.address}",
+                f"weave check {src.display_name if src.record else LAN} {dst.address}",
             )
         ]
 
@@ -98,18 +98,18 @@ def first_fault(found: CheckReport, what: str) -> list[FindingReport]:
     return []
 
 
-async def _answers(bridge: End | None, gateway: End, check: Check) -> bool:
+async def _answers(bridge: TraceEndpoint | None, gateway: TraceEndpoint, check: Check) -> bool:
     """Return whether the default gateway answers this host's ping. If not, pings from containers prove nothing."""
     if bridge is None or gateway.address.is_link_local or gateway.address in EXTERNAL.values():
         return False
     return any(item["Answered"] for item in (await check(bridge, gateway, QUICK_PING))["Paths"][0]["Packets"])
 
 
-def _egress_paths(report: Report) -> Iterator[tuple[End, End, str]]:
+def _egress_paths(report: Report) -> Iterator[tuple[TraceEndpoint, TraceEndpoint, str]]:
     """For each egress IP, yield the path from one local container that uses it to this host's default gateway."""
     for rule in report.get("Egress", ()):
-        clients = (named_end(report, ip_address(row["Address"])) for row in rule["Clients"] if rule["Holder"])
-        if (client := next((end for end in clients if end.is_local), None)) is not None:
+        clients = (named_endpoint(report, ip_address(row["Address"])) for row in rule["Clients"] if rule["Holder"])
+        if (client := next((endpoint for endpoint in clients if endpoint.is_local), None)) is not None:
             external = EXTERNAL[client.address.version]
             yield (
                 client,
@@ -118,14 +118,16 @@ def _egress_paths(report: Report) -> Iterator[tuple[End, End, str]]:
             )
 
 
-def _server_paths(report: Report, servers: Sequence[VirtualServer]) -> Iterator[tuple[End, End, str]]:
+def _server_paths(
+    report: Report, servers: Sequence[VirtualServer]
+) -> Iterator[tuple[TraceEndpoint, TraceEndpoint, str]]:
     """Yield the paths from the LAN to each VIP, and from this host's bridge to each service IP in its subnet."""
     for server in sorted((item for item in servers if not item.is_imported), key=lambda item: not item.is_external):
-        dst = End(str(server.address), server.address, None, server)
+        dst = TraceEndpoint(str(server.address), server.address, None, server)
         bridge = bridge_of(report, report["Router"]["NickName"], dst)
         if server.backends and server.is_external and not server.is_restricted:
             yield (
-                End(LAN, ip_address(bytes(len(server.address.packed))), None),
+                TraceEndpoint(LAN, ip_address(bytes(len(server.address.packed))), None),
                 dst,
                 f"the external IP {server.address} of {server.name}",
             )

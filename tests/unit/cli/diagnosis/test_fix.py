@@ -12,7 +12,7 @@ def asked(answers: str, *commands: str, safe: bool = True) -> tuple[int, str]:
     """Return how many commands succeeded, and what the operator saw."""
     found = [finding("broken", "container", "h1", "ethwe is down", "", command, safe=safe) for command in commands]
     with CliRunner().isolation(input=answers) as streams:
-        count = fix(conclude(found, hosts=["h1"], silent=(), summary=""))
+        count = fix(conclude(found, hosts=["h1"], unresponsive=(), summary=""))
         return count, streams[0].getvalue().decode()
 
 

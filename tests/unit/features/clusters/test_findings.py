@@ -11,7 +11,7 @@ from weave.controllers.lww import Versioned
 from weave.features.clusters.findings import ClusterHealth, explain_subnet, unreachable_text
 from weave.features.clusters.gossip import decode_cluster
 from weave.features.clusters.state import ClusterState
-from weave.features.diagnosis.findings.verdict import in_order
+from weave.features.diagnosis.findings.verdict import merge_findings
 from weave.names import PeerName
 
 WEST, EAST, TWIN = map(decode_cluster, ("west 10.32.0.0/13", "east 10.40.0.0/14", "twin 10.40.0.0/13"))
@@ -49,7 +49,7 @@ def test_faults_of_a_cluster_and_of_its_hosts() -> None:
 
 def test_the_finding_and_the_warning_about_an_unreachable_cluster_are_shown_once() -> None:
     [found] = replace(healthy(), reachable={W1}).findings()
-    assert len(in_order([found, read_finding("broken", "router", found["Host"], unreachable_text("east"))])) == 1
+    assert len(merge_findings([found, read_finding("broken", "router", found["Host"], unreachable_text("east"))])) == 1
 
 
 def test_the_command_for_an_unreachable_cluster_changes_nothing() -> None:

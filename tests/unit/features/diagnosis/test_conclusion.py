@@ -11,7 +11,7 @@ from tests.unit.api.fake import a_trace
 from weave.api.check import PacketsReport, PathReport
 from weave.api.text.check import tried
 from weave.api.trace import StepReport, step
-from weave.features.diagnosis.conclusion import HOST_DOWN, path_report, tolerate_denials, weigh_pings
+from weave.features.diagnosis.conclusion import HOST_DOWN, compare_ping_with_ports, path_report, tolerate_denials
 from weave.features.diagnosis.findings.packets import PROXY, SIZE
 from weave.features.diagnosis.lan_check import unevaluated
 from weave.features.diagnosis.trace.path import Flow
@@ -103,16 +103,16 @@ def test_an_answered_probe_is_not_ok_for_an_external_client_whose_policy_was_not
         warnings = unevaluated(path(cause=cause)["Trace"], Flow("tcp", 5432), "203.0.113.7")
         return outcome(path(OPEN, names=tuple(warnings)))[0]
 
-    silent = (step("router", "doubt", "no response"), step("policy", "broken", "weave-npc is not running"))
-    assert [state(cause) for cause in (*silent, None, DENIAL)] == ["doubt", "doubt", "ok", "ok"]
+    unresponsive = (step("router", "doubt", "no response"), step("policy", "broken", "weave-npc is not running"))
+    assert [state(cause) for cause in (*unresponsive, None, DENIAL)] == ["doubt", "doubt", "ok", "ok"]
 
 
 def test_silent_datagrams_do_not_refute_a_firewall_rule() -> None:
-    silent: PacketsReport = {**sent("udp/53", 3), "Answered": 0}
-    assert outcome(path(silent, services=("udp/53",)))[0] == "ok"
-    assert outcome(path(silent, services=("udp/53",), cause=DROP))[0] == "broken"
+    unresponsive: PacketsReport = {**sent("udp/53", 3), "Answered": 0}
+    assert outcome(path(unresponsive, services=("udp/53",)))[0] == "ok"
+    assert outcome(path(unresponsive, services=("udp/53",), cause=DROP))[0] == "broken"
     down = step("router", "doubt", f"the router of h2 {HOST_DOWN}", "", "weave check")
-    assert outcome(path(silent, services=("udp/53",), cause=down))[2] == [("broken", "router", "")]
+    assert outcome(path(unresponsive, services=("udp/53",), cause=down))[2] == [("broken", "router", "")]
 
 
 def test_a_dead_service_ip_fails_although_its_backend_works() -> None:
@@ -137,10 +137,10 @@ def test_a_loss_behind_an_egress_ip_names_that_address() -> None:
 
 
 def test_the_probe_of_a_vip_reports_faults_but_no_denials() -> None:
-    silent = path(SHUT, cause=step("router", "doubt", "the router of h2 does not respond"))
+    unresponsive = path(SHUT, cause=step("router", "doubt", "the router of h2 does not respond"))
     assert [
         [item["State"] for item in first_fault(path_report(paths), "the VIP")]
-        for paths in ([path(SHUT, cause=DENIAL)], [path(SHUT, cause=DENIAL), path(SHUT, cause=DROP)], [silent])
+        for paths in ([path(SHUT, cause=DENIAL)], [path(SHUT, cause=DENIAL), path(SHUT, cause=DROP)], [unresponsive])
     ] == [[], ["broken"], ["doubt"]]
 
 
@@ -217,7 +217,7 @@ LARGE_PASS, LARGE_LOST = step(SIZE, "ok", "segments pass"), step(SIZE, "broken",
     ids=["ICMP is limited", "TCP confirms", "ICMP was asked about", "no ping", "no ping, black hole", "untested"],
 )
 def test_the_requested_protocol_outweighs_ping(found: PathReport, expected: list[Any]) -> None:
-    assert outcome({**found, "Names": weigh_pings(found)})[2] == expected
+    assert outcome({**found, "Names": compare_ping_with_ports(found)})[2] == expected
 
 
 def test_probes_that_reach_only_the_http_proxy_prove_nothing() -> None:

@@ -109,12 +109,12 @@ def test_an_unknown_match_makes_a_drop_uncertain() -> None:
 
 def test_a_partial_drop_is_distinguished_from_a_drop() -> None:
     chance = match({"numgen": {"mode": "random", "mod": 100}}, 20, "<")
-    for part in (
+    for expression in (
         chance,
         {"limit": {"rate": 60, "per": "second", "inv": True}},
         {"xt": {"type": "match", "name": "statistic"}},
     ):
-        rules = table([port(6784), part, DROP])
+        rules = table([port(6784), expression, DROP])
         assert dropped(rules) is None
         found = find_drops(rules, VXLAN, [INPUT])[0]
         assert found is not None

@@ -19,13 +19,13 @@ from weave.features.diagnosis.facts import HostNetwork, NamespaceState, RouteLoo
 from weave.features.diagnosis.firewall.required_flows import BY_SOURCE
 from weave.features.diagnosis.firewall.ruleset import ListedChain, ListedRuleset
 from weave.features.diagnosis.lan_check import blocks, client_verdict
-from weave.features.diagnosis.trace.endpoints import find_ends
-from weave.features.diagnosis.trace.path import Flow, KernelState, lan_sides
+from weave.features.diagnosis.trace.endpoints import find_endpoints
+from weave.features.diagnosis.trace.path import Flow, KernelState, lan_directions
 from weave.features.diagnosis.vip_check import first_fault
 
 CLIENT, UPLINK = "203.0.113.9", RouteLookup("eth0")
 EGRESS = Flow("tcp", 443, container=ip_address("10.40.0.1"))
-VIP = replace(EGRESS, port=8080, is_back=True, frontend=(ip_address("192.0.2.50"), 80))
+VIP = replace(EGRESS, port=8080, is_return_path=True, frontend=(ip_address("192.0.2.50"), 80))
 
 
 def chain(hook: str, *rules: list[Any], **more: Any) -> ListedRuleset:
@@ -91,8 +91,8 @@ def test_the_owner_of_an_egress_ip_is_traced_only_for_external_destinations() ->
     )
     assert [
         [
-            (end.title, str(flow.container))
-            for end, _, flow in lan_sides(report, *find_ends(report, "10.32.0.9", to), Flow())
+            (end.display_name, str(flow.container))
+            for end, _, flow in lan_directions(report, *find_endpoints(report, "10.32.0.9", to), Flow())
         ]
         for to in (CLIENT, "c2", "10.0.0.9")
     ] == [[("h1", "10.32.0.9")], [], []]
@@ -114,8 +114,10 @@ def test_the_owner_of_an_egress_ip_is_traced_only_for_external_destinations() ->
 def test_the_probes_count_for_a_client_unless_a_rule_blocks_only_one_of_them(
     probes: PacketsReport, client: Any, sender: Any, state: str
 ) -> None:
-    of_client, of_sender = (blocks(path(cause=step("firewall", item, "a rule"))["Trace"]) for item in (client, sender))
-    assert client_verdict(probes, CLIENT, "192.0.2.3", of_client, of_sender)["State"] == state
+    client_blocks, sender_blocks = (
+        blocks(path(cause=step("firewall", item, "a rule"))["Trace"]) for item in (client, sender)
+    )
+    assert client_verdict(probes, CLIENT, "192.0.2.3", client_blocks, sender_blocks)["State"] == state
 
 
 def test_a_vip_behind_an_allowlist_is_untested_rather_than_broken() -> None:

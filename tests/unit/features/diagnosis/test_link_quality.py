@@ -9,10 +9,10 @@ from trio.testing import MockClock
 
 from tests.unit.api.fake import report
 from weave.api.report import MODE_SLEEVE, SLEEVE_STARTS, Report
-from weave.features.diagnosis.facts import Quality
-from weave.features.diagnosis.link_quality import PROOF_S, LinkMeter
+from weave.features.diagnosis.facts import BurstResult
+from weave.features.diagnosis.link_quality import DEAD_LINK_DETECTION_S, LinkMeter
 
-ALIVE, SILENT = Quality(small=60, small_replies=60), Quality(small=60)
+ALIVE, SILENT = BurstResult(small=60, small_replies=60), BurstResult(small=60)
 
 
 def link_report(mode: str = "vxlan", reason: str = "") -> Report:
@@ -30,7 +30,7 @@ class Network:
     def report(self) -> Report:
         return [made for since, made in self.reports if since <= trio.current_time() - self.started][-1]
 
-    async def measure(self, report: Report, *, is_initiator: bool) -> Mapping[str, Quality]:
+    async def measure(self, report: Report, *, is_initiator: bool) -> Mapping[str, BurstResult]:
         return {"h2": ALIVE if trio.current_time() - self.started >= self.works_from else SILENT}
 
     async def run(self, *, times: int = 1) -> tuple[str, bool, float]:
@@ -57,5 +57,5 @@ async def test_a_dead_link_is_measured_again_after_failover(autojump_clock: Mock
 
 
 async def test_a_host_that_drops_icmp_delays_only_the_first_check(autojump_clock: MockClock) -> None:
-    assert await Network((0, link_report())).run() == ("vxlan", False, pytest.approx(PROOF_S))
+    assert await Network((0, link_report())).run() == ("vxlan", False, pytest.approx(DEAD_LINK_DETECTION_S))
     assert await Network((0, link_report())).run(times=2) == ("vxlan", False, 0)

@@ -10,7 +10,7 @@ import pytest
 
 from weave.api.check import HopReport, PacketsReport
 from weave.features.diagnosis.findings.packets import NO_ROUTE, PROXY, evaluate_probes, lan_fault
-from weave.features.diagnosis.gather.frames import PacketCounter, ProbePacket, read_mark
+from weave.features.diagnosis.gather.frames import PacketCounter, ProbeFilter, read_mark
 from weave.features.diagnosis.gather.probes import echo
 from weave.features.diagnosis.path_check import used_ports
 
@@ -52,7 +52,7 @@ def test_a_loss_is_located_whatever_its_cause(there: int, back: int, error: str)
 
 
 @pytest.mark.parametrize(
-    ("seen", "far_host", "state"),
+    ("seen", "remote_host", "state"),
     [
         (hops(4, 0), "h2", "ok"),
         (hops(3, 0), "h2", "broken"),
@@ -61,9 +61,9 @@ def test_a_loss_is_located_whatever_its_cause(there: int, back: int, error: str)
     ],
 )
 def test_a_silent_udp_port_passes_only_if_the_datagrams_arrived(
-    seen: list[HopReport], far_host: str, state: str
+    seen: list[HopReport], remote_host: str, state: str
 ) -> None:
-    assert evaluate_probes("udp/53", ENDS, ["", "", ""], None, seen, far_host)["State"] == state
+    assert evaluate_probes("udp/53", ENDS, ["", "", ""], None, seen, remote_host)["State"] == state
 
 
 def test_a_udp_port_fails_if_its_replies_are_lost() -> None:
@@ -75,7 +75,7 @@ def test_a_udp_port_fails_if_its_replies_are_lost() -> None:
 
 
 def test_a_service_of_which_some_connections_fail_is_broken() -> None:
-    assert evaluate_probes("tcp/80", ENDS, ["answered", ""] * 4, 0.25, [], "", is_served=True)["State"] == "broken"
+    assert evaluate_probes("tcp/80", ENDS, ["answered", ""] * 4, 0.25, [], "", expects_server=True)["State"] == "broken"
 
 
 @pytest.mark.parametrize(
@@ -121,7 +121,7 @@ def proxy(host: str) -> HopReport:
 
 
 @pytest.mark.parametrize(
-    ("seen", "far_host", "state", "text"),
+    ("seen", "remote_host", "state", "text"),
     [
         ([hops(4, 4)[0], proxy("h1")], "", "doubt", "the probes reached only the HTTP proxy on h1"),
         ([hops(4, 4)[0], proxy("h1"), *hops(0, 0)[1:]], "h2", "doubt", "the probes reached only the HTTP proxy on h1"),
@@ -130,9 +130,9 @@ def proxy(host: str) -> HopReport:
     ],
 )
 def test_a_reply_from_the_http_proxy_is_no_reply_from_the_server(
-    seen: list[HopReport], far_host: str, state: str, text: str
+    seen: list[HopReport], remote_host: str, state: str, text: str
 ) -> None:
-    verdict = evaluate_probes("tcp/80", ENDS, ["answered"] * 3, 0.25, seen, far_host, is_served=True)
+    verdict = evaluate_probes("tcp/80", ENDS, ["answered"] * 3, 0.25, seen, remote_host, expects_server=True)
     assert verdict["State"] == state
     assert text in verdict["Text"]
 
@@ -170,8 +170,8 @@ def test_a_sender_without_a_route_is_distinguished_from_a_router_without_one(the
 def test_a_refused_connection_proves_reachability_but_fails_a_served_port() -> None:
     refused = ["refused"] * 3
     assert evaluate_probes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2")["State"] == "ok"
-    served = evaluate_probes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2", is_served=True)
-    assert (served["State"], served["Cause"]) == ("broken", "tcp/80: db refuses the connections")
+    listening_flows = evaluate_probes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2", expects_server=True)
+    assert (listening_flows["State"], listening_flows["Cause"]) == ("broken", "tcp/80: db refuses the connections")
     at_home = evaluate_probes("tcp/80", ENDS, refused, 0.25, hops(0, 0), "h2")
     assert "the packets are rejected before they leave web" in at_home["Text"]
 
@@ -187,7 +187,9 @@ def test_a_recently_used_port_that_refuses_connections_is_broken() -> None:
         )
     ]
     [flow] = used_ports(rows)
-    verdict = evaluate_probes(flow.title, ENDS, ["refused"] * 3, 0.25, hops(4, 4), "h2", is_served=flow.is_chosen)
+    verdict = evaluate_probes(
+        flow.display_name, ENDS, ["refused"] * 3, 0.25, hops(4, 4), "h2", expects_server=flow.is_explicit_port
+    )
     assert (verdict["State"], verdict["Cause"]) == ("broken", "tcp/5432: db refuses the connections")
 
 
@@ -201,7 +203,7 @@ def frame(source: str, destination: str, body: bytes, protocol: int = 6) -> byte
 
 
 def test_a_frame_is_known_by_its_mark() -> None:
-    probe = ProbePacket("tcp", A, B, (4000,))
+    probe = ProbeFilter("tcp", A, B, (4000,))
     port, service = (4000).to_bytes(2), (80).to_bytes(2)
     assert read_mark(frame("10.32.0.1", "10.40.0.1", port + service + bytes(16)), probe) == (4000, False)
     assert read_mark(frame("10.40.0.1", "10.32.0.1", service + port + bytes(16)), probe) == (4000, True)
@@ -215,7 +217,7 @@ def capture(*received: bytes | OSError) -> PacketCounter:
     """Return a counter of the TCP source ports 4000 to 4002 whose packet socket receives these frames and errors."""
     with patch("socket.socket") as opened:
         opened.return_value.recv.side_effect = received
-        return PacketCounter(ProbePacket("tcp", A, B, (4000, 4001, 4002)), {"the tunnel": "lo"})
+        return PacketCounter(ProbeFilter("tcp", A, B, (4000, 4001, 4002)), {"the tunnel": "lo"})
 
 
 def segment(source_port: int, destination_port: int, flags: int) -> bytes:
@@ -243,4 +245,4 @@ def test_an_echo_carries_its_mark_and_a_right_checksum() -> None:
     request = echo(7, 56, is_v4=True)
     total = sum(int.from_bytes(request[at : at + 2]) for at in range(0, len(request), 2))
     assert (total & 0xFFFF) + (total >> 16) == 0xFFFF
-    assert read_mark(frame("10.32.0.1", "10.40.0.1", request, 1), ProbePacket("icmp", A, B, (7,))) == (7, False)
+    assert read_mark(frame("10.32.0.1", "10.40.0.1", request, 1), ProbeFilter("icmp", A, B, (7,))) == (7, False)

@@ -11,11 +11,11 @@ from weave.api.report import EndpointReport, Report
 from weave.api.text.completion import refuse_extra
 from weave.api.virtual_servers import VirtualServer
 from weave.errors import LocalError
-from weave.features.diagnosis.trace.endpoints import find_ends, find_pairs, named_end
+from weave.features.diagnosis.trace.endpoints import find_endpoints, find_pairs, named_endpoint
 from weave.features.diagnosis.trace.path import backend_flow, read_flow
 
 
-def endpoint(container: str, *addresses: str, local: bool = False, **labels: str) -> EndpointReport:
+def record(container: str, *addresses: str, local: bool = False, **labels: str) -> EndpointReport:
     return {
         "MAC": container,
         "Addresses": list(addresses),
@@ -30,7 +30,7 @@ def endpoint(container: str, *addresses: str, local: bool = False, **labels: str
 
 def network(*more: EndpointReport) -> Report:
     reported = report()
-    reported["Endpoints"] += [endpoint("weave:expose", "10.32.0.1/12", local=True), *more]
+    reported["Endpoints"] += [record("weave:expose", "10.32.0.1/12", local=True), *more]
     return reported
 
 
@@ -55,12 +55,12 @@ def network(*more: EndpointReport) -> Report:
 )
 def test_an_argument_resolves_to_an_endpoint(arg: str, address: str) -> None:
     reported = network(
-        endpoint("4711", "10.40.0.7/12", io_kubernetes_pod_namespace="shop", io_kubernetes_pod_name="web"),
-        endpoint("printer", "10.40.0.8/12", weave_local__namespace="lab"),
+        record("4711", "10.40.0.7/12", io_kubernetes_pod_namespace="shop", io_kubernetes_pod_name="web"),
+        record("printer", "10.40.0.8/12", weave_local__namespace="lab"),
     )
-    one, other = find_ends(reported, "10.32.0.9", arg)
+    one, other = find_endpoints(reported, "10.32.0.9", arg)
     assert (str(one.address), str(other.address), other.arg) == ("10.32.0.9", address, arg)
-    assert (other.endpoint is None) == (address in ("10.32.0.99", "192.0.2.1"))
+    assert (other.record is None) == (address in ("10.32.0.99", "192.0.2.1"))
 
 
 def test_a_service_means_a_container_that_is_up_and_its_port() -> None:
@@ -83,23 +83,25 @@ def test_a_service_means_a_container_that_is_up_and_its_port() -> None:
         }
     ]
     for arg in ("shop", "shop.weave.local", "10.32.0.77"):
-        assert str(find_ends(reported, "10.32.0.9", arg)[1].address) == "10.40.0.1"
-        assert [backend_flow(reported, arg, read_flow(port)).title for port in (None, "443", "icmp")] == [
+        assert str(find_endpoints(reported, "10.32.0.9", arg)[1].address) == "10.40.0.1"
+        assert [backend_flow(reported, arg, read_flow(port)).display_name for port in (None, "443", "icmp")] == [
             "tcp/8080",
             "tcp/8443",
             "icmp",
         ]
-        assert backend_flow(reported, arg, read_flow(None)).is_chosen, "other ports of the backend must not count"
+        assert backend_flow(reported, arg, read_flow(None)).is_explicit_port, (
+            "other ports of the backend must not count"
+        )
         with pytest.raises(NotFound, match="the service shop has no port udp/80; it has 443:8443/tcp, 80:8080/tcp"):
             backend_flow(reported, arg, read_flow("udp/80"))
-    assert backend_flow(reported, "c2", read_flow("80")).title == "tcp/80"
+    assert backend_flow(reported, "c2", read_flow("80")).display_name == "tcp/80"
     reported["Services"][0]["Backends"] = []
     with pytest.raises(NotFound, match="shop has no backends"):
-        find_ends(reported, "c1", "shop")
+        find_endpoints(reported, "c1", "shop")
 
 
 @pytest.mark.parametrize(
-    ("source", "destination", "sentence"),
+    ("source", "destination", "message"),
     [
         ("c1", "nobody", "'nobody' is not an address, host, pod, container or name"),
         ("c1", "shop/web", "'shop/web' is not an address"),
@@ -111,17 +113,15 @@ def test_a_service_means_a_container_that_is_up_and_its_port() -> None:
         ("c1", "twin", "2 containers match the prefix twin: twin-a, twin-b; use a longer prefix"),
     ],
 )
-def test_what_means_nothing_is_refused(source: str, destination: str, sentence: str) -> None:
-    reported = network(
-        endpoint("six", "fd00::7/64"), endpoint("twin-a", "10.40.0.3/12"), endpoint("twin-b", "10.40.0.4/12")
-    )
-    with pytest.raises(LocalError, match=sentence.replace("?", r"\?")):
-        find_ends(reported, source, destination)
+def test_what_means_nothing_is_refused(source: str, destination: str, message: str) -> None:
+    reported = network(record("six", "fd00::7/64"), record("twin-a", "10.40.0.3/12"), record("twin-b", "10.40.0.4/12"))
+    with pytest.raises(LocalError, match=message.replace("?", r"\?")):
+        find_endpoints(reported, source, destination)
 
 
 def test_an_unexposed_host_is_reported_with_the_fix() -> None:
     with pytest.raises(NotFound, match="weave expose"):
-        find_ends(report(), "c1", "host")
+        find_endpoints(report(), "c1", "host")
 
 
 @pytest.mark.parametrize("arg", ["h2", "7a:00:00:00:00:02"])
@@ -131,17 +131,17 @@ def test_an_unexposed_peer_is_reported_with_the_fix(arg: str) -> None:
     with pytest.raises(
         NotFound, match=f"the host {arg} has no address on the weave network; run `weave expose` on that host"
     ):
-        find_ends(reported, "c1", arg)
+        find_endpoints(reported, "c1", arg)
 
 
 def test_names_do_not_resolve_without_dns() -> None:
     with pytest.raises(NotFound):
-        find_ends(report(DNS=None), "10.32.0.9", "c2")
+        find_endpoints(report(DNS=None), "10.32.0.9", "c2")
 
 
 def test_addresses_of_one_subnet_go_before_those_of_one_family() -> None:
-    reported = network(endpoint("many", "fd00::8/64", "10.99.0.8/24", "10.33.0.8/12"))
-    one, other = find_ends(reported, "c1", "many")
+    reported = network(record("many", "fd00::8/64", "10.99.0.8/24", "10.33.0.8/12"))
+    one, other = find_endpoints(reported, "c1", "many")
     assert (str(one.address), str(other.address)) == ("10.32.0.10", "10.33.0.8")
 
 
@@ -157,11 +157,14 @@ def test_a_name_of_several_containers_is_traced_to_one_that_is_reachable() -> No
             "Reachable": True,
         }
     )
-    assert str(find_ends(reported, "host", "c2")[1].address) == "10.32.0.9"
+    assert str(find_endpoints(reported, "host", "c2")[1].address) == "10.32.0.9"
 
 
 def test_addresses_of_one_container_can_be_traced() -> None:
-    assert [str(end.address) for end in find_ends(network(), "10.32.0.9", "10.32.0.10")] == ["10.32.0.9", "10.32.0.10"]
+    assert [str(end.address) for end in find_endpoints(network(), "10.32.0.9", "10.32.0.10")] == [
+        "10.32.0.9",
+        "10.32.0.10",
+    ]
 
 
 def test_an_address_in_another_network_is_named() -> None:
@@ -195,17 +198,17 @@ def test_a_check_probes_the_address_that_the_client_uses(
 
 def test_a_check_uses_both_families_and_only_the_shared_network() -> None:
     reported = network(
-        endpoint("app", "10.50.0.2/24", "fd00::2/64"),
-        endpoint("app", "10.60.0.2/24"),
-        endpoint("front", "10.50.0.3/24", "fd00::3/64"),
+        record("app", "10.50.0.2/24", "fd00::2/64"),
+        record("app", "10.60.0.2/24"),
+        record("front", "10.50.0.3/24", "fd00::3/64"),
     )
     assert [str(dst.address) for _, dst in find_pairs(reported, "front", "app", ())] == ["10.50.0.2", "fd00::2"]
 
 
 def test_a_name_stands_for_all_interfaces_of_its_container() -> None:
-    reported = network(endpoint("beef" * 16, "10.46.0.2/24"), endpoint("db", "10.46.0.3/24"))  # inside 10.32.0.0/12
-    for ends in (("c2", "db"), ("db", "c2")):
-        assert {str(end.address) for end in find_ends(reported, *ends)} == {"10.46.0.2", "10.46.0.3"}
+    reported = network(record("beef" * 16, "10.46.0.2/24"), record("db", "10.46.0.3/24"))  # inside 10.32.0.0/12
+    for names in (("c2", "db"), ("db", "c2")):
+        assert {str(end.address) for end in find_endpoints(reported, *names)} == {"10.46.0.2", "10.46.0.3"}
     assert [str(dst.address) for _, dst in find_pairs(reported, "10.32.0.9", "c2", ())] == ["10.40.0.1"]
 
 
@@ -222,7 +225,7 @@ def test_a_backend_is_titled_with_a_name_that_no_other_container_has() -> None:
         {**row, "Hostname": f"{name}.weave.local.", "ContainerID": f"web{number}", "Address": f"10.40.0.{number}"}
         for name, number in (("web", 1), ("web", 2), ("canary", 2))
     ]
-    assert [named_end(reported, ip_address(f"10.40.0.{number}")).arg for number in (1, 2)] == ["web1", "canary"]
+    assert [named_endpoint(reported, ip_address(f"10.40.0.{number}")).arg for number in (1, 2)] == ["web1", "canary"]
 
 
 def test_a_port_range_is_reported_as_sampled() -> None:

@@ -27,7 +27,7 @@ STEP: StepReport = {"Step": "link", "State": "doubt", "Text": "vxlan to 10.0.0.9
     "flow",
     [
         ANY_FLOW,
-        Flow("icmp", 0, is_chosen=True, is_back=True),
+        Flow("icmp", 0, is_explicit_port=True, is_return_path=True),
         Flow(container=ip_address("10.40.0.2"), frontend=(ip_address("192.0.2.50"), 443)),
     ],
 )

@@ -24,7 +24,7 @@ from weave.features.diagnosis.facts import (
     RouteLookup,
 )
 from weave.features.diagnosis.firewall.ruleset import ListedChain, ListedRuleset
-from weave.features.diagnosis.trace.endpoints import find_ends
+from weave.features.diagnosis.trace.endpoints import find_endpoints
 from weave.features.diagnosis.trace.path import ANY_FLOW, Flow, KernelState, TracePath
 from weave.features.diagnosis.trace.steps import steps
 from weave.net import InsideState, NextHop, Route
@@ -78,7 +78,7 @@ def found(
     reported = reported or network()
     return {
         step["Step"]: (step["State"], step["Text"])
-        for step in steps(TracePath(reported, kernel, *find_ends(reported, source, destination), flow))
+        for step in steps(TracePath(reported, kernel, *find_endpoints(reported, source, destination), flow))
     }
 
 
@@ -288,13 +288,13 @@ LINKS = [
     (unknown, "broken", "h2 is no longer part of the mesh"),
     (link(Mode="none", Reason="that peer cannot"), "broken", "there is no link to h2: that peer cannot"),
     (link(Mode="sleeve"), "broken", "no reply from h2 on UDP 6783; allow UDP 6783 on both hosts"),
-    (link(Mode="sleeve", Quality=quality(None, 0)), "broken", "no reply from h2 on UDP 6783"),
+    (link(Mode="sleeve", BurstResult=quality(None, 0)), "broken", "no reply from h2 on UDP 6783"),
     (
-        link(Mode="sleeve", Address="via h3", Quality=quality(0.25, 0.5)),
+        link(Mode="sleeve", Address="via h3", BurstResult=quality(0.25, 0.5)),
         "ok",
         "sleeve via h3, MTU 1450, RTT 0.25 ms, loss 0.5%",
     ),
-    (link(Quality=quality(0.25, 5)), "doubt", "5% of the packets to h2 are lost; check the NICs"),
+    (link(BurstResult=quality(0.25, 5)), "doubt", "5% of the packets to h2 are lost; check the NICs"),
     (link(Reason="no password is set"), "ok", "vxlan to 10.0.0.9, MTU 1450; no password is set"),
 ]
 
@@ -310,7 +310,7 @@ def test_how_the_link_is(change: Callable[[Report], None], state: str, text: str
 
 def test_the_sleeve_has_no_host_to_send_to() -> None:
     reported = network()
-    link(Mode="sleeve", Quality=quality(0.25, 0))(reported)
+    link(Mode="sleeve", BurstResult=quality(0.25, 0))(reported)
     assert found(entries(device="weave-sleeve", vtep=None), reported=reported)["forwarding"] == (
         "ok",
         f"{C2} is forwarded via weave-sleeve",
@@ -420,7 +420,7 @@ def test_a_permanent_neighbour_entry_hides_where_the_other_one_is() -> None:
             TracePath(
                 reported,
                 replace(KERNEL, netns=replace(NETNS, neighbours=(entry,))),
-                *find_ends(reported, "10.32.0.9", "c2"),
+                *find_endpoints(reported, "10.32.0.9", "c2"),
             )
         )
     )
@@ -494,10 +494,10 @@ def test_a_server_must_listen_on_the_chosen_port(sockets: list[tuple[str, int]],
         KERNEL,
         netns=replace(NETNS, listeners=tuple(Listener("tcp", ip_address(address), port) for address, port in sockets)),
     )
-    step = found(kernel, flow=Flow(is_chosen=True, is_back=True))["service"]
+    step = found(kernel, flow=Flow(is_explicit_port=True, is_return_path=True))["service"]
     assert step[0] == state
     assert text in step[1]
-    assert "service" not in found(kernel, flow=Flow(is_back=True))
+    assert "service" not in found(kernel, flow=Flow(is_return_path=True))
 
 
 def joined() -> Report:
@@ -525,4 +525,4 @@ def test_an_address_of_another_cluster_points_to_the_policies_of_that_cluster() 
 @pytest.mark.parametrize("name", ["e3.east", "E3.east.weave.local."])
 def test_a_name_of_another_cluster_is_refused_with_the_name_of_that_cluster(name: str) -> None:
     with pytest.raises(NotFound, match="belongs to the cluster east; run the command on a host of that cluster"):
-        find_ends(joined(), name, "c2")
+        find_endpoints(joined(), name, "c2")

@@ -5,7 +5,7 @@ from typing import Any
 from weave.api.check import FindingReport, complete, conclude, finding, is_well, read_finding
 from weave.api.text.check import render_check
 from weave.features.diagnosis.findings.network import unresponsive_router
-from weave.features.diagnosis.findings.verdict import in_order
+from weave.features.diagnosis.findings.verdict import merge_findings
 
 
 def link(host: str, other: str, state: Any = "broken", cause: str = "nothing comes back") -> FindingReport:
@@ -13,7 +13,7 @@ def link(host: str, other: str, state: Any = "broken", cause: str = "nothing com
 
 
 def test_both_directions_of_a_link_are_one_finding() -> None:
-    assert in_order([link("h1", "h2", "doubt"), link("h2", "h1"), link("h1", "h3")]) == [
+    assert merge_findings([link("h1", "h2", "doubt"), link("h2", "h1"), link("h1", "h3")]) == [
         link("h2", "h1"),
         link("h1", "h3"),
     ]
@@ -21,19 +21,19 @@ def test_both_directions_of_a_link_are_one_finding() -> None:
 
 def test_a_symptom_is_dropped_if_its_cause_is_known() -> None:
     cause = finding("broken", "firewall", "h2", "a rule drops UDP 6783", "accept it", "nft ...", other="h1")
-    assert in_order([link("h1", "h2"), cause, link("h1", "h3")]) == [cause, link("h1", "h3")]
+    assert merge_findings([link("h1", "h2"), cause, link("h1", "h3")]) == [cause, link("h1", "h3")]
 
 
 def test_one_rule_stops_the_links_to_all_hosts() -> None:
     rule = finding("doubt", "firewall", "h2", "a rule drops UDP 6784", "accept it", "nft ...", other="h3")
     lossy = {**link("h1", "h2", "doubt"), "Seen": "50 of 60 came back"}
-    assert in_order([link("h1", "h2", "doubt"), rule]) == [rule]
-    assert in_order([link("h1", "h2"), lossy, rule])[0] == link("h1", "h2")  # it is worse than this rule explains
+    assert merge_findings([link("h1", "h2", "doubt"), rule]) == [rule]
+    assert merge_findings([link("h1", "h2"), lossy, rule])[0] == link("h1", "h2")  # it is worse than this rule explains
 
 
 def test_a_wrong_route_explains_an_unresponsive_router() -> None:
     route = finding("broken", "route", "h1", "packets for h2 go to tun0", "", "ip route get h2", other="h2")
-    assert in_order([unresponsive_router("h2", "h1"), unresponsive_router("h3", "h1"), route]) == [
+    assert merge_findings([unresponsive_router("h2", "h1"), unresponsive_router("h3", "h1"), route]) == [
         route,
         unresponsive_router("h3", "h1"),
     ]
@@ -43,9 +43,12 @@ def test_a_queue_is_the_cause_of_a_slow_link_and_a_filter_of_one_that_carries_no
     queue = finding("doubt", "queue", "h2", "eth0 may limit what it sends", "remove it", "tc ...")
     tc = finding("doubt", "filter", "h2", "a tc filter may drop packets", "remove it", "tc ...")
     slow = {**link("h1", "h2", "doubt", "it carries 1 Mbit/s"), "Seen": "22 packets came one by one"}
-    assert in_order([slow, queue, link("h1", "h3")]) == [link("h1", "h3"), {**queue, "Seen": "it carries 1 Mbit/s"}]
-    assert in_order([link("h1", "h2"), tc]) == [{**tc, "State": "broken", "Seen": "nothing comes back"}]
-    assert in_order([slow, tc]) == [slow, tc]
+    assert merge_findings([slow, queue, link("h1", "h3")]) == [
+        link("h1", "h3"),
+        {**queue, "Seen": "it carries 1 Mbit/s"},
+    ]
+    assert merge_findings([link("h1", "h2"), tc]) == [{**tc, "State": "broken", "Seen": "nothing comes back"}]
+    assert merge_findings([slow, tc]) == [slow, tc]
 
 
 def test_a_stopped_sleeve_and_an_uncertain_rule_explain_a_lossy_link() -> None:
@@ -53,18 +56,18 @@ def test_a_stopped_sleeve_and_an_uncertain_rule_explain_a_lossy_link() -> None:
     sleeve = finding("broken", "sleeve", "h2", "the sleeve process 7 is stopped", "", "kill -CONT 7")
     rule = finding("doubt", "firewall", "h2", "perhaps: a rule drops UDP 6784", "accept it", "nft ...", other="h1")
     for cause in (sleeve, rule):
-        assert in_order([lossy, cause]) == [{**cause, "Seen": "20% are lost"}]
+        assert merge_findings([lossy, cause]) == [{**cause, "Seen": "20% are lost"}]
 
 
 def test_identical_findings_are_merged_and_not_fixed_automatically() -> None:
-    [found] = in_order([finding("doubt", "selector", f"h{number}", "no match", safe=True) for number in range(5)])
+    [found] = merge_findings([finding("doubt", "selector", f"h{number}", "no match", safe=True) for number in range(5)])
     assert (found["Host"], found["Safe"]) == ("h0, h1, h2 and 2 others", False)
 
 
 def test_only_a_network_that_was_seen_whole_is_ok() -> None:
     verdicts = [
-        conclude(found, hosts=["h1"], silent=silent, summary="1 host")["Verdict"]
-        for found, silent in (
+        conclude(found, hosts=["h1"], unresponsive=unresponsive, summary="1 host")["Verdict"]
+        for found, unresponsive in (
             ([], []),
             ([finding("note", "link", "h1", "NAT")], []),
             ([link("h1", "h2", "doubt")], []),
@@ -79,14 +82,14 @@ def test_only_a_network_that_was_seen_whole_is_ok() -> None:
         ("doubt", "1 of 2 hosts answered"),
         ("broken", "1 problem"),
     ]
-    assert not is_well(conclude([], hosts=["h1"], silent=["h2"], summary=""))
+    assert not is_well(conclude([], hosts=["h1"], unresponsive=["h2"], summary=""))
 
 
 def test_a_finding_is_one_line_with_place_cause_and_command() -> None:
     found = finding(
         "broken", "container", "h2", "ethwe is down in db", "", "ip link set ethwe up", seen="0 of 3 arrived"
     )
-    assert render_check(conclude([found], hosts=[], silent=[], summary="")) == (
+    assert render_check(conclude([found], hosts=[], unresponsive=[], summary="")) == (
         "BROKEN container on h2: ethwe is down in db; `ip link set ethwe up`; seen: 0 of 3 arrived\n"
     )
 

@@ -32,14 +32,14 @@ def container_findings(
             if address.ip not in assigned:
                 found = _unassigned(host, item, address, owners.get(str(address.ip), ""))
                 yield {**found, "State": BROKEN} if address.ip == source else found
-        yield from (stuck_finding(host, item.title, listener) for listener in item.inside.stuck)
+        yield from (stuck_finding(host, item.display_name, listener) for listener in item.inside.stuck)
 
 
 def owners_of(report: Report) -> dict[str, str]:
     """Map each assigned IP to its container. The IPs stay strings, because parsing thousands of IPs is slow."""
     names = dns_names(report)
     return {
-        text.partition("/")[0]: f"{display_name(row['ContainerID'], names)} on {row['NickName']}"
+        text.partition("/")[0]: f"{container_name(row['ContainerID'], names)} on {row['NickName']}"
         for row in report["Endpoints"]
         for text in row["Addresses"]
     }
@@ -55,23 +55,23 @@ def dns_names(report: Report, peer: str = "") -> dict[str, str]:
     }
 
 
-def display_name(container: str, names: Mapping[str, str]) -> str:
+def container_name(container: str, names: Mapping[str, str]) -> str:
     """Return a container's DNS name from `names`, or else its short id."""
     return names.get(container) or container.rpartition(".")[2][:SHORT_CHARACTERS]
 
 
 def spoofing_findings(
-    host: str, sources: Iterable[SpoofedSource], titles: Mapping[str, str], owners: Mapping[str, str]
+    host: str, sources: Iterable[SpoofedSource], display_names: Mapping[str, str], owners: Mapping[str, str]
 ) -> Iterator[FindingReport]:
-    """Yield a finding for each spoofed source. `titles` maps each bridge port to its container's name."""
+    """Yield a finding for each spoofed source. `display_names` maps each bridge port to its container's name."""
     for item in sources:
-        title = titles.get(item.port, "a container")
+        display_name = display_names.get(item.port, "a container")
         if item.mac:
             yield finding(
                 BROKEN,
                 "container",
                 host,
-                f"{title} sends from the MAC {item.mac}, which weave did not "
+                f"{display_name} sends from the MAC {item.mac}, which weave did not "
                 "assign to it, so the source guard drops these packets",
                 "if the container runs a bridge, "
                 "macvlan or VM, masquerade that traffic, or start this host's router with --no-source-guard",
@@ -83,8 +83,9 @@ def spoofing_findings(
             BROKEN,
             "container",
             host,
-            f"{title} sends from {item.address}, which {status}, so the source guard drops these packets",
-            f"assign the address to {title} with `weave attach`, or masquerade the traffic that {title} forwards",
+            f"{display_name} sends from {item.address}, which {status}, so the source guard drops these packets",
+            f"assign the address to {display_name} with `weave attach`, or masquerade the traffic that "
+            f"{display_name} forwards",
         )
 
 
@@ -94,22 +95,22 @@ def _interface(host: str, item: ContainerFacts, mtu: int, *, is_guarded: bool) -
 
     name, inside, (port, port_mtu) = item.interface, item.inside, item.port
     if not inside.is_up:
-        yield wrong(f"{name} is down in {item.title}", f"ip link set {name} up")
+        yield wrong(f"{name} is down in {item.display_name}", f"ip link set {name} up")
         return
     if not inside.has_arp:
         yield wrong(
-            f"{name} of {item.title} has ARP disabled (NOARP), so it cannot reach other containers",
+            f"{name} of {item.display_name} has ARP disabled (NOARP), so it cannot reach other containers",
             f"ip link set {name} arp on",
         )
     if inside.mac != item.mac and is_guarded:
         yield wrong(
-            f"{name} of {item.title} has the MAC {inside.mac} instead of {item.mac}, so the source guard drops "
+            f"{name} of {item.display_name} has the MAC {inside.mac} instead of {item.mac}, so the source guard drops "
             "its packets",
             f"ip link set {name} address {item.mac}",
         )
     if inside.mtu > mtu:
         yield wrong(
-            f"{name} of {item.title} has MTU {inside.mtu}, but the weave network has MTU {mtu}, so larger "
+            f"{name} of {item.display_name} has MTU {inside.mtu}, but the weave network has MTU {mtu}, so larger "
             "packets are lost",
             f"ip link set {name} mtu {mtu}",
         )
@@ -118,7 +119,7 @@ def _interface(host: str, item: ContainerFacts, mtu: int, *, is_guarded: bool) -
             BROKEN,
             "container",
             host,
-            f"the host-side veth {port} of {item.title} has MTU {port_mtu} "
+            f"the host-side veth {port} of {item.display_name} has MTU {port_mtu} "
             f"instead of {inside.mtu}, so large packets are lost",
             "",
             f"ip link set {port} mtu {inside.mtu}",
@@ -127,12 +128,13 @@ def _interface(host: str, item: ContainerFacts, mtu: int, *, is_guarded: bool) -
     for address in (lost for lost in item.addresses if lost.ip not in {found.ip for found in inside.addresses}):
         if address.version == 6 and not inside.has_ipv6:
             yield wrong(
-                f"IPv6 is disabled on {name} in {item.title}, so it lost its address {address.ip}",
+                f"IPv6 is disabled on {name} in {item.display_name}, so it lost its address {address.ip}",
                 f"sh -c 'sysctl -w net.ipv6.conf.{name}.disable_ipv6=0; ip address add {address} dev {name}'",
             )
         else:
             yield wrong(
-                f"{name} in {item.title} is missing the address {address.ip}", f"ip address add {address} dev {name}"
+                f"{name} in {item.display_name} is missing the address {address.ip}",
+                f"ip address add {address} dev {name}",
             )
 
 
@@ -144,7 +146,7 @@ def _unassigned(host: str, item: ContainerFacts, address: IPInterface, owner: st
             BROKEN,
             "container",
             host,
-            f"{item.title} sends from the temporary (privacy) IPv6 address "
+            f"{item.display_name} sends from the temporary (privacy) IPv6 address "
             f"{address.ip}, so the source guard drops its packets",
             "disable temporary addresses",
             item.inside_command(f"sysctl -w net.ipv6.conf.{item.interface}.use_tempaddr=0"),
@@ -156,19 +158,19 @@ def _unassigned(host: str, item: ContainerFacts, address: IPInterface, owner: st
             BROKEN,
             "container",
             host,
-            f"{item.title} uses {address.ip}, which is assigned to {owner}, so "
+            f"{item.display_name} uses {address.ip}, which is assigned to {owner}, so "
             "the source guard drops packets from this address",
-            f"detach {cidr} from {owner}, then assign it to {item.title}",
-            f"weave attach {cidr} {quote(item.ident)}",
+            f"detach {cidr} from {owner}, then assign it to {item.display_name}",
+            f"weave attach {cidr} {quote(item.container_id)}",
         )
     return finding(
         WARNING,
         "container",
         host,
-        f"{item.title} has the address {address.ip}, which weave did not assign "
+        f"{item.display_name} has the address {address.ip}, which weave did not assign "
         "to it, so the source guard drops packets from this address",
         "remove the address, or assign it to the container",
-        f"weave attach {cidr} {quote(item.ident)}",
+        f"weave attach {cidr} {quote(item.container_id)}",
     )
 
 

@@ -37,7 +37,7 @@ def host_findings(report: Report, facts: HostFacts, *, vxlan_port: int, is_gatew
     `is_gateway` is true if the host is the default gateway of its containers.
     """
     host = report["Router"]["NickName"]
-    flows = [*_between_hosts(report, facts, vxlan_port), *_of_containers(report, facts, is_gateway)]
+    flows = [*_underlay_flows(report, facts, vxlan_port), *_container_flows(report, facts, is_gateway)]
     ports = [
         item
         for port in facts.network.ports.values()
@@ -88,7 +88,7 @@ def _settings(facts: HostFacts, *, is_gateway: bool) -> Iterator[FindingReport]:
 # -- packets ----------------------------------------------------------------------------------------------------------
 
 
-def _between_hosts(report: Report, facts: HostFacts, vxlan_port: int) -> Iterator[RequiredFlow]:
+def _underlay_flows(report: Report, facts: HostFacts, vxlan_port: int) -> Iterator[RequiredFlow]:
     """Yield the host-to-host flows that this host's firewall must accept."""
     port = report["Router"]["Port"]
     is_connected = any(item["State"] == "established" for item in report["Router"]["Connections"])
@@ -107,13 +107,13 @@ def _between_hosts(report: Report, facts: HostFacts, vxlan_port: int) -> Iterato
         )
 
 
-def _of_containers(report: Report, facts: HostFacts, is_gateway: bool) -> Iterator[RequiredFlow]:
+def _container_flows(report: Report, facts: HostFacts, is_gateway: bool) -> Iterator[RequiredFlow]:
     """Yield the container flows that the host firewall must accept: to other containers, and to weave DNS."""
     bridge = report["Bridge"]["Name"]
     for text in report["Bridge"]["Addresses"]:
         address = ip_interface(text)
-        near, far = address.network[1], address.network[2]
-        between = TracedPacket("tcp", 80, near, far)
+        local, remote = address.network[1], address.network[2]
+        between = TracedPacket("tcp", 80, local, remote)
         yield RequiredFlow(
             between,
             (HookPoint(("bridge",), "prerouting"), HookPoint(("bridge",), "forward")),
@@ -130,13 +130,13 @@ def _of_containers(report: Report, facts: HostFacts, is_gateway: bool) -> Iterat
             )
         if is_gateway:
             yield RequiredFlow(
-                TracedPacket("tcp", 80, near, EXTERNAL[address.version], is_masqueraded=True),
+                TracedPacket("tcp", 80, local, EXTERNAL[address.version], is_masqueraded=True),
                 forwarded(address.version, bridge, "")[:1],
                 "outbound container traffic",
                 iif=bridge,
             )
         if report["DNS"] is not None:
-            query = TracedPacket("udp", 53, far, address.ip)
+            query = TracedPacket("udp", 53, remote, address.ip)
             yield RequiredFlow(
                 query,
                 (HookPoint(("bridge",), "input"), *received(address.version, bridge)),

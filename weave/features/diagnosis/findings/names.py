@@ -82,7 +82,7 @@ def uses_dns(nsswitch: str) -> bool:
 
 
 def file_steps(
-    title: str, name: str, files: ResolverFiles, known: Collection[str], *, is_requested: bool
+    display_name: str, name: str, files: ResolverFiles, known: Collection[str], *, is_requested: bool
 ) -> list[StepReport]:
     """Return a trace step if a container's /etc/hosts or nsswitch.conf keeps a name from being resolved by DNS.
 
@@ -93,15 +93,17 @@ def file_steps(
         return [
             _step(
                 BROKEN if is_requested else WARNING,
-                f"/etc/hosts of {title} maps {name} to "
+                f"/etc/hosts of {display_name} maps {name} to "
                 f"{', '.join(conflicting)}, but its address is {', '.join(sorted(known))}; remove the entry for "
                 f"{conflicting[0]} from that file",
             )
         ]
     if files.listed:
-        return [_step("ok", f"/etc/hosts of {title} maps {name} to {', '.join(files.listed)}")]
+        return [_step("ok", f"/etc/hosts of {display_name} maps {name} to {', '.join(files.listed)}")]
     if not files.uses_dns:
-        return [_step(BROKEN, f"DNS is disabled in /etc/nsswitch.conf of {title}; add `dns` to the `hosts:` line")]
+        return [
+            _step(BROKEN, f"DNS is disabled in /etc/nsswitch.conf of {display_name}; add `dns` to the `hosts:` line")
+        ]
     return []
 
 
@@ -114,7 +116,7 @@ def candidates(conf: ResolvConf, name: str) -> list[str]:
 
 
 def names_steps(
-    title: str,
+    display_name: str,
     name: str,
     conf: ResolvConf,
     responses: Sequence[DnsResponse],
@@ -135,11 +137,11 @@ def names_steps(
     """
 
     def failed(why: str) -> list[StepReport]:
-        return [_step(BROKEN if is_requested else WARNING, f"{title} cannot resolve {name}: {why}")]
+        return [_step(BROKEN if is_requested else WARNING, f"{display_name} cannot resolve {name}: {why}")]
 
     if not conf.servers:
-        return [_step(WARNING, f"the resolv.conf of {title} lists no nameserver; {DNS_ARGS_FIX}")]
-    silent = [response.server for response in responses if response.failure and response.failure != "NXDOMAIN"]
+        return [_step(WARNING, f"the resolv.conf of {display_name} lists no nameserver; {DNS_ARGS_FIX}")]
+    unresponsive = [response.server for response in responses if response.failure and response.failure != "NXDOMAIN"]
     slow = next((response for response in responses if response.seconds >= SLOW_S), None)
     found = next((response for response in responses if response.addresses), None)
     foreign = (
@@ -147,7 +149,7 @@ def names_steps(
         if set(conf.servers) & set(weave_dns)
         else (f", and it is not weave DNS ({', '.join(weave_dns) or 'disabled on this host'})")
     )
-    if found is None and silent:
+    if found is None and unresponsive:
         if denial and not foreign:
             return failed(denial)
         if upstream and not foreign:
@@ -155,7 +157,9 @@ def names_steps(
                 f"the host's upstream DNS server {', '.join(upstream)} does not respond or has no such "
                 f"record; {UPSTREAM_FIX}"
             )
-        why = next(response.failure for response in responses if response.server == silent[0] and response.failure)
+        why = next(
+            response.failure for response in responses if response.server == unresponsive[0] and response.failure
+        )
         fix = (
             DNS_ARGS_FIX
             if foreign
@@ -163,7 +167,7 @@ def names_steps(
             if "Network is unreachable" in why
             else ("to search the hosts' firewalls for the cause, run: `weave check`")
         )
-        return failed(f"its nameserver {silent[0]} does not respond ({why}){foreign}; {fix}")
+        return failed(f"its nameserver {unresponsive[0]} does not respond ({why}){foreign}; {fix}")
     if found is None and lost:
         return failed(
             f"its host {lost} is unreachable, and weave DNS omits the records of unreachable hosts; to find "
@@ -182,19 +186,19 @@ def names_steps(
             _step(
                 WARNING,
                 f"the DNS server {slow.server} takes {slow.seconds:.1f} s to "
-                f"respond to {title}; check that server, or use another",
+                f"respond to {display_name}; check that server, or use another",
             )
         ]
     )
     late += [
         _step(
             WARNING,
-            f"the first nameserver of {title}, {server}, does not respond, so every lookup takes "
+            f"the first nameserver of {display_name}, {server}, does not respond, so every lookup takes "
             f"seconds; remove it from the container's resolv.conf, or list {found.server} first",
         )
-        for server in silent[:1]
+        for server in unresponsive[:1]
     ]
-    return [*late, *_compared(title, name, found, known)]
+    return [*late, *_compared(display_name, name, found, known)]
 
 
 def upstream_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[FindingReport]:
@@ -221,16 +225,16 @@ def upstream_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[F
             )
 
 
-def _compared(title: str, name: str, found: DnsResponse, known: Collection[str]) -> list[StepReport]:
+def _compared(display_name: str, name: str, found: DnsResponse, known: Collection[str]) -> list[StepReport]:
     """Compare a DNS answer with the addresses that are registered in weave DNS."""
     conflicting = sorted(set(found.addresses) - set(known))
     if conflicting and known:
         return [
             _step(
                 BROKEN,
-                f"{title} resolves {name} to {', '.join(conflicting)} via {found.server}, but its "
+                f"{display_name} resolves {name} to {', '.join(conflicting)} via {found.server}, but its "
                 f"address on the weave network is {', '.join(sorted(known))}; remove the conflicting record, or "
                 "use the fully qualified name",
             )
         ]
-    return [_step("ok", f"{title} resolves {name} to {', '.join(found.addresses)} via {found.server}")]
+    return [_step("ok", f"{display_name} resolves {name} to {', '.join(found.addresses)} via {found.server}")]

@@ -24,7 +24,7 @@ def overview(report: Report, hosts: int) -> str:
     return f"{plural(hosts, 'host')}, {plural(containers, 'container')}"
 
 
-def titled(nicknames: Mapping[str, str]) -> dict[str, str]:
+def unique_names(nicknames: Mapping[str, str]) -> dict[str, str]:
     """Return the display name of each peer: its nickname, plus its peer name if the nickname is not unique."""
     count = Counter(nicknames.values())
     return {
@@ -65,14 +65,14 @@ def denials(flows: Sequence[FlowReport]) -> Iterator[FindingReport]:
         return
     pairs = {(flow["From"]["Address"], flow["To"]["Address"]) for flow in denied}
     first = denied[0]
-    ends = " -> ".join(end["Name"] or end["Address"] for end in (first["From"], first["To"]))
+    pair = " -> ".join(end["Name"] or end["Address"] for end in (first["From"], first["To"]))
     reason = f" by {first['Policy']}" if first["Policy"] else ""
     yield finding(
         "note",
         "policy",
         "",
         f"network policy has denied connections between {plural(len(pairs), 'pair')} "
-        f"of endpoints, such as {ends} {first['Protocol']}/{first['Port']}{reason}",
+        f"of endpoints, such as {pair} {first['Protocol']}/{first['Port']}{reason}",
         "this includes the probes of weave check. To list the connections, run",
         "weave flows --denied",
     )

@@ -22,7 +22,7 @@ UNREACHABLE = "Network is unreachable"
 NO_ROUTE = "route"
 """The name of the step which reports that the sender has no route, so that no probe was sent."""
 PROXY = "the HTTP proxy"
-"""The `Place` of the probe counters at the bridge port of the proxy for HTTP rules."""
+"""The `ObjectKey` of the probe counters at the bridge port of the proxy for HTTP rules."""
 SIZE = "size"
 """The name of the steps that report whether full-sized packets pass."""
 _CHECK = "check `nft list ruleset`, `ip rule` and `ip route` in"
@@ -30,7 +30,7 @@ _step = partial(step, PACKETS)
 _NO_PORT = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
 
 
-class Lost(NamedTuple):
+class LossLocation(NamedTuple):
     """The location at which probes were lost, and a fix."""
 
     where: str
@@ -40,53 +40,53 @@ class Lost(NamedTuple):
 
 def evaluate_probes(
     flow: str,
-    ends: tuple[str, str],
+    names: tuple[str, str],
     outcomes: Sequence[str],
     rtt_ms: float | None,
     hops: Sequence[HopReport],
-    far_host: str,
+    remote_host: str,
     *,
-    is_served: bool = False,
+    expects_server: bool = False,
 ) -> StepReport:
     """Return the trace step that summarises the probes of one flow.
 
     `outcomes` has the result of each probe; an empty string means no reply. A refused connection normally proves that
-    the destination is reachable. With `is_served`, a server is expected on the port, so a refused connection is a
+    the destination is reachable. With `expects_server`, a server is expected on the port, so a refused connection is a
     failure.
     """
     answered = sum(outcome in ANSWERS for outcome in outcomes)
     sent = len(outcomes)
     if "refused" in outcomes and hops and not any(hop["There"] for hop in hops):
-        return _step(BROKEN, f"{flow}: the packets are rejected before they leave {ends[0]}", f"{_CHECK} {ends[0]}")
-    if "refused" in outcomes and is_served:
+        return _step(BROKEN, f"{flow}: the packets are rejected before they leave {names[0]}", f"{_CHECK} {names[0]}")
+    if "refused" in outcomes and expects_server:
         return _step(
             BROKEN,
-            f"{flow}: {ends[1]} refuses the connections",
+            f"{flow}: {names[1]} refuses the connections",
             "check that the server is running, that it listens on all addresses, and that no firewall rule "
             "rejects the port",
         )
     if answered == sent:
         note = ", which refused the connections" if "refused" in outcomes else ""
         if not note and (proxy := next((hop for hop in hops if hop["Place"] == PROXY), None)):
-            if hops[-1] is proxy or hops[-1]["Host"] != far_host or not hops[-1]["There"]:
+            if hops[-1] is proxy or hops[-1]["Host"] != remote_host or not hops[-1]["There"]:
                 return _step(
                     WARNING,
-                    f"{flow}: the probes reached only {_place(proxy)}, so the path from the proxy to "
-                    f"{ends[1]} was not tested",
-                    f"send a request from {ends[0]} that the HTTP rules allow",
+                    f"{flow}: the probes reached only {_hop_text(proxy)}, so the path from the proxy to "
+                    f"{names[1]} was not tested",
+                    f"send a request from {names[0]} that the HTTP rules allow",
                 )
             if not hops[-1]["Back"]:  # a server on the proxy's host gets a copy of each SYN
                 return _step(
                     BROKEN,
-                    f"{flow}: {ends[1]} received the packets but sent no reply, and only {PROXY} answered",
-                    f"{_CHECK} {ends[1]}",
+                    f"{flow}: {names[1]} received the packets but sent no reply, and only {PROXY} answered",
+                    f"{_CHECK} {names[1]}",
                 )
             note = " (HTTP rules filter the requests)"
-        return _step("ok", f"{flow}: {sent} packets reached {ends[1]}{note}; RTT {milliseconds((rtt_ms or 0) / 1000)}")
+        return _step("ok", f"{flow}: {sent} packets reached {names[1]}{note}; RTT {milliseconds((rtt_ms or 0) / 1000)}")
     if answered:  # TCP has retransmitted, so even a lossy link rarely costs two connections
         return _step(
-            BROKEN if is_served and flow.startswith("tcp/") and sent - answered > 1 else WARNING,
-            f"{flow}: {sent - answered} of {sent} probes from {ends[0]} to {ends[1]} got no reply",
+            BROKEN if expects_server and flow.startswith("tcp/") and sent - answered > 1 else WARNING,
+            f"{flow}: {sent - answered} of {sent} probes from {names[0]} to {names[1]} got no reply",
             "to test all links and backends, run",
             "weave check",
         )
@@ -95,21 +95,21 @@ def evaluate_probes(
         return step(
             NO_ROUTE,
             BROKEN,
-            f"{flow}: {ends[0]} has no route to {ends[1]}",
-            f"add a route in {ends[0]}, such as the default route that `weave attach --default-route` sets",
+            f"{flow}: {names[0]} has no route to {names[1]}",
+            f"add a route in {names[0]}, such as the default route that `weave attach --default-route` sets",
         )
     if errors:
-        where, *fix = _rejected(errors.most_common(1)[0][0], ends, hops)
+        where, *fix = _rejected(errors.most_common(1)[0][0], names, hops)
         return _step(BROKEN, f"{flow}: {where}", *fix)
     if flow.startswith("udp/") and all(hop["There"] for hop in hops[-1:]) and not any(hop["Back"] for hop in hops):
-        if hops and hops[-1]["Host"] == far_host:
-            return _step("ok", f"{flow}: {sent} datagrams passed {_place(hops[-1])} (UDP requires no reply)")
+        if hops and hops[-1]["Host"] == remote_host:
+            return _step("ok", f"{flow}: {sent} datagrams passed {_hop_text(hops[-1])} (UDP requires no reply)")
         return _step(
             WARNING,
-            f"{flow}: {sent} empty datagrams to {ends[1]} got neither a reply nor an error",
+            f"{flow}: {sent} empty datagrams to {names[1]} got neither a reply nor an error",
             "test with the application's own client",
         )
-    lost = locate(ends, hops, far_host)
+    lost = locate(names, hops, remote_host)
     return _step(BROKEN, f"{flow}: {lost.where} ({sent} probes, no reply)", lost.remedy, lost.command)
 
 
@@ -118,20 +118,20 @@ def lan_fault(packets: PacketsReport, address: IPAddress, owner: str, *, is_over
 
     If `address` is a VIP, `owner` is the host that owns the VIP.
     """
-    (near, *far), flow = packets["Hops"], packets["Flow"]
-    if any(hop["There"] for hop in far) or packets["Verdict"]["State"] == WARNING:
+    (local, *remote), flow = packets["Hops"], packets["Flow"]
+    if any(hop["There"] for hop in remote) or packets["Verdict"]["State"] == WARNING:
         return None
-    if owner and not near["There"]:
+    if owner and not local["There"]:
         return _step(
             BROKEN,
-            f"{flow}: {near['Host']} gets no ARP or NDP reply for {address} from its owner {owner}",
+            f"{flow}: {local['Host']} gets no ARP or NDP reply for {address} from its owner {owner}",
             f"check the LAN, and the ARP and NDP filters of {owner}",
         )
-    if owner and far and packets["Verdict"]["State"] == "ok":
+    if owner and remote and packets["Verdict"]["State"] == "ok":
         return _step(
             BROKEN,
             f"{flow}: the probes to {address} were answered, but not through its owner {owner}",
-            f"find the machine that answers: `ip neigh show {address}` on {near['Host']}",
+            f"find the machine that answers: `ip neigh show {address}` on {local['Host']}",
         )
     if is_overlay and not packets["Answered"]:
         return _step(
@@ -142,100 +142,102 @@ def lan_fault(packets: PacketsReport, address: IPAddress, owner: str, *, is_over
     return None
 
 
-def large_fault(flow: str, ends: tuple[str, str], size: int) -> StepReport:
+def large_fault(flow: str, names: tuple[str, str], size: int) -> StepReport:
     """Return the verdict on a path on which connections open, but full-sized TCP segments are lost."""
     return _step(
         BROKEN,
-        f"{flow}: connections from {ends[0]} to {ends[1]} open, but large packets are lost",
+        f"{flow}: connections from {names[0]} to {names[1]} open, but large packets are lost",
         "check the MTU of the NICs and switches on the path, and firewall rules that match the packet length",
         seen=f"a segment with 2 bytes was answered, and segments with {size} bytes were not",
     )
 
 
-def unsent(title: str, flow: str, exc: Exception) -> StepReport:
+def unsent(display_name: str, flow: str, exc: Exception) -> StepReport:
     """Return the trace step for a probe that could not be sent."""
     if isinstance(exc, OSError) and exc.errno in _NO_PORT:
         return step(
             "service",
             BROKEN,
-            f"{title} has run out of ephemeral ports ({exc.strerror})",
+            f"{display_name} has run out of ephemeral ports ({exc.strerror})",
             "close connections in the container, or widen its port range",
             "sysctl -w net.ipv4.ip_local_port_range='1024 65535'",
         )
     return step(
         PACKETS,
         BROKEN,
-        f"{flow}: cannot send packets from {title}: {exc}",
+        f"{flow}: cannot send packets from {display_name}: {exc}",
         "check that the container is running and has its address",
         "weave ps",
     )
 
 
-def _rejected(error: str, ends: tuple[str, str], hops: Sequence[HopReport]) -> Lost:
+def _rejected(error: str, names: tuple[str, str], hops: Sequence[HopReport]) -> LossLocation:
     """Determine where probes were rejected: in the sender's kernel, or after the last interface that saw them."""
     if not any(hop["There"] for hop in hops):
-        return Lost(f"the kernel refuses to send the packets from {ends[0]} ({error})", f"{_CHECK} {ends[0]}")
+        return LossLocation(f"the kernel refuses to send the packets from {names[0]} ({error})", f"{_CHECK} {names[0]}")
     seen = [hop for hop in hops if hop["There"]][-1]
-    return Lost(
-        f"the packets are rejected after {_place(seen)} ({error})",
+    return LossLocation(
+        f"the packets are rejected after {_hop_text(seen)} ({error})",
         f"check for a `reject` rule in the firewall of {seen['Host']}",
         "nft list ruleset",
     )
 
 
-def locate(ends: tuple[str, str], hops: Sequence[HopReport], far_host: str) -> Lost:
-    """Return the two interfaces between which probes were lost. `far_host` is the host of the destination."""
+def locate(names: tuple[str, str], hops: Sequence[HopReport], remote_host: str) -> LossLocation:
+    """Return the two interfaces between which probes were lost. `remote_host` is the host of the destination."""
     last = None
     for hop in hops:
         if not hop["There"]:
-            return _between("the packets were lost", ends[0], last, hop)
+            return _between("the packets were lost", names[0], last, hop)
         last = hop
     if last is None:
-        return Lost("the packets did not pass any weave interface", f"{_CHECK} {ends[0]}")
-    if not far_host and not last["Back"]:
-        through = f" via {_place(last)}" if len(hops) > 1 else ""
-        return Lost(
-            f"the packets left {ends[0]}{through}, and were not answered",
-            f"check that {ends[1]} is up and has a return route, and that no firewall on the path drops the packets",
+        return LossLocation("the packets did not pass any weave interface", f"{_CHECK} {names[0]}")
+    if not remote_host and not last["Back"]:
+        through = f" via {_hop_text(last)}" if len(hops) > 1 else ""
+        return LossLocation(
+            f"the packets left {names[0]}{through}, and were not answered",
+            f"check that {names[1]} is up and has a return route, and that no firewall on the path drops the packets",
         )
-    if far_host and last["Host"] != far_host:
-        return Lost(
-            f"the packets left {last['Host']}, and {far_host} did not report whether they arrived",
-            f"check {far_host} and the firewalls between the hosts",
+    if remote_host and last["Host"] != remote_host:
+        return LossLocation(
+            f"the packets left {last['Host']}, and {remote_host} did not report whether they arrived",
+            f"check {remote_host} and the firewalls between the hosts",
         )
     for hop in reversed(hops):
         if not hop["Back"]:
-            if hop is hops[-1] and not hop["Place"].endswith(f" of {ends[1]}"):
-                return Lost(f"the packets were last seen at {_place(hop)}", f"{_CHECK} the backends of {ends[1]}")
+            if hop is hops[-1] and not hop["Place"].endswith(f" of {names[1]}"):
+                return LossLocation(
+                    f"the packets were last seen at {_hop_text(hop)}", f"{_CHECK} the backends of {names[1]}"
+                )
             if hop is hops[-1]:
-                return Lost(f"{ends[1]} received the packets but sent no reply", f"{_CHECK} {ends[1]}")
-            return _between("the replies were lost", ends[1], last, hop)
+                return LossLocation(f"{names[1]} received the packets but sent no reply", f"{_CHECK} {names[1]}")
+            return _between("the replies were lost", names[1], last, hop)
         last = hop
-    return Lost(f"the replies reached {ends[0]}, which dropped them", f"{_CHECK} {ends[0]}")
+    return LossLocation(f"the replies reached {names[0]}, which dropped them", f"{_CHECK} {names[0]}")
 
 
-def _between(what: str, start: str, last: HopReport | None, hop: HopReport) -> Lost:
+def _between(what: str, start: str, last: HopReport | None, hop: HopReport) -> LossLocation:
     if last is None:
-        return Lost(
-            f"{what} inside {start}, before {_place(hop)}",
+        return LossLocation(
+            f"{what} inside {start}, before {_hop_text(hop)}",
             f"{_CHECK} {start}, and `ip neigh` for unanswered ARP or NDP requests",
         )
     if last["Host"] == hop["Host"]:
-        return Lost(
+        return LossLocation(
             f"{what} on {hop['Host']}, between {last['Place']} and {hop['Place']}",
             f"check `nft list ruleset` and `bridge fdb` on {hop['Host']}",
         )
     if not hop["Place"].startswith("tunnel"):
-        return Lost(
-            f"{what} between {_place(last)} and {_place(hop)}",
+        return LossLocation(
+            f"{what} between {_hop_text(last)} and {_hop_text(hop)}",
             f"check the LAN, and the firewalls and IP forwarding of {last['Host']} and {hop['Host']}",
         )
-    return Lost(
+    return LossLocation(
         f"{what} between the hosts {last['Host']} and {hop['Host']}",
         "check that all firewalls between the hosts allow UDP 6783 and 6784; if ping passes, test without "
         "checksum offload (`ethtool -K DEVICE tx off`)",
     )
 
 
-def _place(hop: HopReport) -> str:
+def _hop_text(hop: HopReport) -> str:
     return f"{hop['Place']} on {hop['Host']}"

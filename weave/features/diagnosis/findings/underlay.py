@@ -46,7 +46,7 @@ def neighbour_findings(
     host: str,
     arp_replies: Mapping[str, ArpReplies],
     settings: Mapping[str, SharedSettings | None],
-    silent: Collection[str],
+    unresponsive: Collection[str],
 ) -> Iterator[FindingReport]:
     """Yield a finding for each host with a duplicate MAC or IP address.
 
@@ -58,7 +58,7 @@ def neighbour_findings(
             yield _same_mac(one, other, mac)
     for one, other in combinations(sorted(arp_replies), 2):
         shared = set(arp_replies[one].macs) & set(arp_replies[other].macs)
-        if shared and {one, other} & set(silent) and not (one in known and other in known):
+        if shared and {one, other} & set(unresponsive) and not (one in known and other in known):
             yield _same_mac(one, other, min(shared))
     for name, found in arp_replies.items():
         unknown = set(found.macs) - known.get(name, frozenset())

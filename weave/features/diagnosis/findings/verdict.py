@@ -21,7 +21,7 @@ _EXPLAINS = {LIMIT: (True,), MTU: (True, False), QUEUE: (True,), FILTER: (False,
 """The finding categories shown only as a root cause: of measured (True) or of router-reported (False) problems."""
 
 
-def in_order(findings: Iterable[FindingReport]) -> list[FindingReport]:
+def merge_findings(findings: Iterable[FindingReport]) -> list[FindingReport]:
     """Sort findings by severity, and merge identical findings of several hosts.
 
     Findings about packet loss come after their possible causes.
@@ -81,7 +81,7 @@ def _explained_by(cause: FindingReport) -> tuple[bool, ...]:
     return _EXPLAINS.get(cause["Subject"], ())
 
 
-def without_harmless(findings: Iterable[FindingReport]) -> list[FindingReport]:
+def without_unused_suspects(findings: Iterable[FindingReport]) -> list[FindingReport]:
     """Drop each finding about a possible cause of packet loss, such as a qdisc, if no loss was traced to it."""
     return [item for item in findings if item["Subject"] not in _EXPLAINS or item["Seen"]]
 

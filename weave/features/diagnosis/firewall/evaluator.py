@@ -40,7 +40,7 @@ class TracedPacket:
         return TracedPacket(self.protocol, self.port, self.destination, self.source, is_reply=not self.is_reply)
 
     @property
-    def title(self) -> str:
+    def display_name(self) -> str:
         """Return the protocol and port, such as `tcp/80` or `tcp/80 replies`."""
         flow = self.protocol if self.protocol == "icmp" else f"{self.protocol}/{self.port}"
         return f"{flow} replies" if self.is_reply else flow
@@ -127,17 +127,17 @@ def _run(walk: _Walk, chain: ListedChain, depth: int) -> DroppedAt | str:
 
 def _verdicts(walk: _Walk, rule: Sequence[Json]) -> Iterator[tuple[str, str]]:
     """Yield each verdict of a rule as (verdict, jump target)."""
-    for part in rule:
-        if "vmap" in part:
-            yield from _mapped(walk, part["vmap"])
-        elif "notrack" in part or part.get("xt", {}).get("name") == "NOTRACK":
+    for expression in rule:
+        if "vmap" in expression:
+            yield from _mapped(walk, expression["vmap"])
+        elif "notrack" in expression or expression.get("xt", {}).get("name") == "NOTRACK":
             yield from [("notrack", "")] if walk.packet.is_masqueraded else []
-        elif part.get("xt", {}).get("type") == "target":
-            if part["xt"].get("name") == "REJECT":
+        elif expression.get("xt", {}).get("type") == "target":
+            if expression["xt"].get("name") == "REJECT":
                 yield "reject", ""
         else:
-            yield from ((verb, "") for verb in VERDICTS if verb in part)
-            yield from ((verb, part[verb]["target"]) for verb in ("jump", "goto") if verb in part)
+            yield from ((verb, "") for verb in VERDICTS if verb in expression)
+            yield from ((verb, expression[verb]["target"]) for verb in ("jump", "goto") if verb in expression)
 
 
 def _mapped(walk: _Walk, vmap: Json) -> Iterator[tuple[str, str]]:
@@ -154,29 +154,31 @@ def _mapped(walk: _Walk, vmap: Json) -> Iterator[tuple[str, str]]:
 
 def _matches(walk: _Walk, rule: Sequence[Json]) -> bool | None:
     """Return whether the packet matches a rule; None if a match cannot be evaluated."""
-    results = [_condition(walk, part) for part in rule]
-    return False if False in results else None if None in results else True
+    results = [_condition(walk, expression) for expression in rule]
+    if False in results:
+        return False
+    return None if None in results else True
 
 
 def _is_sampled(walk: _Walk, rule: Sequence[Json]) -> bool:
     """Return whether all unevaluated matches of a rule are rate limits, quotas or random matches."""
-    unknown = [part for part in rule if _condition(walk, part) is None]
+    unknown = [expression for expression in rule if _condition(walk, expression) is None]
     return all(
-        "limit" in part
-        or "quota" in part
-        or part.get("xt", {}).get("name") in _SAMPLING_MATCHES
-        or "numgen" in str(part.get("match", {}).get("left"))
-        for part in unknown
+        "limit" in expression
+        or "quota" in expression
+        or expression.get("xt", {}).get("name") in _SAMPLING_MATCHES
+        or "numgen" in str(expression.get("match", {}).get("left"))
+        for expression in unknown
     )
 
 
-def _condition(walk: _Walk, part: Json) -> bool | None:
-    if "match" in part:
-        found = part["match"]
+def _condition(walk: _Walk, expression: Json) -> bool | None:
+    if "match" in expression:
+        found = expression["match"]
         return _compare(walk, found["left"], found["op"], found["right"])
-    if "xt" in part:
-        return True if part["xt"].get("type") == "target" or part["xt"].get("name") == "comment" else None
-    return None if "limit" in part or "quota" in part else True
+    if "xt" in expression:
+        return True if expression["xt"].get("type") == "target" or expression["xt"].get("name") == "comment" else None
+    return None if "limit" in expression or "quota" in expression else True
 
 
 def _compare(walk: _Walk, left: Json, operator: str, right: Json) -> bool | None:

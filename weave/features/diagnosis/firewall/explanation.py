@@ -20,8 +20,8 @@ def cause(drop: DroppedAt, what: str) -> str:
     """Describe the rule or chain policy that drops the traffic `what`."""
     verb = _EFFECTS.get(drop.verb, f"{drop.verb}s")
     if drop.rule is None:
-        return f"the policy of {drop.chain.title} is drop and no rule accepts {what}"
-    return f"a rule in {drop.chain.title} {verb} {what}: `{rule_text(drop.rule)}`"
+        return f"the policy of {drop.chain.display_name} is drop and no rule accepts {what}"
+    return f"a rule in {drop.chain.display_name} {verb} {what}: `{rule_text(drop.rule)}`"
 
 
 def remedy(drop: DroppedAt, packet: TracedPacket, iif: str = "", oif: str = "", last_port: int = 0) -> str:
@@ -43,27 +43,27 @@ def remedy(drop: DroppedAt, packet: TracedPacket, iif: str = "", oif: str = "", 
 
 def rule_text(rule: Sequence[Json]) -> str:
     """Render a rule in approximate nft syntax."""
-    text = _REPEATED.sub("", " ".join(filter(None, map(_part, rule))))
+    text = _REPEATED.sub("", " ".join(filter(None, map(_expression_text, rule))))
     return text if len(text) <= MAX_RULE else f"{text[:MAX_RULE]}..."
 
 
-def _part(part: Json) -> str:
-    if "match" in part:
-        found = part["match"]
+def _expression_text(expression: Json) -> str:
+    if "match" in expression:
+        found = expression["match"]
         operator = "" if found["op"] in ("==", "in") else f"{found['op']} "
         return f"{_left(found['left'])} {operator}{_right(found['right'])}"
     for verb in (*VERDICTS, "notrack"):
-        if verb in part:
+        if verb in expression:
             return verb
-    if "xt" in part:
-        name = str(part["xt"].get("name"))
+    if "xt" in expression:
+        name = str(expression["xt"].get("name"))
         return "" if name == "comment" else name
-    if "limit" in part:
-        limit = part["limit"]
+    if "limit" in expression:
+        limit = expression["limit"]
         unit = f" {limit['rate_unit']}/" if "rate_unit" in limit else "/"
         return f"limit rate {'over ' if limit.get('inv') else ''}{limit.get('rate')}{unit}{limit.get('per')}"
-    if "vmap" in part:
-        return f"{_left(part['vmap']['key'])} vmap"
+    if "vmap" in expression:
+        return f"{_left(expression['vmap']['key'])} vmap"
     return ""
 
 

@@ -48,8 +48,8 @@ def drops(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> Iterator[Findi
     for flow in flows:
         partial, total = find_drops(rules, flow.packet, flow.path)
         for drop in (partial, total):
-            if drop is not None and (drop.chain.title, str(drop.rule)) not in reported:
-                reported.add((drop.chain.title, str(drop.rule)))
+            if drop is not None and (drop.chain.display_name, str(drop.rule)) not in reported:
+                reported.add((drop.chain.display_name, str(drop.rule)))
                 yield _finding(rules, drop, flow, is_partial=drop is partial)
 
 

@@ -13,7 +13,7 @@ from weave.errors import EnvironmentFailure
 
 Json = Any
 """A value from nft's JSON. The code that uses the value validates it."""
-Place = tuple[str, str, str]
+ObjectKey = tuple[str, str, str]
 """The key of an nftables object: family, table and name."""
 LEGACY = " (legacy)"
 """The suffix that distinguishes iptables-legacy tables from nftables tables of the same name."""
@@ -53,7 +53,7 @@ class ListedChain:
     is_nat: bool = False
 
     @property
-    def title(self) -> str:
+    def display_name(self) -> str:
         """Return the name of the chain for messages."""
         return f"chain {self.name} ({self.command or self.family} {self.table.removesuffix(LEGACY)})"
 
@@ -62,8 +62,8 @@ class ListedChain:
 class ListedRuleset:
     """All chains of a network namespace."""
 
-    chains: Mapping[Place, ListedChain] = field(default_factory=dict)
-    sets: Mapping[Place, Sequence[Json]] = field(default_factory=dict)
+    chains: Mapping[ObjectKey, ListedChain] = field(default_factory=dict)
+    sets: Mapping[ObjectKey, Sequence[Json]] = field(default_factory=dict)
 
     def base_chains(self, families: Iterable[str], hook: str, iif: str, before: int | None) -> list[ListedChain]:
         """Return the chains at a hook in the kernel's order: all but NAT chains, or all below the priority `before`."""
@@ -86,13 +86,13 @@ def read_nft(listing: Json) -> ListedRuleset:
     """Parse the output of `nft -j list ruleset`, skipping weave's tables."""
     try:
         items = [item for item in listing["nftables"] if not _is_weave_table(item)]
-        rules: dict[Place, list[Sequence[Json]]] = {}
+        rules: dict[ObjectKey, list[Sequence[Json]]] = {}
         for rule in _objects(items, "rule"):
             rules.setdefault((rule["family"], rule["table"], rule["chain"]), []).append(
-                [UNKNOWN_MATCH if part == {"xt": None} else part for part in rule["expr"]]
+                [UNKNOWN_MATCH if expression == {"xt": None} else expression for expression in rule["expr"]]
             )
-        chains = {_place(chain): _chain(chain, rules.get(_place(chain), ())) for chain in _objects(items, "chain")}
-        sets = {_place(found): found.get("elem", ()) for kind in ("set", "map") for found in _objects(items, kind)}
+        chains = {_key(chain): _chain(chain, rules.get(_key(chain), ())) for chain in _objects(items, "chain")}
+        sets = {_key(found): found.get("elem", ()) for kind in ("set", "map") for found in _objects(items, kind)}
     except (KeyError, TypeError, AttributeError) as exc:
         raise EnvironmentFailure("cannot parse the ruleset that nft lists; install nftables 0.9.8 or newer") from exc
     return ListedRuleset(chains, sets)
@@ -105,8 +105,8 @@ def uses_extensions(ruleset: ListedRuleset) -> list[str]:
             chain.family
             for chain in ruleset.chains.values()
             for rule in chain.rules
-            for part in rule
-            if part.get("xt", {}).get("type") == "match" and part["xt"].get("name") != "comment"
+            for expression in rule
+            if expression.get("xt", {}).get("type") == "match" and expression["xt"].get("name") != "comment"
         }
     )
 
@@ -119,14 +119,14 @@ def _objects(items: Sequence[Json], kind: str) -> list[Json]:
     return [item[kind] for item in items if kind in item]
 
 
-def _place(item: Json) -> Place:
+def _key(item: Json) -> ObjectKey:
     return item["family"], item["table"], item["name"]
 
 
 def _chain(chain: Json, rules: Iterable[Sequence[Json]]) -> ListedChain:
     command = IPTABLES_COMMANDS.get(chain["family"], "") if chain["table"] in IPTABLES_TABLES else ""
     return ListedChain(
-        *_place(chain),
+        *_key(chain),
         tuple(rules),
         chain.get("hook", ""),
         chain.get("prio", 0),
@@ -143,8 +143,8 @@ def _chain(chain: Json, rules: Iterable[Sequence[Json]]) -> ListedChain:
 def read_saved(text: str, version: int, *, legacy: bool = False) -> ListedRuleset:
     """Parse the output of `iptables-save` (version 4) or `ip6tables-save` (6), without NAT."""
     family, table, suffix = ("ip" if version == 4 else "ip6"), "", (LEGACY if legacy else "")
-    heads: dict[Place, str] = {}
-    rules: dict[Place, list[Sequence[Json]]] = {}
+    heads: dict[ObjectKey, str] = {}
+    rules: dict[ObjectKey, list[Sequence[Json]]] = {}
     for line in text.splitlines():
         if line.startswith("*"):
             table = line[1:].strip()
@@ -153,15 +153,15 @@ def read_saved(text: str, version: int, *, legacy: bool = False) -> ListedRulese
             heads[family, table + suffix, name] = policy
         elif line.startswith("-A ") and table in IPTABLES_TABLES:
             _, name, *tokens = shlex.split(line)
-            rules.setdefault((family, table + suffix, name), []).append(list(_parts(tokens, family)))
-    return ListedRuleset({place: _saved_chain(place, policy, rules.get(place, ())) for place, policy in heads.items()})
+            rules.setdefault((family, table + suffix, name), []).append(list(_expressions(tokens, family)))
+    return ListedRuleset({key: _saved_chain(key, policy, rules.get(key, ())) for key, policy in heads.items()})
 
 
-def _saved_chain(place: Place, policy: str, rules: Sequence[Sequence[Json]]) -> ListedChain:
-    family, table, name = place
+def _saved_chain(key: ObjectKey, policy: str, rules: Sequence[Sequence[Json]]) -> ListedChain:
+    family, table, name = key
     command = IPTABLES_COMMANDS[family] + ("-legacy" if table.endswith(LEGACY) else "")
     return ListedChain(
-        *place,
+        *key,
         tuple(rules),
         "" if policy == "-" else name.lower(),
         IPTABLES_TABLES[table.removesuffix(LEGACY)],
@@ -170,7 +170,7 @@ def _saved_chain(place: Place, policy: str, rules: Sequence[Sequence[Json]]) -> 
     )
 
 
-def _parts(tokens: Sequence[str], family: str) -> Iterator[Json]:
+def _expressions(tokens: Sequence[str], family: str) -> Iterator[Json]:
     """Yield the conditions and the verdict of one rule."""
     rest = list(tokens)
     protocol, operator = "th", "=="

@@ -19,7 +19,7 @@ from struct import Struct
 import trio
 
 from weave.addresses import IPAddress
-from weave.features.diagnosis.facts import Quality
+from weave.features.diagnosis.facts import BurstResult
 from weave.features.diagnosis.gather.probes import echo
 from weave.system.sockets import set_buffer_size
 
@@ -77,7 +77,7 @@ class EchoBurst:
         self._burst = max(MIN_BURST, min(BURST, BURSTS // len(targets)))
         self._targets = {str(address): _Target(address) for address in targets[:MAX_TARGETS]}
 
-    async def measure(self) -> dict[IPAddress, Quality]:
+    async def measure(self) -> dict[IPAddress, BurstResult]:
         """Send all probes and return the quality of the path to each target."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._receive)
@@ -91,10 +91,10 @@ class EchoBurst:
             with trio.move_on_after(WAIT_S):
                 await self._all_replied.wait()
             for number in range(FIRST_LATE, FIRST_LATE + LATE):
-                silent = [target for target in self._targets.values() if not target.replies]
-                if not silent:
+                unresponsive = [target for target in self._targets.values() if not target.replies]
+                if not unresponsive:
                     break
-                self._send(number, is_large=False, targets=silent)
+                self._send(number, is_large=False, targets=unresponsive)
                 await trio.sleep(LATE_INTERVAL_S)
             nursery.cancel_scope.cancel()
         self._drain()
@@ -137,7 +137,7 @@ class EchoBurst:
         if all(len(item.replies) == SMALL + LARGE + self._burst for item in self._targets.values()):
             self._all_replied.set()
 
-    def _quality(self, target: _Target) -> Quality:
+    def _quality(self, target: _Target) -> BurstResult:
         small, large, burst = (
             sorted(number for number in target.replies if first <= number < first + count)
             for first, count in ((0, SMALL), (SMALL, LARGE), (SMALL + LARGE, self._burst))
@@ -146,7 +146,7 @@ class EchoBurst:
         gaps = sorted(target.replies[later] - target.replies[sooner] for sooner, later in pairwise(burst))
         median = gaps[len(gaps) // 2] if len(gaps) >= self._burst // 2 else 0.0
         rate = 8 * (self._size + HEADERS[target.address.version]) / median if median > 0 else 0.0
-        return Quality(
+        return BurstResult(
             SMALL,
             len(small),
             LARGE,
@@ -161,6 +161,6 @@ class EchoBurst:
 
 def _is_flapping(replies: Collection[int]) -> bool:
     """Return whether the path had an outage: many consecutive probes were lost, but others got replies."""
-    ends = sorted({-1, *(number for number in replies if number < SMALL), SMALL})
-    longest = max(later - sooner - 1 for sooner, later in pairwise(ends))
+    edges = sorted({-1, *(number for number in replies if number < SMALL), SMALL})
+    longest = max(later - sooner - 1 for sooner, later in pairwise(edges))
     return bool(replies) and longest >= OUTAGE

@@ -35,7 +35,7 @@ _SENDERS = {0x0800: (12, 4), 0x86DD: (8, 16), 0x0806: (14, 4)}
 
 
 @dataclass(frozen=True, slots=True)
-class ProbePacket:
+class ProbeFilter:
     """Identifies the packets of a probe."""
 
     protocol: str
@@ -47,19 +47,19 @@ class ProbePacket:
 class PacketCounter:
     """Counts probe packets with one packet socket per interface, in the network namespace of the creating thread."""
 
-    def __init__(self, probe: ProbePacket, devices: Mapping[str, str]) -> None:
+    def __init__(self, probe: ProbeFilter, devices: Mapping[str, str]) -> None:
         """Start counting. `devices` maps a description to an interface name; the name "" means all interfaces."""
         self._probe = probe
         self.answers: dict[int, str] = {}
         """After `counts`: the outcome of each probe whose reply was captured, by mark. A TCP reset is `refused`."""
         self._sockets: dict[str, socket.socket] = {}
-        for place, device in devices.items():
+        for label, device in devices.items():
             with suppress(OSError):  # the device does not exist
-                self._sockets[place] = _listen(device, probe)
+                self._sockets[label] = _listen(device, probe)
 
     def counts(self, host: str) -> list[HopReport]:
         """Return the counts of each interface of `host`, in order. Omit the HTTP proxy unless it answered a probe."""
-        hops = [self._count(host, place) for place in self._sockets]
+        hops = [self._count(host, label) for label in self._sockets]
         return [hop for hop in hops if hop["Place"] != PROXY or (hop["There"] and hop["Back"])]
 
     def close(self) -> None:
@@ -69,15 +69,15 @@ class PacketCounter:
             stack.enter_context(sniffer)
         trio.lowlevel.start_thread_soon(stack.close, lambda _: None)
 
-    def _count(self, host: str, place: str) -> HopReport:
+    def _count(self, host: str, label: str) -> HopReport:
         seen: set[tuple[int, bool] | None] = set()
         with suppress(OSError):  # no more frames, or ENETDOWN: the interface is down, such as an unused sleeve
             while True:
-                seen.add(found := read_mark(frame := self._sockets[place].recv(MAX_BYTES), self._probe))
+                seen.add(found := read_mark(frame := self._sockets[label].recv(MAX_BYTES), self._probe))
                 if found and found[1]:
                     self.answers.setdefault(found[0], "refused" if _is_reset(frame, self._probe) else "answered")
         replies = sum(is_reply for _, is_reply in filter(None, seen))
-        return {"Host": host, "Place": place, "There": len(seen - {None}) - replies, "Back": replies}
+        return {"Host": host, "Place": label, "There": len(seen - {None}) - replies, "Back": replies}
 
 
 def receive_frames(sniffer: socket.socket, seconds: float) -> Iterator[tuple[bytes, str, int]]:
@@ -89,7 +89,7 @@ def receive_frames(sniffer: socket.socket, seconds: float) -> Iterator[tuple[byt
         yield frame, device, kind
 
 
-def _listen(device: str, probe: ProbePacket) -> socket.socket:
+def _listen(device: str, probe: ProbeFilter) -> socket.socket:
     socket.if_nametoindex(device or "lo")  # fail early: closing a packet socket blocks
     sniffer = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0 if device else socket.htons(ETH_P_ALL))
     try:
@@ -103,7 +103,7 @@ def _listen(device: str, probe: ProbePacket) -> socket.socket:
     return sniffer
 
 
-def _filter(probe: ProbePacket) -> list[Instruction]:
+def _filter(probe: ProbeFilter) -> list[Instruction]:
     """Return a BPF program that accepts only packets whose port or ICMP id is one of `probe.marks`."""
     ethertype, protocol_at, body_at = (0x0800, 23, 34) if probe.source.version == 4 else (0x86DD, 20, 54)
     rows = [
@@ -118,12 +118,12 @@ def _filter(probe: ProbePacket) -> list[Instruction]:
     return [*rows, (RETURN, 0, 0, 0)]
 
 
-def _is_reset(frame: bytes, probe: ProbePacket) -> bool:
+def _is_reset(frame: bytes, probe: ProbeFilter) -> bool:
     flags_at = ETHERNET_BYTES + (20 if probe.source.version == 4 else 40) + _TCP_FLAGS_AT
     return probe.protocol == "tcp" and bool(int.from_bytes(frame[flags_at : flags_at + 1]) & _RST)
 
 
-def read_mark(frame: bytes, probe: ProbePacket) -> tuple[int, bool] | None:
+def read_mark(frame: bytes, probe: ProbeFilter) -> tuple[int, bool] | None:
     """Return a frame's source port or ICMP id, and whether the frame is a reply; None for unrelated traffic."""
     packet, is_v4 = frame[ETHERNET_BYTES:], probe.source.version == 4
     addresses, body = (

@@ -117,12 +117,12 @@ def host_network(
 def _route_with_on_link(netlink: Netlink, host: IPAddress, links: Iterable[NetworkDevice]) -> RouteLookup:
     """Return the route to a host, with `on_link` set. If several interfaces qualify, prefer that of the route."""
     found = route_to(netlink, host)
-    near = {
+    on_link = {
         item.index
         for item in inspection.addresses(netlink)
         if host in item.interface.network and host != item.interface.ip
     }
-    names = [link.name for link in links if link.index in near and link.has_carrier and not link.is_loopback]
+    names = [link.name for link in links if link.index in on_link and link.has_carrier and not link.is_loopback]
     return replace(found, on_link=min(names, key=found.device.__ne__, default=""))
 
 
@@ -177,7 +177,7 @@ def interface_state(interface: str, *, reads_sockets: bool = False) -> Interface
         return None
     local = {item.interface for item in usable if item.index == link.index}
     attached = {item.index for item in links if item.kind == "veth"}  # other attachments, with their own addresses
-    near = {
+    on_link = {
         item.interface
         for item in usable
         if item.index not in attached and any(item.interface.ip in address.network for address in local)
@@ -190,7 +190,7 @@ def interface_state(interface: str, *, reads_sockets: bool = False) -> Interface
         link.mac,
         link.mtu,
         link.is_up,
-        frozenset(local | near),
+        frozenset(local | on_link),
         temporary in ("1", "2"),
         stuck,
         link.has_arp,

@@ -16,7 +16,7 @@ _EVENT = re.compile(r'.* INFO |\{"time"|weave\.(?!service:)\w+: ')
 DEADLINE_S = 3.0
 
 
-def why_it_ended(files: Iterable[Path]) -> tuple[str, str]:
+def exit_reason(files: Iterable[Path]) -> tuple[str, str]:
     """Return the exit reason from the newest log, and the name of that log. The reason is empty if there is none."""
     for path in sorted(filter(Path.is_file, files), key=lambda path: path.stat().st_mtime, reverse=True):
         with suppress(OSError):

@@ -18,7 +18,7 @@ from weave.nft.hooks import LAN_PROBE
 from weave.system.checksum import with_checksum
 from weave.system.sockets import JUMP_IF_EQUAL, LOAD_HALF, RETURN, attach_filter
 
-ATTEMPTS, BALANCED_ATTEMPTS = 3, 8
+PROBES, BALANCED_PROBES = 3, 8
 """A load-balanced address gets more probes, because each probe tests only one backend."""
 RESEND_S, SYNS = 0.4, 4
 _ECHO, _TCP = Struct("!BBHHH"), Struct("!HHIIHHHH")
@@ -27,7 +27,7 @@ _SYN, _RST = 0x5002, 0x5004
 
 
 @dataclass(frozen=True, slots=True)
-class AttemptOutcome:
+class ProbeOutcome:
     """The result of sending one probe."""
 
     answer: str = ""
@@ -37,7 +37,7 @@ class AttemptOutcome:
     """The maximum segment size of an established TCP connection."""
 
 
-class Attempt:
+class Probe:
     """One probe: a TCP connection, an empty UDP datagram or an ICMP echo request."""
 
     def __init__(self, protocol: str, destination: IPAddress, port: int, source: IPAddress | None = None) -> None:
@@ -59,7 +59,7 @@ class Attempt:
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, LAN_PROBE)
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
 
-    async def send(self, padding: int = 0) -> AttemptOutcome:
+    async def send(self, padding: int = 0) -> ProbeOutcome:
         """Send the probe and return the result. The caller sets the deadline. Only an echo request has `padding`."""
         started = trio.current_time()
         try:
@@ -68,7 +68,7 @@ class Attempt:
             code = exc.errno or errno.EIO
         outcome = {0: "answered", errno.ECONNREFUSED: "refused"}.get(code) or os.strerror(code)
         is_open = code == 0 and self.socket.type == socket.SOCK_STREAM
-        return AttemptOutcome(
+        return ProbeOutcome(
             outcome,
             trio.current_time() - started,
             self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) if is_open else 0,
@@ -95,11 +95,11 @@ class Attempt:
                 return 0
 
 
-def open_attempts(
+def open_probes(
     protocol: str, destination: IPAddress, port: int, source: IPAddress | None = None, *, is_balanced: bool
-) -> list[Attempt]:
+) -> list[Probe]:
     """Open the probe sockets to one destination, in the network namespace of the calling thread."""
-    return [Attempt(protocol, destination, port, source) for _ in range(BALANCED_ATTEMPTS if is_balanced else ATTEMPTS)]
+    return [Probe(protocol, destination, port, source) for _ in range(BALANCED_PROBES if is_balanced else PROBES)]
 
 
 def passes_large(source: IPAddress | None, destination: IPAddress, port: int, size: int, mark: int = 0) -> bool | None:

@@ -57,15 +57,17 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str) -> dict[str, ArpReplies]:
     for item in addresses:
         if item.interface.version != 4 or item.index not in links:
             continue
-        near = {
+        on_link = {
             name: address
             for name, address in hosts.items()
             if isinstance(address, IPv4Address) and address in item.interface.network and address != item.interface.ip
         }
         link = links[item.index]
-        if near and link.has_carrier and not link.is_loopback:
-            replies = _send_arp(link.name, mac_bytes(link.mac), item.interface.ip, {*near.values(), item.interface.ip})
-            found |= {name: ArpReplies(address, replies.get(address, ())) for name, address in near.items()}
+        if on_link and link.has_carrier and not link.is_loopback:
+            replies = _send_arp(
+                link.name, mac_bytes(link.mac), item.interface.ip, {*on_link.values(), item.interface.ip}
+            )
+            found |= {name: ArpReplies(address, replies.get(address, ())) for name, address in on_link.items()}
             others = replies.get(item.interface.ip, ())
             found[me] = ArpReplies(item.interface.ip, (link.mac, *others))
     return found
@@ -130,6 +132,6 @@ def read_policies(text: str, hosts: Collection[IPAddress]) -> Iterable[tuple[str
         tokens = selector.split()
         if direction is None or len(tokens) < 4 or f"reqid {REQID} " in rest:
             continue
-        ends = [ip_network(tokens[at], strict=False) for at in (1, 3)]
-        if any(end.prefixlen and host.version == end.version and host in end for end in ends for host in hosts):
+        networks = [ip_network(tokens[at], strict=False) for at in (1, 3)]
+        if any(end.prefixlen and host.version == end.version and host in end for end in networks for host in hosts):
             yield " ".join(tokens), direction[1], direction[2] or "allow"

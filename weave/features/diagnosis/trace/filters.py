@@ -31,33 +31,33 @@ FORWARDED = "that this host forwards"
 def filter_steps(path: TracePath) -> Iterator[StepReport]:
     """Yield a step for each rule or port setting that drops the packet, or one `ok` step if there is none."""
     kernel = path.kernel
-    if kernel.host is None or (kernel.netns is None and not path.end.is_host):
+    if kernel.host is None or (kernel.netns is None and not path.src.is_host):
         yield step("firewall", WARNING, "the firewall rules could not be read, so they were not checked")
         return
     found = [*_ports(path, kernel.host)]
-    if kernel.netns is not None and not path.end.is_host:
+    if kernel.netns is not None and not path.src.is_host:
         found += [
             as_step({**item, "Command": path.inside(item["Command"])})
             for item in drops(kernel.netns.rules, _endpoint_flows(path))
         ]
     uplink = (kernel.host.egress_route or RouteLookup()).device
-    flows = _bridged(path, kernel.host) if path.other.endpoint else _external(path, uplink) if uplink else ()
+    flows = _bridged(path, kernel.host) if path.dst.record else _external(path, uplink) if uplink else ()
     found += map(as_step, drops(kernel.host.rules, [*flows, *_underlay(path, kernel.host)]))
-    yield from found or [step("firewall", "ok", f"no rule in {path.end.title} or on this host drops the packet")]
+    yield from found or [step("firewall", "ok", f"no rule in {path.src.display_name} or on this host drops the packet")]
 
 
 def _endpoint_flows(path: TracePath) -> list[RequiredFlow]:
     """Return the packet that leaves the container or host, and the reply that enters it."""
-    packet, version, peer = path.packet, path.end.address.version, path.other.title
-    device, container = (path.bridge, "") if path.end.is_host else ("", path.end.title)
+    packet, version, peer = path.packet, path.src.address.version, path.dst.display_name
+    device, container = (path.bridge, "") if path.src.is_host else ("", path.src.display_name)
     return [
         RequiredFlow(
-            packet, sent(version, path.interface), f"{packet.title} to {peer}", oif=device, container=container
+            packet, sent(version, path.interface), f"{packet.display_name} to {peer}", oif=device, container=container
         ),
         RequiredFlow(
             packet.reply,
             received(version, path.interface),
-            f"{packet.reply.title} from {peer}",
+            f"{packet.reply.display_name} from {peer}",
             iif=device,
             container=container,
         ),
@@ -69,11 +69,11 @@ def _endpoint_flows(path: TracePath) -> list[RequiredFlow]:
 
 def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
     """Yield the simulated request and reply packets that traverse this host's bridge."""
-    near = path.bridge if path.kernel.inside is None else path.kernel.inside.host_interface
-    far, version = path.kernel.exit_port, path.end.address.version
-    yield from _endpoint_flows(path) if path.end.is_host else ()
-    for packet, iif, oif in ((path.packet, near, far), (path.packet.reply, far, near)):
-        what = f"{packet.title} between containers"
+    iif_port = path.bridge if path.kernel.inside is None else path.kernel.inside.host_interface
+    oif_port, version = path.kernel.exit_port, path.src.address.version
+    yield from _endpoint_flows(path) if path.src.is_host else ()
+    for packet, iif, oif in ((path.packet, iif_port, oif_port), (path.packet.reply, oif_port, iif_port)):
+        what = f"{packet.display_name} between containers"
         hook = "output" if iif == path.bridge else "input" if oif == path.bridge else "forward"
         yield RequiredFlow(
             packet,
@@ -85,7 +85,7 @@ def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
             ),
             what,
         )
-        if not path.end.is_host and host.is_on(BRIDGE_NF_CALL[version]):
+        if not path.src.is_host and host.is_on(BRIDGE_NF_CALL[version]):
             yield RequiredFlow(
                 packet,
                 forwarded(version, path.bridge, path.bridge),
@@ -98,42 +98,44 @@ def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
 
 def _external(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
     """Yield the simulated packets between an external address and this host, or a container behind this host."""
-    flow, version, bridge = path.flow, path.end.address.version, path.bridge
-    outbound = replace(path.packet, source=flow.container or path.end.address, is_masqueraded=True)
+    flow, version, bridge = path.flow, path.src.address.version, path.bridge
+    outbound = replace(path.packet, source=flow.container or path.src.address, is_masqueraded=True)
     if flow.frontend is not None:
-        request = TracedPacket(flow.protocol, flow.frontend[1], path.other.address, flow.frontend[0])
+        request = TracedPacket(flow.protocol, flow.frontend[1], path.dst.address, flow.frontend[0])
         hooks = (HookPoint(IP[version], "prerouting", uplink, before=priority_of(VIP_DNAT, "dnat_prerouting")),)
         yield RequiredFlow(
             request,
             hooks if flow.container else received(version, uplink),
-            f"{request.title} to {request.destination}",
+            f"{request.display_name} to {request.destination}",
             iif=uplink,
             is_from_client=True,
         )
     elif flow.container is not None:
         hooks = (HookPoint(IP[version], "postrouting", oif=uplink, before=priority_of(EGRESS, "snat_egress")),)
-        yield RequiredFlow(outbound, hooks, f"{outbound.title} from {flow.container}", oif=uplink)
-    if uplink == "lo" and not path.end.is_host:
+        yield RequiredFlow(outbound, hooks, f"{outbound.display_name} from {flow.container}", oif=uplink)
+    if uplink == "lo" and not path.src.is_host:
         yield RequiredFlow(
-            path.packet, received(version, bridge), f"{outbound.title} from {path.end.title}", iif=bridge
+            path.packet, received(version, bridge), f"{outbound.display_name} from {path.src.display_name}", iif=bridge
         )
-    elif flow.container or not path.end.is_host or (flow.is_back and not flow.frontend):
+    elif flow.container or not path.src.is_host or (flow.is_return_path and not flow.frontend):
         for packet, iif, oif in ((outbound, bridge, uplink), (outbound.reply, uplink, bridge)):
             yield RequiredFlow(
                 packet,
                 forwarded(version, iif, oif),
-                f"{packet.title} {FORWARDED}",
+                f"{packet.display_name} {FORWARDED}",
                 iif=iif,
                 oif=oif,
-                is_from_client=flow.is_back and not packet.is_reply,
+                is_from_client=flow.is_return_path and not packet.is_reply,
             )
 
 
 def _ports(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
     """Yield a step for each bridge port on the packet's path that is isolated, down or blocked."""
     if path.kernel.inside is not None and not path.is_down:
-        for name, end in ((path.kernel.inside.host_interface, path.end), (path.kernel.exit_port, path.other)):
-            yield from map(as_step, port_findings(host.ports[name], end.title) if name in host.ports else ())
+        for name, endpoint in ((path.kernel.inside.host_interface, path.src), (path.kernel.exit_port, path.dst)):
+            yield from map(
+                as_step, port_findings(host.ports[name], endpoint.display_name) if name in host.ports else ()
+            )
 
 
 # -- between the hosts ------------------------------------------------------------------------------------------------
@@ -141,6 +143,6 @@ def _ports(path: TracePath, host: HostNetwork) -> Iterator[StepReport]:
 
 def _underlay(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
     """Yield the outbound and inbound UDP flows of the tunnel to the remote host."""
-    if path.link is not None and (remote := underlay_of(path.report, path.other)) is not None:
+    if path.link is not None and (underlay_ip := underlay_of(path.report, path.dst)) is not None:
         device = "" if host.underlay is None else host.underlay.device
-        yield from tunnel_flows(path.link, remote, device, path.report["Router"]["Port"], path.kernel.vxlan_port)
+        yield from tunnel_flows(path.link, underlay_ip, device, path.report["Router"]["Port"], path.kernel.vxlan_port)

@@ -16,11 +16,11 @@ from weave.config.settings import Settings
 from weave.controllers.containers.lifecycle import Containers
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.diagnosis.facts import ContainerFacts, HostNetwork, InterfaceState, LossCauses, ProcessFacts
-from weave.features.diagnosis.findings.containers import display_name, dns_names
+from weave.features.diagnosis.findings.containers import container_name, dns_names
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.gather.process import find_process
 from weave.features.diagnosis.gather.underlay import loss_causes
-from weave.features.diagnosis.trace.endpoints import End, link_to, underlay_of
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint, link_to, underlay_of
 from weave.features.diagnosis.trace.path import Flow, KernelState
 from weave.net import Datapath
 from weave.net.host.namespace import namespace, run_in_netns, run_there_async
@@ -41,34 +41,32 @@ class KernelReader:
         self._containers = containers
         self._report = report
 
-    async def read(self, end: End, other: End, flow: Flow) -> KernelState:
+    async def read(self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> KernelState:
         """Return the kernel state that affects packets between two endpoints."""
-        entries = (
-            None if other.endpoint is None else await self._datapath.next_hop(other.address, other.endpoint["MAC"])
-        )
+        entries = None if dst.record is None else await self._datapath.next_hop(dst.address, dst.record["MAC"])
         device = "" if entries is None or entries.device is None else entries.device
         read_error, inside, netns, where = "", None, None, ""
         facts, inner_causes = None, LossCauses()
         try:
-            if not end.is_host:
-                where = str(self.namespace_of(end))
-                inside = await self._datapath.inspect(*_key(end), Path(where))
+            if not src.is_host:
+                where = str(self.namespace_of(src))
+                inside = await self._datapath.inspect(*_key(src), Path(where))
             netns = await self.inside(
-                end,
+                src,
                 partial(
                     kernel.namespace_state,
-                    other.address,
+                    dst.address,
                     flow.protocol,
-                    0 if flow.is_back else flow.port,
+                    0 if flow.is_return_path else flow.port,
                     reads_rules=not flow.is_healthy,
                     reads_sockets=flow.needs_listener,
                 ),
             )
-            if not end.is_host:
-                facts = await self._container(end)
+            if not src.is_host:
+                facts = await self._container(src)
             if facts is not None and not flow.is_healthy:
                 inner_causes = await self.inside(
-                    end, partial(loss_causes, (), [facts.interface], [end.address, other.address])
+                    src, partial(loss_causes, (), [facts.interface], [src.address, dst.address])
                 )
         except WeaveError as exc:
             read_error = str(exc)
@@ -76,43 +74,45 @@ class KernelReader:
             inside,
             entries,
             read_error,
-            end.is_host or self._datapath.are_admitted([end.address]),
+            src.is_host or self._datapath.are_admitted([src.address]),
             self._settings.route_subnets,
             netns,
-            await self._host(end, other, flow),
-            self.port_of(other) if other.is_local else device,
+            await self._host(src, dst, flow),
+            self.port_of(dst) if dst.is_local else device,
             self._settings.vxlan_port,
             where,
             facts,
             not self._settings.no_source_guard,
             inner_causes,
-            await self._sleeve(other),
-            LossCauses() if flow.is_healthy else await self._loss_causes(end, other),
+            await self._sleeve(dst),
+            LossCauses() if flow.is_healthy else await self._loss_causes(src, dst),
         )
 
-    async def _sleeve(self, other: End) -> ProcessFacts | None:
+    async def _sleeve(self, dst: TraceEndpoint) -> ProcessFacts | None:
         """Return the state of the sleeve process, if the link to the remote host is in sleeve mode."""
-        if (link := link_to(self._report(), other)) is None or link["Mode"] != MODE_SLEEVE:
+        if (link := link_to(self._report(), dst)) is None or link["Mode"] != MODE_SLEEVE:
             return None
         return await trio.to_thread.run_sync(find_process, str(self._settings.sleeve_socket))
 
-    async def _container(self, end: End) -> ContainerFacts | None:
-        if (attached := self._attachment(end)) is None:
+    async def _container(self, endpoint: TraceEndpoint) -> ContainerFacts | None:
+        if (attached := self._attachment(endpoint)) is None:
             return None
-        inside = await self.inside(end, partial(kernel.interface_state, attached.interface))
-        return None if inside is None else self._facts(attached, end.title, inside, kernel.device_mtus())
+        inside = await self.inside(endpoint, partial(kernel.interface_state, attached.interface))
+        return None if inside is None else self._facts(attached, endpoint.display_name, inside, kernel.device_mtus())
 
-    async def _loss_causes(self, end: End, other: End) -> LossCauses:
+    async def _loss_causes(self, src: TraceEndpoint, dst: TraceEndpoint) -> LossCauses:
         """Return causes of packet loss on this host."""
-        remote = underlay_of(self._report(), other)
-        ports, addresses = ([], []) if end.is_host else ([self.port_of(end)], [end.address])
-        return await trio.to_thread.run_sync(loss_causes, [] if remote is None else [remote], ports, addresses)
+        underlay_ip = underlay_of(self._report(), dst)
+        ports, addresses = ([], []) if src.is_host else ([self.port_of(src)], [src.address])
+        return await trio.to_thread.run_sync(
+            loss_causes, [] if underlay_ip is None else [underlay_ip], ports, addresses
+        )
 
-    async def inside(self, end: End, job: Callable[[], T]) -> T:
+    async def inside(self, endpoint: TraceEndpoint, job: Callable[[], T]) -> T:
         """Run a job in the network namespace of an endpoint."""
-        if end.is_host:
+        if endpoint.is_host:
             return await trio.to_thread.run_sync(job)
-        with namespace(self.namespace_of(end)) as descriptor:
+        with namespace(self.namespace_of(endpoint)) as descriptor:
             return await run_there_async(descriptor, lambda _: job())
 
     async def containers(self) -> list[ContainerFacts]:
@@ -121,14 +121,14 @@ class KernelReader:
         attached = [item for item in self._containers.attachments() if item.netns is not None][:MAX_CONTAINERS]
         found = await trio.to_thread.run_sync(_inspect_all, attached)
         mtus = kernel.device_mtus()
-        return [self._facts(item, display_name(item.container, names), inside, mtus) for item, inside in found]
+        return [self._facts(item, container_name(item.container, names), inside, mtus) for item, inside in found]
 
     def _facts(
-        self, item: ContainerAttachment, title: str, inside: InterfaceState, mtus: Mapping[str, int]
+        self, item: ContainerAttachment, display_name: str, inside: InterfaceState, mtus: Mapping[str, int]
     ) -> ContainerFacts:
         port = self._datapath.host_end(item.container, item.interface)[0]
         return ContainerFacts(
-            title,
+            display_name,
             item.container,
             item.interface,
             str(item.netns),
@@ -142,7 +142,7 @@ class KernelReader:
         """Return the container's name for each port of the bridge."""
         names = dns_names(self._report(), self._report()["Router"]["Name"])
         return {
-            self._datapath.host_end(item.container, item.interface)[0]: display_name(item.container, names)
+            self._datapath.host_end(item.container, item.interface)[0]: container_name(item.container, names)
             for item in self._containers.attachments()
         }
 
@@ -169,17 +169,17 @@ class KernelReader:
         with suppress(WeaveError):
             await self._datapath.reconcile()
 
-    def port_of(self, end: End) -> str:
+    def port_of(self, endpoint: TraceEndpoint) -> str:
         """Return the bridge port of a local endpoint. For the host itself, return the bridge."""
-        return self._report()["Bridge"]["Name"] if end.is_host else self._datapath.host_end(*_key(end))[0]
+        return self._report()["Bridge"]["Name"] if endpoint.is_host else self._datapath.host_end(*_key(endpoint))[0]
 
-    def place_of(self, end: End) -> dict[str, str]:
+    def hop_of(self, endpoint: TraceEndpoint) -> dict[str, str]:
         """Return the bridge port of a local endpoint, keyed by its description in the probe counters."""
-        return {"the bridge" if end.is_host else f"the veth of {end.title}": self.port_of(end)}
+        return {"the bridge" if endpoint.is_host else f"the veth of {endpoint.display_name}": self.port_of(endpoint)}
 
-    def namespace_of(self, end: End) -> Path:
+    def namespace_of(self, endpoint: TraceEndpoint) -> Path:
         """Return the path of the network namespace of a container on this host."""
-        attached = self._attachment(end)
+        attached = self._attachment(endpoint)
         if attached is None or attached.netns is None:
             raise EnvironmentFailure(
                 "the container's network namespace is unknown, because the router restarted after "
@@ -187,19 +187,20 @@ class KernelReader:
             )
         return attached.netns
 
-    def _attachment(self, end: End) -> ContainerAttachment | None:
+    def _attachment(self, endpoint: TraceEndpoint) -> ContainerAttachment | None:
         return next(
-            (item for item in self._containers.attachments() if (item.container, item.interface) == _key(end)), None
+            (item for item in self._containers.attachments() if (item.container, item.interface) == _key(endpoint)),
+            None,
         )
 
-    async def _host(self, end: End, other: End, flow: Flow) -> HostNetwork | None:
+    async def _host(self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> HostNetwork | None:
         report = self._report()
         job = partial(
             kernel.host_network,
             report["Bridge"]["Name"],
-            flow.container if end.is_host else end.address,
-            underlay_of(report, other),
-            other.address if other.endpoint is None else None,
+            flow.container if src.is_host else src.address,
+            underlay_of(report, dst),
+            dst.address if dst.record is None else None,
             reads_rules=not flow.is_healthy,
         )
         with suppress(WeaveError):
@@ -207,9 +208,9 @@ class KernelReader:
         return None
 
 
-def _key(end: End) -> tuple[str, str]:
-    assert end.endpoint is not None
-    return end.endpoint["ContainerID"], end.endpoint["Interface"]
+def _key(endpoint: TraceEndpoint) -> tuple[str, str]:
+    assert endpoint.record is not None
+    return endpoint.record["ContainerID"], endpoint.record["Interface"]
 
 
 def _inspect_all(items: Sequence[ContainerAttachment]) -> list[tuple[ContainerAttachment, InterfaceState]]:

@@ -53,8 +53,8 @@ def encode_request(request: TraceRequest) -> Mapping[str, Plain]:
         "t": request.destination.packed,
         "p": flow.protocol,
         "n": flow.port,
-        "c": flow.is_chosen,
-        "b": flow.is_back,
+        "c": flow.is_explicit_port,
+        "b": flow.is_return_path,
         "r": flow.repairs,
         "d": flow.resolves,
         "h": flow.is_healthy,
@@ -86,14 +86,14 @@ def decode_request(body: Mapping[str, object]) -> TraceRequest:
 def encode_steps(steps: Sequence[StepReport]) -> Mapping[str, Plain]:
     """Encode the steps of a trace response. Strings and lists above the limits are truncated."""
     shown = steps[:MAX_STEPS]
-    return {"s": [_plain_step(step) for step in shown], "d": [_plain_parts(step) for step in shown]}
+    return {"s": [_plain_step(step) for step in shown], "d": [_plain_fields(step) for step in shown]}
 
 
 def _plain_step(step: StepReport) -> Plain:
     return [step["Step"], step["State"], step["Text"][:MAX_TEXT]]
 
 
-def _plain_parts(step: StepReport) -> Plain:
+def _plain_fields(step: StepReport) -> Plain:
     if "Cause" not in step:
         return []
     return [text[:MAX_TEXT] for text in (step["Cause"], step["Remedy"], step["Command"], step["Seen"])]
@@ -102,8 +102,8 @@ def _plain_parts(step: StepReport) -> Plain:
 def decode_steps(body: Mapping[str, object]) -> list[StepReport]:
     """Decode the steps of a peer's response; raise `WireError` if they are invalid."""
     rows = expect_list(body.get("s"), "steps", most=MAX_STEPS)
-    parts = expect_list(body.get("d", [[]] * len(rows)), "parts of steps", size=len(rows))
-    return [_step(row, part) for row, part in zip(rows, parts, strict=True)]
+    fields = expect_list(body.get("d", [[]] * len(rows)), "parts of steps", size=len(rows))
+    return [_step(row, expression) for row, expression in zip(rows, fields, strict=True)]
 
 
 def encode_packets(packets: Sequence[PacketsReport]) -> Mapping[str, Plain]:
@@ -120,15 +120,15 @@ def encode_packets(packets: Sequence[PacketsReport]) -> Mapping[str, Plain]:
             ]
             for row in packets
         ],
-        "x": [_plain_parts(row["Verdict"]) for row in packets],
+        "x": [_plain_fields(row["Verdict"]) for row in packets],
     }
 
 
 def decode_packets(body: Mapping[str, object]) -> list[PacketsReport]:
     """Decode the packet counts of another router; raise `WireError` if they are invalid."""
     rows = expect_list(body.get("v"), "packets", most=MAX_FLOWS)
-    parts = expect_list(body.get("x", [[]] * len(rows)), "parts of verdicts", size=len(rows))
-    return [_counted(row, part) for row, part in zip(rows, parts, strict=True)]
+    fields = expect_list(body.get("x", [[]] * len(rows)), "parts of verdicts", size=len(rows))
+    return [_counted(row, expression) for row, expression in zip(rows, fields, strict=True)]
 
 
 def encode_findings(findings: Sequence[FindingReport], *, structured: bool) -> Mapping[str, Plain]:
@@ -162,9 +162,9 @@ def decode_findings(body: Mapping[str, object], host: str) -> list[FindingReport
         return [_found_as_text(row, host) for row in expect_list(body.get("f"), "findings", most=MAX_FINDINGS)]
     found = [_found(row, host) for row in expect_list(body["g"], "findings", most=MAX_FINDINGS)]
     for row in expect_list(body.get("c", []), "containers", most=len(found)):
-        number, ident, name = expect_list(row, "a container", size=3)
+        number, container_id, name = expect_list(row, "a container", size=3)
         found[expect_int(number, "the index of a finding", high=len(found) - 1)]["Container"] = {
-            "ID": expect_str(ident, "a container id", most=MAX_TEXT),
+            "ID": expect_str(container_id, "a container id", most=MAX_TEXT),
             "Name": expect_str(name, "a name", most=MAX_TEXT),
         }
     return found
@@ -201,7 +201,7 @@ def _one_of(choices: Collection[T], raw: object, what: str) -> T:
     return found
 
 
-def _counted(value: object, parts: object) -> PacketsReport:
+def _counted(value: object, fields: object) -> PacketsReport:
     flow, sent, answered, rtt_us, hops, verdict = expect_list(value, "packets of one flow", size=6)
     return {
         "Flow": expect_str(flow, "a flow", most=MAX_NAME),
@@ -209,7 +209,7 @@ def _counted(value: object, parts: object) -> PacketsReport:
         "Answered": expect_int(answered, "a number of answers"),
         "RTTms": None if rtt_us is None else expect_int(rtt_us, "a time") / 1000,
         "Hops": [decode_hop(row) for row in expect_list(hops, "hops", most=MAX_HOPS)],
-        "Verdict": _step(verdict, parts),
+        "Verdict": _step(verdict, fields),
     }
 
 
@@ -241,10 +241,10 @@ def decode_ports(value: object) -> list[tuple[str, int]]:
 
 def decode_hop(value: object) -> HopReport:
     """Decode the counters of one interface: `[host, interface, probes, replies]`."""
-    host, place, there, back = expect_list(value, "a hop", size=4)
+    host, label, there, back = expect_list(value, "a hop", size=4)
     return {
         "Host": expect_str(host, "a host"),
-        "Place": expect_str(place, "a place"),
+        "Place": expect_str(label, "a place"),
         "There": expect_int(there, "a count"),
         "Back": expect_int(back, "a count"),
     }
@@ -258,7 +258,7 @@ def decode_address(value: object) -> IPAddress:
     return ip_address(packed)
 
 
-def _step(value: object, parts: object) -> StepReport:
+def _step(value: object, fields: object) -> StepReport:
     name, raw, text = expect_list(value, "a step", size=3)
     state = _one_of(SYMBOLS, raw, "trace step state")
     found: StepReport = {
@@ -266,10 +266,10 @@ def _step(value: object, parts: object) -> StepReport:
         "State": state,
         "Text": expect_str(text, "the text of a step", most=MAX_TEXT),
     }
-    if parts != []:
+    if fields != []:
         cause, remedy, command, seen = (
-            expect_str(part, "a part of a step", most=MAX_TEXT)
-            for part in expect_list(parts, "the parts of a step", size=4)
+            expect_str(expression, "a part of a step", most=MAX_TEXT)
+            for expression in expect_list(fields, "the parts of a step", size=4)
         )
         found |= {"Cause": cause, "Remedy": remedy, "Command": command, "Seen": seen, "Safe": False}
     return found

@@ -13,7 +13,14 @@ from weave.errors import LocalError
 from weave.features.diagnosis.facts import ContainerFacts, HostNetwork, LossCauses, NamespaceState, ProcessFacts
 from weave.features.diagnosis.findings.host import lan_hosts
 from weave.features.diagnosis.firewall.evaluator import TracedPacket
-from weave.features.diagnosis.trace.endpoints import End, bridge_of, egress_rule, is_external, link_to, service_of
+from weave.features.diagnosis.trace.endpoints import (
+    TraceEndpoint,
+    bridge_of,
+    egress_rule,
+    is_external,
+    link_to,
+    service_of,
+)
 from weave.net import InsideState, NextHop
 
 VXLAN_PORT = 6784
@@ -25,9 +32,9 @@ class Flow:
 
     protocol: str = "tcp"
     port: int = 80
-    is_chosen: bool = False
+    is_explicit_port: bool = False
     """The user or a service definition specified the port, so a server should listen on it."""
-    is_back: bool = False
+    is_return_path: bool = False
     """The trace follows the return path, so the server is on this host."""
     repairs: bool = False
     """The router reconciles the kernel state before it reports a broken step."""
@@ -41,14 +48,14 @@ class Flow:
     """The address and port at which the request reaches the traced host from the LAN: a VIP, or the host's own IP."""
 
     @property
-    def title(self) -> str:
+    def display_name(self) -> str:
         """Return the protocol and port, such as `tcp/80`."""
         return f"{self.protocol}/{self.port}" if self.port else self.protocol
 
     @property
     def needs_listener(self) -> bool:
         """Return whether the local endpoint of the trace must listen on the port. Listing sockets is slow."""
-        return self.is_back and self.is_chosen and self.port > 0
+        return self.is_return_path and self.is_explicit_port and self.port > 0
 
     @property
     def transport(self) -> str:
@@ -57,7 +64,7 @@ class Flow:
 
 
 ANY_FLOW = Flow()
-PING = Flow("icmp", 0, is_chosen=True)
+PING = Flow("icmp", 0, is_explicit_port=True)
 
 
 def read_flow(port: str | None) -> Flow:
@@ -69,29 +76,35 @@ def read_flow(port: str | None) -> Flow:
     protocol, _, number = port.lower().rpartition("/")
     if protocol not in ("", "tcp", "udp", "sctp") or not number.isdecimal() or not 0 < int(number) <= MAX_PORT:
         raise LocalError(f"{port!r} is not a valid protocol and port; use the form tcp/80, udp/53 or icmp")
-    return Flow(protocol or "tcp", int(number), is_chosen=True)
+    return Flow(protocol or "tcp", int(number), is_explicit_port=True)
 
 
 def backend_flow(report: Report, arg: str, flow: Flow) -> Flow:
     """Return the flow with the backends' target port if the argument `arg` names a service, otherwise unchanged."""
     service = service_of(report, arg)
-    if service is None or (flow.is_chosen and not flow.port):
+    if service is None or (flow.is_explicit_port and not flow.port):
         return flow
-    port = find_port(service, flow.protocol, flow.port if flow.is_chosen else 0)
-    return replace(flow, protocol=port.protocol, port=port.target, is_chosen=True)
+    port = find_port(service, flow.protocol, flow.port if flow.is_explicit_port else 0)
+    return replace(flow, protocol=port.protocol, port=port.target, is_explicit_port=True)
 
 
-def lan_sides(report: Report, src: End, dst: End, flow: Flow) -> list[tuple[End, End, Flow]]:
+def lan_directions(
+    report: Report, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
+) -> list[tuple[TraceEndpoint, TraceEndpoint, Flow]]:
     """Return what to trace on the owner of `src`'s egress IP, or on the other host whose LAN address is `dst`."""
     rule, hosts = egress_rule(report, src, dst), lan_hosts(report)
-    end = bridge_of(report, rule["Holder"] if rule else hosts.get(dst.address, ""), src)
-    if end is None or not is_external(report, dst):
+    endpoint = bridge_of(report, rule["Holder"] if rule else hosts.get(dst.address, ""), src)
+    if endpoint is None or not is_external(report, dst):
         return []
     if rule:
-        return [(end, dst, replace(flow, container=src.address))]
-    sources = [item for item, name in hosts.items() if name == src.host != end.host]  # the host masquerades `src`
+        return [(endpoint, dst, replace(flow, container=src.address))]
+    sources = [item for item, name in hosts.items() if name == src.host != endpoint.host]  # the host masquerades `src`
     return [
-        (end, End(src.host, item, None), replace(flow, is_back=True, frontend=(dst.address, flow.port)))
+        (
+            endpoint,
+            TraceEndpoint(src.host, item, None),
+            replace(flow, is_return_path=True, frontend=(dst.address, flow.port)),
+        )
         for item in sources
         if item.version == dst.address.version
     ][:1]
@@ -130,12 +143,12 @@ class KernelState:
 
 @dataclass(frozen=True, slots=True)
 class TracePath:
-    """One direction of a trace, from the local endpoint `end` to the endpoint `other`."""
+    """One direction of a trace, from the local endpoint `src` to the endpoint `dst`."""
 
     report: Report
     kernel: KernelState
-    end: End
-    other: End
+    src: TraceEndpoint
+    dst: TraceEndpoint
     flow: Flow = ANY_FLOW
 
     @property
@@ -146,7 +159,7 @@ class TracePath:
     @property
     def interface(self) -> str:
         """Return the interface that connects the sender to the weave network."""
-        return self.bridge if self.end.is_host or self.end.endpoint is None else self.end.endpoint["Interface"]
+        return self.bridge if self.src.is_host or self.src.record is None else self.src.record["Interface"]
 
     @property
     def is_down(self) -> bool:
@@ -160,12 +173,14 @@ class TracePath:
     @property
     def packet(self) -> TracedPacket:
         """Return the sender's packet: the first packet of a connection, or the reply."""
-        return TracedPacket(self.flow.protocol, self.flow.port, self.end.address, self.other.address, self.flow.is_back)
+        return TracedPacket(
+            self.flow.protocol, self.flow.port, self.src.address, self.dst.address, self.flow.is_return_path
+        )
 
     @property
     def link(self) -> LinkReport | None:
         """Return the link from this host to the host of the other endpoint."""
-        return link_to(self.report, self.other)
+        return link_to(self.report, self.dst)
 
     @property
     def bridge_addresses(self) -> list[IPAddress]:

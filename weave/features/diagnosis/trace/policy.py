@@ -14,7 +14,7 @@ from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.diagnosis.conclusion import DENIED
 from weave.features.diagnosis.findings.host import NPC_FIX, NPC_STOPPED
-from weave.features.diagnosis.trace.endpoints import End
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint
 from weave.features.diagnosis.trace.path import Flow
 from weave.net.containers.admission import is_guarded
 
@@ -29,24 +29,24 @@ class PolicyController:
     def __init__(self, socket: Path) -> None:
         self._client = Client(socket)
 
-    async def steps(self, report: Report, end: End, other: End, flow: Flow) -> list[StepReport]:
-        """Return the trace steps with the local policy verdicts for the packet from `end` and for DNS queries."""
+    async def steps(self, report: Report, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> list[StepReport]:
+        """Return the trace steps with the local policy verdicts for the packet from `src` and for DNS queries."""
         if not await trio.to_thread.run_sync(_is_guarded):
             return []
-        ends = (other.address, end.address) if flow.is_back else (end.address, other.address)
-        verdict = await self._verdict(*ends, flow.protocol, flow.port)
+        addresses = (dst.address, src.address) if flow.is_return_path else (src.address, dst.address)
+        verdict = await self._verdict(*addresses, flow.protocol, flow.port)
         if verdict is None:
             return [step("policy", BROKEN, NPC_STOPPED, NPC_FIX)]
-        found = [_step(verdict, flow, ends)]
-        if not flow.is_back:
-            found += [step("selector", WARNING, text) for text in await self.unmatched(*ends)]
-            found += [step("names", WARNING, text) for text in [await self.dns_denial(report, end)] if text]
+        found = [_step(verdict, flow, addresses)]
+        if not flow.is_return_path:
+            found += [step("selector", WARNING, text) for text in await self.unmatched(*addresses)]
+            found += [step("names", WARNING, text) for text in [await self.dns_denial(report, src)] if text]
         return found
 
-    async def dns_denial(self, report: Report, end: End) -> str:
+    async def dns_denial(self, report: Report, src: TraceEndpoint) -> str:
         """Return the cause and the fix if policy blocks a container's queries to weave DNS. IPv4 is preferred."""
         servers = [] if report["DNS"] is None else [ip_interface(text).ip for text in report["Bridge"]["Addresses"]]
-        addresses = sorted(end.endpoint["Addresses"] if end.endpoint else (), key=lambda text: ":" in text)
+        addresses = sorted(src.record["Addresses"] if src.record else (), key=lambda text: ":" in text)
         pairs = [(own.ip, ip) for own in map(ip_interface, addresses) for ip in servers if ip in own.network]
         if not pairs or not (policies := _denial(await self._verdict(*pairs[0], "udp", 53) or {}, "egress")):
             return ""
@@ -61,12 +61,12 @@ class PolicyController:
             return False
         return await self._value("status") is None
 
-    async def unmatched(self, *near: IPAddress) -> list[str]:
+    async def unmatched(self, *pod_ips: IPAddress) -> list[str]:
         """Return a warning for each policy selector that matches no container or node.
 
-        `near` lists pod IPs. Only cluster-wide policies and policies in those pods' namespaces are checked.
+        `pod_ips` lists pod IPs. Only cluster-wide policies and policies in those pods' namespaces are checked.
         """
-        value = await self._value("unmatched", near=",".join(map(str, near)))
+        value = await self._value("unmatched", near=",".join(map(str, pod_ips)))
         found = value.get("unmatched") if value is not None else None
         rows = [row for row in found if isinstance(row, dict)] if isinstance(found, list) else []
         messages = [
@@ -110,16 +110,16 @@ def _is_guarded() -> bool:
     return False
 
 
-def _step(verdict: Mapping[str, object], flow: Flow, ends: tuple[IPAddress, IPAddress]) -> StepReport:
-    direction = "ingress" if flow.is_back else "egress"
+def _step(verdict: Mapping[str, object], flow: Flow, addresses: tuple[IPAddress, IPAddress]) -> StepReport:
+    direction = "ingress" if flow.is_return_path else "egress"
     error = _denial(verdict, direction)
     if error is None:
-        return step("policy", "ok", f"{flow.title}: the {direction} rules on this host allow the packet")
-    request = " ".join(filter(None, (*map(str, ends), flow.title if flow.port else "")))
+        return step("policy", "ok", f"{flow.display_name}: the {direction} rules on this host allow the packet")
+    request = " ".join(filter(None, (*map(str, addresses), flow.display_name if flow.port else "")))
     return step(
         "policy",
         BROKEN,
-        f"{flow.title}: {direction} {DENIED}: {error}",
+        f"{flow.display_name}: {direction} {DENIED}: {error}",
         "to allow the connection, change the policy. To show the matching rules, run",
         f"weave policy trace {request}",
     )

@@ -29,24 +29,26 @@ MAX_PORTS_SHOWN = 8
 
 def steps(path: TracePath) -> Iterator[StepReport]:
     """Yield all trace steps, in the order of the packet's path."""
-    kernel, end, other = path.kernel, path.end, path.other
-    yield from [_host(path)] if end.is_host else _container(path)
+    kernel, src, dst = path.kernel, path.src, path.dst
+    yield from [_host(path)] if src.is_host else _container(path)
     if not kernel.is_admitted:
         yield step(
             "admission",
             BROKEN,
-            f"weave-npc has not admitted {end.title} yet, so all its traffic is blocked",
+            f"weave-npc has not admitted {src.display_name} yet, so all its traffic is blocked",
             "to see the reason, run",
             "weave policy status",
         )
     yield from route_steps(path)
-    if other.endpoint is None:
+    if dst.record is None:
         yield address_step(path)
     elif kernel.entries is not None:
-        mac = other.endpoint["MAC"]
+        mac = dst.record["MAC"]
         yield from _static_neighbours(path, mac)
-        if other.is_local:
-            yield step("forwarding", "ok", f"{other.title} is also on this host, so the bridge forwards to it directly")
+        if dst.is_local:
+            yield step(
+                "forwarding", "ok", f"{dst.display_name} is also on this host, so the bridge forwards to it directly"
+            )
         else:
             yield from (_neighbour(path, kernel.entries, mac), _forwarding(path, kernel.entries, mac), _link(path))
     yield from filter_steps(path)
@@ -59,7 +61,7 @@ def _loss_causes(path: TracePath) -> Iterator[StepReport]:
     """Yield the causes of packet loss other than firewalls: a stopped sleeve, tc filters, qdiscs and IPsec."""
     kernel, host = path.kernel, path.report["Router"]["NickName"]
     yield from map(as_step, process_problems(HostFacts(sleeve=kernel.sleeve)))
-    for found, where in ((kernel.container_loss_causes, path.end.title), (kernel.loss_causes, host)):
+    for found, where in ((kernel.container_loss_causes, path.src.display_name), (kernel.loss_causes, host)):
         for item in loss_cause_findings(where, found):
             made = as_step(item)
             yield {**made, "Command": path.inside(made["Command"])} if found is kernel.container_loss_causes else made
@@ -69,7 +71,7 @@ def _loss_causes(path: TracePath) -> Iterator[StepReport]:
 
 
 def _host(path: TracePath) -> StepReport:
-    bridge, address = path.report["Bridge"], path.end.address
+    bridge, address = path.report["Bridge"], path.src.address
     if address in path.bridge_addresses:
         return step("host", "ok", f"the bridge {bridge['Name']} has {address} and MTU {bridge['MTU']}")
     return step(
@@ -77,48 +79,48 @@ def _host(path: TracePath) -> StepReport:
         BROKEN,
         f"the bridge {bridge['Name']} is missing the address {address}",
         "restore the address",
-        f"weave expose {address}/{(path.end.network or ip_network(address)).prefixlen}",
+        f"weave expose {address}/{(path.src.network or ip_network(address)).prefixlen}",
     )
 
 
 def _container(path: TracePath) -> Iterator[StepReport]:
-    end, inside, name = path.end, path.kernel.inside, path.interface
-    ident = quote(end.report()["ContainerID"])
+    src, inside, name = path.src, path.kernel.inside, path.interface
+    container_id = quote(src.report()["ContainerID"])
     if inside is None and path.kernel.read_error:
-        yield step("container", WARNING, f"cannot inspect {end.title}: {path.kernel.read_error}")
+        yield step("container", WARNING, f"cannot inspect {src.display_name}: {path.kernel.read_error}")
     elif inside is None:
         yield step(
             "container",
             BROKEN,
-            f"{name} is missing in {end.title}, or belongs to another network",
+            f"{name} is missing in {src.display_name}, or belongs to another network",
             "detach the container and attach it again",
-            f"weave detach {ident}; weave attach {ident}",
+            f"weave detach {container_id}; weave attach {container_id}",
         )
     else:
-        yield from list(_wrong_inside(path, inside)) or [
+        yield from list(_interface_faults(path, inside)) or [
             step(
-                "container", "ok", f"{name} is up, on the bridge, with {end.address}, {inside.mac} and MTU {inside.mtu}"
+                "container", "ok", f"{name} is up, on the bridge, with {src.address}, {inside.mac} and MTU {inside.mtu}"
             )
         ]
 
 
-def _wrong_inside(path: TracePath, inside: InsideState) -> Iterator[StepReport]:
+def _interface_faults(path: TracePath, inside: InsideState) -> Iterator[StepReport]:
     """Yield a trace step, with a fix, for each wrong setting of a container's weave interface."""
     kernel, mtu = path.kernel, path.report["Bridge"]["MTU"]
     if not inside.on_bridge:
         yield step(
             "container",
             BROKEN,
-            f"the host-side veth {inside.host_interface} of {path.end.title} is not a port of the bridge",
+            f"the host-side veth {inside.host_interface} of {path.src.display_name} is not a port of the bridge",
             "wait for the router to add the port again",
         )
     if kernel.container is None or kernel.netns is None:
         return
-    same_family = frozenset(item for item in kernel.container.addresses if item.version == path.end.address.version)
+    same_family = frozenset(item for item in kernel.container.addresses if item.version == path.src.address.version)
     found = replace(
         kernel.container.inside,
         addresses=frozenset(
-            item for item in kernel.container.inside.addresses if item.version == path.end.address.version
+            item for item in kernel.container.inside.addresses if item.version == path.src.address.version
         ),
     )
     yield from map(
@@ -148,12 +150,12 @@ def _wrong_inside(path: TracePath, inside: InsideState) -> Iterator[StepReport]:
 def _static_neighbours(path: TracePath, mac: str) -> Iterator[StepReport]:
     """Yield a step for each permanent neighbour entry of the sender that has a wrong MAC."""
     for found in path.kernel.netns.neighbours if path.kernel.netns is not None else ():
-        if found.address == path.other.address and found.mac != mac:
+        if found.address == path.dst.address and found.mac != mac:
             yield step(
                 "neighbour",
                 BROKEN,
-                f"{path.end.title} has a permanent neighbour entry that maps "
-                f"{found.address} to {found.mac}, but {path.other.title} has the MAC {mac}",
+                f"{path.src.display_name} has a permanent neighbour entry that maps "
+                f"{found.address} to {found.mac}, but {path.dst.display_name} has the MAC {mac}",
                 "remove the entry",
                 path.inside(f"ip neigh del {found.address} dev {found.device}"),
                 safe=True,
@@ -161,7 +163,7 @@ def _static_neighbours(path: TracePath, mac: str) -> Iterator[StepReport]:
 
 
 def _neighbour(path: TracePath, entries: NextHop, mac: str) -> StepReport:
-    address = path.other.address
+    address = path.dst.address
     protocol = "ARP" if address.version == 4 else "ND"
     if entries.neighbour is None:
         return step(
@@ -174,14 +176,14 @@ def _neighbour(path: TracePath, entries: NextHop, mac: str) -> StepReport:
             "neighbour",
             BROKEN,
             f"this host answers {protocol} for {address} with {entries.neighbour}, but "
-            f"{path.other.title} has the MAC {mac}",
+            f"{path.dst.display_name} has the MAC {mac}",
             "check whether two containers have that address",
         )
     return step("neighbour", "ok", f"this host answers {protocol}: {address} is at {mac}")
 
 
 def _forwarding(path: TracePath, entries: NextHop, mac: str) -> StepReport:
-    link, expected = path.link, underlay_of(path.report, path.other)
+    link, expected = path.link, underlay_of(path.report, path.dst)
     if entries.device is None:
         return step(
             "forwarding", WARNING, f"the bridge has no FDB entry for {mac}, so its packets are flooded to all hosts"
@@ -198,7 +200,7 @@ def _forwarding(path: TracePath, entries: NextHop, mac: str) -> StepReport:
         return step(
             "forwarding",
             BROKEN,
-            f"the FDB entry for {mac} points to {entries.vtep}, but {path.other.host} is "
+            f"the FDB entry for {mac} points to {entries.vtep}, but {path.dst.host} is "
             f"at {expected}, so another process has changed the entry",
             "to make the router restore the entry, run",
             "weave check",
@@ -208,7 +210,7 @@ def _forwarding(path: TracePath, entries: NextHop, mac: str) -> StepReport:
 
 
 def _link(path: TracePath) -> StepReport:
-    host, link = path.other.host, path.link
+    host, link = path.dst.host, path.link
     if link is None:
         return step(
             "link", BROKEN, f"{host} is no longer part of the mesh", f"check that the router of {host} is running"
@@ -243,20 +245,20 @@ def _link_summary(link: LinkReport) -> str:
 
 
 def _service(path: TracePath, netns: NamespaceState) -> StepReport:
-    flow, title = path.flow, path.end.title
+    flow, display_name = path.flow, path.src.display_name
     found = [item for item in netns.listeners if (item.protocol, item.port) == (flow.protocol, flow.port)]
-    stuck = next((item for item in found if item.is_stuck and item.serves(path.end.address)), None)
+    stuck = next((item for item in found if item.is_stuck and item.serves(path.src.address)), None)
     if stuck is not None:
-        return as_step(stuck_finding("", title, stuck))
-    if any(item.serves(path.end.address) for item in found):
-        return step("service", "ok", f"a process in {title} listens on {flow.title}")
+        return as_step(stuck_finding("", display_name, stuck))
+    if any(item.serves(path.src.address) for item in found):
+        return step("service", "ok", f"a process in {display_name} listens on {flow.display_name}")
     if found:
-        places = ", ".join(f"[{item.address}]" if item.address.version == 6 else f"{item.address}" for item in found)
+        addresses = ", ".join(f"[{item.address}]" if item.address.version == 6 else f"{item.address}" for item in found)
         return step(
             "service",
             BROKEN,
-            f"{title} listens on {flow.title} only at {places}",
-            f"bind the server to all addresses, or to {path.end.address}",
+            f"{display_name} listens on {flow.display_name} only at {addresses}",
+            f"bind the server to all addresses, or to {path.src.address}",
         )
     others = sorted(
         {item.port for item in netns.listeners if item.protocol == flow.protocol and not item.address.is_loopback}
@@ -265,6 +267,6 @@ def _service(path: TracePath, netns: NamespaceState) -> StepReport:
     return step(
         "service",
         BROKEN,
-        f"nothing listens on {flow.title} in {title}{known}",
+        f"nothing listens on {flow.display_name} in {display_name}{known}",
         "start the server, or specify the port that it listens on",
     )

@@ -14,7 +14,7 @@ from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.features.diagnosis.conclusion import HOST_DOWN
 from weave.features.diagnosis.findings.network import unresponsive_router
-from weave.features.diagnosis.trace.endpoints import End, at_address
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint, at_address
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import (
     TraceRequest,
@@ -23,7 +23,7 @@ from weave.features.diagnosis.trace.messages import (
     encode_request,
     encode_steps,
 )
-from weave.features.diagnosis.trace.path import Flow, TracePath, as_step, lan_sides
+from weave.features.diagnosis.trace.path import Flow, TracePath, as_step, lan_directions
 from weave.features.diagnosis.trace.policy import PolicyController
 from weave.features.diagnosis.trace.steps import steps
 from weave.mesh.service import MeshService
@@ -52,40 +52,40 @@ class Tracer:
         self.policy = policy
         self._report = report
 
-    async def between(self, report: Report, src: End, other: End, flow: Flow) -> TraceReport:
+    async def between(self, report: Report, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> TraceReport:
         """Trace the forward and return paths between two endpoints."""
-        sides = [(src, other, flow), *([(other, src, replace(flow, is_back=True))] if other.endpoint else [])]
-        extra = [] if flow.is_healthy else lan_sides(report, src, other, flow)
+        sides = [(src, dst, flow), *([(dst, src, replace(flow, is_return_path=True))] if dst.record else [])]
+        extra = [] if flow.is_healthy else lan_directions(report, src, dst, flow)
         found = await gather(lambda side: self.direction(report, *side), [*sides, *extra])
         if extra:  # show that host only if it blocks the packet
             found[1]["Steps"] = [row for row in found[1]["Steps"] if row["Step"] in HOST_STEPS and row["State"] != "ok"]
-        return {"From": src.report(), "To": other.report(), DIRECTIONS: found if found[-1]["Steps"] else found[:1]}
+        return {"From": src.report(), "To": dst.report(), DIRECTIONS: found if found[-1]["Steps"] else found[:1]}
 
-    async def direction(self, report: Report, end: End, other: End, flow: Flow) -> DirectionReport:
+    async def direction(self, report: Report, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> DirectionReport:
         """Trace the packets that one endpoint sends, on the host of that endpoint."""
-        assert end.endpoint is not None
-        peer, nickname = end.endpoint["Peer"], end.endpoint["NickName"]
-        request = TraceRequest(end.address, other.address, flow, (end.arg, other.arg))
+        assert src.record is not None
+        peer, nickname = src.record["Peer"], src.record["NickName"]
+        request = TraceRequest(src.address, dst.address, flow, (src.arg, dst.arg))
         found = (
-            await self._local(report, end, other, flow)
-            if end.is_local
+            await self._local(report, src, dst, flow)
+            if src.is_local
             else await self._remote(PeerName(peer), nickname, request)
         )
         return {"Peer": peer, "NickName": nickname, "Steps": found}
 
-    async def _local(self, report: Report, end: End, other: End, flow: Flow) -> list[StepReport]:
+    async def _local(self, report: Report, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> list[StepReport]:
         """Return the trace steps for a sender on this host. With `flow.repairs`, first repair the faults found."""
-        found = await self._compare(report, end, other, flow)
+        found = await self._compare(report, src, dst, flow)
         if flow.repairs and any(map(_is_repairable, found)):
             await self._reader.repair()
-            found = await self._compare(self._report(), end, other, flow)
+            found = await self._compare(self._report(), src, dst, flow)
         return [*found, *self._reader.repairs()]
 
-    async def _compare(self, report: Report, end: End, other: End, flow: Flow) -> list[StepReport]:
-        path = TracePath(report, await self._reader.read(end, other, flow), end, other, flow)
-        if end.is_host or (flow.is_back and other.is_host and other.is_local):  # a host may call its own containers
+    async def _compare(self, report: Report, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> list[StepReport]:
+        path = TracePath(report, await self._reader.read(src, dst, flow), src, dst, flow)
+        if src.is_host or (flow.is_return_path and dst.is_host and dst.is_local):  # a host may call its own containers
             return list(steps(path))
-        return [*steps(path), *await self.policy.steps(report, end, other, flow)]
+        return [*steps(path), *await self.policy.steps(report, src, dst, flow)]
 
     async def _remote(self, peer: PeerName, nickname: str, request: TraceRequest) -> list[StepReport]:
         """Request the steps of one direction from a remote router."""
@@ -111,13 +111,13 @@ class Tracer:
         if not (decoded.flow.is_healthy and at_address(self._report(), decoded.source).is_local):
             self._report.expire()  # a stale report must not become a finding
         report = self._report()
-        end = at_address(report, decoded.source, decoded.args[0])
-        other = at_address(report, decoded.destination, decoded.args[1])
-        if not end.is_local:
-            where = f"; it is on {end.endpoint['NickName']}" if end.endpoint is not None else ""
-            return encode_steps([step("router", BROKEN, f"{end.address} is not on this host{where}")])
+        src = at_address(report, decoded.source, decoded.args[0])
+        dst = at_address(report, decoded.destination, decoded.args[1])
+        if not src.is_local:
+            where = f"; it is on {src.record['NickName']}" if src.record is not None else ""
+            return encode_steps([step("router", BROKEN, f"{src.address} is not on this host{where}")])
         try:
-            return encode_steps(await self._local(report, end, other, decoded.flow))
+            return encode_steps(await self._local(report, src, dst, decoded.flow))
         except EnvironmentFailure as exc:
             return encode_steps([step("router", WARNING, f"cannot read the kernel state of this host: {exc}")])
 
