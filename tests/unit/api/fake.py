@@ -405,7 +405,7 @@ class FakeControl:
             [] if state == "ok" else [broken], hosts=["h1", "h2"], unresponsive=[], summary="2 hosts", paths=paths
         )
 
-    async def everywhere(self) -> Mapping[str, Mapping[str, str]]:
+    async def all_hosts(self) -> Mapping[str, Mapping[str, str]]:
         return {"h1": {"router.log": "all is well\n"}}
 
     async def connect(self, targets: Sequence[str], *, replace: bool) -> None:

@@ -155,16 +155,16 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
         "broken link: no reply from h2 on UDP 6783; allow UDP 6783 on both hosts, and check the network between them",
     ),
     (
-        link(BurstResult=quality(1.0, 7.0)),
+        link(Quality=quality(1.0, 7.0)),
         "doubt link: 7% of the packets to h2 are lost; check the NICs, switch ports and load between the hosts",
     ),
-    (link(BurstResult=quality(1.0, 2.0)), ""),
+    (link(Quality=quality(1.0, 2.0)), ""),
     (
-        link(Mode=MODE_SLEEVE, BurstResult=quality(1.0, 99.0)),
+        link(Mode=MODE_SLEEVE, Quality=quality(1.0, 99.0)),
         "broken link: 99% of the packets to h2 are lost; allow UDP 6783 on both hosts",
     ),
     (
-        link(Mode=MODE_SLEEVE, Reason=f"{VXLAN_FAILED}: {BEHIND_NAT}", BurstResult=quality(1.0, 0.0)),
+        link(Mode=MODE_SLEEVE, Reason=f"{VXLAN_FAILED}: {BEHIND_NAT}", Quality=quality(1.0, 0.0)),
         f"note link: traffic to h2 uses the sleeve tunnel, because {BEHIND_NAT}; no action is needed",
     ),
     (taken_over, ""),
@@ -185,7 +185,7 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
     ),
     (left, ""),
     (
-        link(Mode=MODE_SLEEVE, Reason=f"{VXLAN_FAILED}: a firewall", BurstResult=quality(1.0, 0.0)),
+        link(Mode=MODE_SLEEVE, Reason=f"{VXLAN_FAILED}: a firewall", Quality=quality(1.0, 0.0)),
         f"doubt link: traffic to h2 uses the slower sleeve tunnel: {VXLAN_FAILED}: a firewall; allow UDP 6784 on both "
         "hosts",
     ),
@@ -228,7 +228,7 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
 
 def test_a_link_that_starts_is_no_problem() -> None:
     reported = healthy()
-    link(Mode=MODE_SLEEVE, Reason=f"{SLEEVE_STARTS}; a password is set", BurstResult=None)(reported)
+    link(Mode=MODE_SLEEVE, Reason=f"{SLEEVE_STARTS}; a password is set", Quality=None)(reported)
     assert found(reported) == []
 
 

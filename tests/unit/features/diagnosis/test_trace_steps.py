@@ -288,13 +288,13 @@ LINKS = [
     (unknown, "broken", "h2 is no longer part of the mesh"),
     (link(Mode="none", Reason="that peer cannot"), "broken", "there is no link to h2: that peer cannot"),
     (link(Mode="sleeve"), "broken", "no reply from h2 on UDP 6783; allow UDP 6783 on both hosts"),
-    (link(Mode="sleeve", BurstResult=quality(None, 0)), "broken", "no reply from h2 on UDP 6783"),
+    (link(Mode="sleeve", Quality=quality(None, 0)), "broken", "no reply from h2 on UDP 6783"),
     (
-        link(Mode="sleeve", Address="via h3", BurstResult=quality(0.25, 0.5)),
+        link(Mode="sleeve", Address="via h3", Quality=quality(0.25, 0.5)),
         "ok",
         "sleeve via h3, MTU 1450, RTT 0.25 ms, loss 0.5%",
     ),
-    (link(BurstResult=quality(0.25, 5)), "doubt", "5% of the packets to h2 are lost; check the NICs"),
+    (link(Quality=quality(0.25, 5)), "doubt", "5% of the packets to h2 are lost; check the NICs"),
     (link(Reason="no password is set"), "ok", "vxlan to 10.0.0.9, MTU 1450; no password is set"),
 ]
 
@@ -310,7 +310,7 @@ def test_how_the_link_is(change: Callable[[Report], None], state: str, text: str
 
 def test_the_sleeve_has_no_host_to_send_to() -> None:
     reported = network()
-    link(Mode="sleeve", BurstResult=quality(0.25, 0))(reported)
+    link(Mode="sleeve", Quality=quality(0.25, 0))(reported)
     assert found(entries(device="weave-sleeve", vtep=None), reported=reported)["forwarding"] == (
         "ok",
         f"{C2} is forwarded via weave-sleeve",
