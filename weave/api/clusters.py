@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import TypedDict
 
 from weave.addresses import IPAddress, ip_network
-from weave.api.flows import aligned
+from weave.api.text.formatting import aligned
 from weave.api.trace import WARNING, StepReport, step
 
 LOCAL, CONNECTED, UNREACHABLE, CONFLICT, LEFT = "local", "connected", "unreachable", "conflict", "left"

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import TypedDict
 
 from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
-from weave.api.flows import aligned
+from weave.api.text.formatting import aligned
 from weave.api.text.ids import short_id
 from weave.api.trace import BROKEN, StepReport, step
 from weave.api.vip import ANY_OWNER, OwnerPolicy, check_vip, invalid_vip

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import TypedDict
 
-from weave.api.flows import aligned
+from weave.api.text.formatting import aligned
 
 CLUSTERSET_DOMAIN = "clusterset.local"
 MAX_SERVICES = 1000

@@ -1,4 +1,4 @@
-"""Flows: the recent connections between endpoints, as the JSON of `GET /flows` and as a table."""
+"""Flows: the recent connections between endpoints, as the JSON of `GET /flows`; filters and merging."""
 
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import Literal, TypedDict
 
 from weave.addresses import IPNetwork, ip_address, parse_network
+from weave.api.text.formatting import SECONDS
 from weave.errors import LocalError
 from weave.labels import workload_of
 
@@ -20,11 +21,8 @@ MAX_FLOWS = 5000
 MIN_PREFIX_CHARACTERS = 3
 """The shortest id prefix that identifies a container, as in `weave ps`."""
 _PORT = re.compile(r"(tcp/|udp/)?[1-9][0-9]{0,4}|[1-9][0-9]{0,4}/(tcp|udp)", re.ASCII)
-SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 PairKey = tuple[str, str, str, int, bool]
 """The key of a flow: client, server, protocol, port, and an IPv6 flag."""
-UNITS = ("B", "kB", "MB", "GB", "TB")
-STEP = 1000
 
 
 class FlowEndReport(TypedDict):
@@ -142,67 +140,6 @@ def as_network(word: str) -> IPNetwork | None:
         return parse_network(word)
     except LocalError:
         return None
-
-
-def render_flows(report: FlowsReport) -> str:
-    """Render flows as a table, the most recent first."""
-    rows = [("FROM", "TO", "PORT", "CONNECTIONS", "BYTES", "LAST", "VERDICT"), *map(_row, report["Flows"])]
-    lines = aligned(rows, numbers=(3, 4))
-    if not report["Flows"]:
-        lines = ["no connections"]
-    if report["LeftOut"]:
-        lines.append(f"{report['LeftOut']} more are not shown; filter with --from, --to or --port")
-    lines += [f"{host}: {why}" for host, why in sorted(report["Missing"].items())]
-    return "\n".join([*lines, ""])
-
-
-def first_names(names: Sequence[str], limit: int) -> str:
-    """Join up to `limit` names with commas, and count the rest: `h1, h2 and 5 more`."""
-    return ", ".join(names[:limit]) + (f" and {len(names) - limit} more" if len(names) > limit else "")
-
-
-def aligned(rows: Sequence[Sequence[str]], numbers: Collection[int] = ()) -> list[str]:
-    """Return the lines of a table, with the given numeric columns right-aligned."""
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return [
-        "  ".join(
-            cell.rjust(width) if index in numbers else cell.ljust(width)
-            for index, (cell, width) in enumerate(zip(row, widths, strict=True))
-        ).rstrip()
-        for row in rows
-    ]
-
-
-def _row(flow: FlowReport) -> tuple[str, ...]:
-    port = port_words(flow["Protocol"], flow["Port"])
-    return (
-        flow["From"]["Name"],
-        flow["To"]["Name"],
-        port,
-        str(flow["Connections"]),
-        "-" if flow["Bytes"] is None else size(flow["Bytes"]),
-        age(flow["SecondsAgo"]),
-        f"denied by {flow['Policy']}" if flow["Policy"] else flow["Verdict"],
-    )
-
-
-def port_words(protocol: str, port: int) -> str:
-    """Format a port, such as `5432/tcp`. For a protocol without ports, return only the protocol."""
-    return f"{port}/{protocol}" if port else protocol
-
-
-def size(count: int) -> str:
-    """Return a number of bytes as text, such as `1.5 MB`."""
-    value, unit = float(count), 0
-    while value >= STEP and unit < len(UNITS) - 1:
-        value, unit = value / STEP, unit + 1
-    return f"{value:.{1 if unit and value < 10 else 0}f} {UNITS[unit]}"
-
-
-def age(seconds: float) -> str:
-    """Format a duration in the largest unit that fits, such as `5 m` for minutes."""
-    unit = next((unit for unit in ("d", "h", "m") if seconds >= SECONDS[unit]), "s")
-    return f"{seconds / SECONDS[unit]:.0f} {unit}"
 
 
 def parse_duration(text: str) -> int:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import TypedDict
 
-from weave.api.flows import aligned
+from weave.api.text.formatting import aligned
 
 REMOVAL_DEADLINE_S = 300.0
 """The deadline for removing Docker's networks. Disconnecting a container takes about half a second."""

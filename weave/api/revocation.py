@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import TypedDict
 
-from weave.api.flows import aligned
+from weave.api.text.formatting import aligned
 
 
 class RevocationHost(TypedDict):

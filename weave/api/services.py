@@ -15,7 +15,7 @@ from typing import Literal, NotRequired, TypedDict
 
 from weave.addresses import parse_address
 from weave.api.errors import NotFound
-from weave.api.flows import aligned
+from weave.api.text.formatting import aligned
 from weave.api.text.ids import short_id
 from weave.api.vip import ANY_OWNER, OwnerPolicy, VipReport, check_vip, parse_owner_policy, vip_rows
 from weave.defaults import MAX_PORT

@@ -2,7 +2,8 @@
 
 from contextlib import suppress
 
-from weave.api.flows import FlowQuery, merged, render_flows
+from weave.api.flows import FlowQuery, merged
+from weave.api.text.flows import render_flows
 from weave.features.flows.messages import decode_flows, decode_query, decode_requests, encode_flows, encode_query
 from weave.wire import WireError, expect_map, pack, unpack
 

@@ -3,7 +3,8 @@
 import pytest
 
 from tests.unit.api.fake import FLOWS
-from weave.api.flows import MAX_FLOWS, FlowQuery, FlowReport, merged, parse_duration, render_flows
+from weave.api.flows import MAX_FLOWS, FlowQuery, FlowReport, merged, parse_duration
+from weave.api.text.flows import render_flows
 from weave.errors import LocalError
 
 

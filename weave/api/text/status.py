@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from weave.api.clusters import summarise_clusters
-from weave.api.flows import age, aligned
 from weave.api.report import (
     BridgeReport,
     ConnectionReport,
@@ -22,6 +21,7 @@ from weave.api.report import (
     Report,
 )
 from weave.api.services import render_services
+from weave.api.text.formatting import age, aligned
 from weave.api.text.ids import SHORT_CHARACTERS, short_id
 from weave.api.vip import vip_rows
 

@@ -210,7 +210,7 @@ def _print_outcome(
     as_json: bool,
 ) -> None:
     """Print the outcome of a policy change; raise `LocalError` if the change was rolled back."""
-    from weave.api.flows import port_words
+    from weave.api.text.formatting import port_words
 
     lines = [
         f"{flow['From']['Name']} → {flow['To']['Name']} {port_words(flow['Protocol'], flow['Port'])} was denied "

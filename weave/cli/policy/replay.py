@@ -109,7 +109,8 @@ def suggest(
     before you apply them: they allow every recorded connection, wanted or not. Traffic that the current policies deny
     stays denied, unless you name it with --allow.
     """
-    from weave.api.flows import involves, port_words
+    from weave.api.flows import involves
+    from weave.api.text.formatting import port_words
     from weave.cli.policy.flow_history import read_flow_history
     from weave.npc.explain.suggestion import suggest as suggested
     from weave.npc.explain.suggestion import to_allow

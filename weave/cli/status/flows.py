@@ -57,7 +57,8 @@ def flows(
     On a terminal, containers are grouped by workload: `web (3)` is three containers of the workload web. BYTES is the
     sum of both directions. Bytes are not counted for clients outside the container network.
     """
-    from weave.api.flows import parse_duration, render_flows
+    from weave.api.flows import parse_duration
+    from weave.api.text.flows import render_flows
 
     if is_watching and as_json:
         raise click.UsageError("--watch cannot be combined with JSON output")
@@ -88,7 +89,7 @@ def flows(
 
 def _render_by_workload(found: "FlowsReport") -> str:
     """Render flows with one row for each pair of workloads, port and verdict."""
-    from weave.api.flows import render_flows
+    from weave.api.text.flows import render_flows
     from weave.api.workloads import by_workload, workloads_by_address
 
     grouped = by_workload(found, workloads_by_address(client().report()))

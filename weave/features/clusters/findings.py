@@ -11,8 +11,8 @@ from itertools import product
 from weave.addresses import IPAddress, IPNetwork, ip_interface, is_within
 from weave.api.check import THIS_HOST, FindingReport, finding, read_finding
 from weave.api.clusters import CONNECTED, LOCAL, UNREACHABLE, summarise_clusters
-from weave.api.flows import first_names
 from weave.api.report import EndpointReport
+from weave.api.text.formatting import first_names
 from weave.api.trace import BROKEN, WARNING, StepReport, step
 from weave.clusters import Cluster
 from weave.features.clusters.state import ClusterState

@@ -2,9 +2,10 @@
 
 from functools import partial
 
-from weave.api.flows import DEFAULT_SINCE_S, MAX_SINCE_S, FlowQuery, render_flows
+from weave.api.flows import DEFAULT_SINCE_S, MAX_SINCE_S, FlowQuery
 from weave.api.server.operations import ApiCall, Field, FieldShape, Operation
 from weave.api.server.replies import ApiReply
+from weave.api.text.flows import render_flows
 from weave.features.flows.controller import Flows
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from weave.api.flows import first_names
+from weave.api.text.formatting import first_names
 from weave.features.services.gossip import Service, fallback_check, fallback_ports
 
 HAS_SERVICES = "services"

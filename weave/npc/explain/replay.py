@@ -11,7 +11,8 @@ from collections.abc import Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 
-from weave.api.flows import FlowReport, PairKey, age, aligned, pair_key, port_words
+from weave.api.flows import FlowReport, PairKey, pair_key
+from weave.api.text.formatting import age, aligned, port_words
 from weave.errors import LocalError
 from weave.npc.explain.connection import CLUSTER_STAGES, cluster_policy_name
 from weave.npc.explain.recorded import Owners, locate

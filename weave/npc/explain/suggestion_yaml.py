@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
-from weave.api.flows import age, first_names
+from weave.api.text.formatting import age, first_names
 from weave.npc.explain.identity import Workload
 from weave.npc.explain.suggestion import SuggestedPolicy, SuggestedRule, Suggestion
 from weave.npc.policy.manifests import NAME_LABEL

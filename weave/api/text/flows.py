@@ -1,0 +1,29 @@
+"""Render flows as the table of `weave flows`."""
+
+from weave.api.flows import FlowReport, FlowsReport
+from weave.api.text.formatting import age, aligned, port_words, size
+
+
+def render_flows(report: FlowsReport) -> str:
+    """Render flows as a table, the most recent first."""
+    rows = [("FROM", "TO", "PORT", "CONNECTIONS", "BYTES", "LAST", "VERDICT"), *map(_row, report["Flows"])]
+    lines = aligned(rows, numbers=(3, 4))
+    if not report["Flows"]:
+        lines = ["no connections"]
+    if report["LeftOut"]:
+        lines.append(f"{report['LeftOut']} more are not shown; filter with --from, --to or --port")
+    lines += [f"{host}: {why}" for host, why in sorted(report["Missing"].items())]
+    return "\n".join([*lines, ""])
+
+
+def _row(flow: FlowReport) -> tuple[str, ...]:
+    port = port_words(flow["Protocol"], flow["Port"])
+    return (
+        flow["From"]["Name"],
+        flow["To"]["Name"],
+        port,
+        str(flow["Connections"]),
+        "-" if flow["Bytes"] is None else size(flow["Bytes"]),
+        age(flow["SecondsAgo"]),
+        f"denied by {flow['Policy']}" if flow["Policy"] else flow["Verdict"],
+    )

@@ -1,0 +1,45 @@
+"""Format tables, lists of names, ports, sizes and durations as text."""
+
+from collections.abc import Collection, Sequence
+
+SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+UNITS = ("B", "kB", "MB", "GB", "TB")
+STEP = 1000
+
+
+def first_names(names: Sequence[str], limit: int) -> str:
+    """Join up to `limit` names with commas, and count the rest: `h1, h2 and 5 more`."""
+    return ", ".join(names[:limit]) + (f" and {len(names) - limit} more" if len(names) > limit else "")
+
+
+def aligned(rows: Sequence[Sequence[str]], numbers: Collection[int] = ()) -> list[str]:
+    """Return the lines of a table, with the given numeric columns right-aligned."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return [
+        "  ".join(
+            cell.rjust(width) if index in numbers else cell.ljust(width)
+            for index, (cell, width) in enumerate(zip(row, widths, strict=True))
+        ).rstrip()
+        for row in rows
+    ]
+
+
+def port_words(protocol: str, port: int) -> str:
+    """Format a port, such as `5432/tcp`. For a protocol without ports, return only the protocol."""
+    return f"{port}/{protocol}" if port else protocol
+
+
+def size(count: int) -> str:
+    """Return a number of bytes as text, such as `1.5 MB`."""
+    value = float(count)
+    unit = 0
+    while value >= STEP and unit < len(UNITS) - 1:
+        value /= STEP
+        unit += 1
+    return f"{value:.{1 if unit and value < 10 else 0}f} {UNITS[unit]}"
+
+
+def age(seconds: float) -> str:
+    """Format a duration in the largest unit that fits, such as `5 m` for minutes."""
+    unit = next((unit for unit in ("d", "h", "m") if seconds >= SECONDS[unit]), "s")
+    return f"{seconds / SECONDS[unit]:.0f} {unit}"
