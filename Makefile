@@ -113,6 +113,7 @@ lint: lint-fast  ## style, types, import rules, rules for async code; the Helm c
 lint-fast: setup-check
 	@$(PY) -m ruff format --check --quiet .
 	@$(PY) -m ruff check .
+	@$(PY) scripts/lint_wiring.py
 	@$(PY) -m mypy
 	@.venv/bin/lint-imports --no-logo
 

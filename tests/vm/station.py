@@ -85,8 +85,8 @@ class Station:
             )
             async with SecureLinks.open(crypt, netns=self.host) as secure, trio.open_nursery() as nursery:
                 self.secure = secure
-                secure.on_send = lambda _peer, payload: self.other.deliver(payload)
-                secure.on_changed = self._changed
+                secure.on_send.subscribe(lambda _peer, payload: self.other.deliver(payload))
+                secure.on_changed.subscribe(self._changed)
                 await nursery.start(secure.run)
                 nursery.start_soon(self._read_mail)
                 nursery.start_soon(self._program)

@@ -15,11 +15,15 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.api.check import FindingReport
+from weave.api.control import ContainerAttachment
 from weave.api.report import EndpointReport, NameReport, Report
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.trace import StepReport
 from weave.api.virtual_servers import VirtualServer
+from weave.hooks import AsyncHook, Hook, QueryHook
 from weave.mesh.gossip.entries import ChannelChange
+from weave.mesh.handshake.reasons import Reason, Refusal
+from weave.mesh.service import AuthenticatedPeer
 from weave.names import PeerName
 from weave.system.reconciler import running_reconcilers
 from weave.wire import Plain
@@ -44,6 +48,14 @@ class Component:
     """The capabilities that this host advertises, so that peers know whether it supports and enables the component."""
     peers_changed: Callable[[frozenset[PeerName]], None] | None = None
     """Called with all reachable peers after a change."""
+    admit_peer: Callable[[AuthenticatedPeer], Reason | Refusal | None] | None = None
+    """Returns the reason to refuse a peer's control connection. The first reason in start-up order is sent."""
+    containers_changed: Callable[[], None] | None = None
+    """Called when a local container has been attached, changed or detached."""
+    before_attach: Callable[[ContainerAttachment], Awaitable[None]] | None = None
+    """Awaited before a container is connected, or gets more addresses."""
+    prepare_container: Callable[[ContainerAttachment], Awaitable[None]] | None = None
+    """Awaited when a container has its interface, before the container is used."""
     metrics: Callable[[], Iterable[Metric]] = tuple
     warnings: Callable[[], Iterable[str]] = tuple
     """The warnings that `weave status` shows."""
@@ -66,17 +78,36 @@ class Component:
 class ComponentRegistry:
     """Dispatches events to the router's components (`Component`), and collects their metrics and warnings."""
 
-    def __init__(self, components: Sequence[Component]) -> None:
-        """`components` lists the router's components in start-up order."""
-        self.components = tuple(components)
+    def __init__(self, components: Sequence[Component] = ()) -> None:
+        self.components: list[Component] = []
+        self.peers_changed = Hook[[frozenset[PeerName]]]()
+        self.admit_peer = QueryHook[[AuthenticatedPeer], Reason | Refusal]()
+        self.containers_changed = Hook[[]]()
+        self.before_attach = AsyncHook[[ContainerAttachment]]()
+        self.prepare_container = AsyncHook[[ContainerAttachment]]()
         self._channels: dict[str, list[Callable[[Sequence[ChannelChange]], None]]] = {}
         self._messages: dict[str, Callable[[PeerName, bytes], None]] = {}
         for component in components:
-            for channel, handle in component.channels.items():
-                self._channels.setdefault(channel, []).append(handle)
-            if self._messages.keys() & component.messages.keys():
-                raise ValueError(f"{component.name} handles the same message kind as another component")
-            self._messages |= component.messages
+            self.add(component)
+
+    def add(self, component: Component) -> None:
+        """Register a component, and subscribe its handlers. Register the components in start-up order."""
+        if self._messages.keys() & component.messages.keys():
+            raise ValueError(f"{component.name} handles the same message kind as another component")
+        self.components.append(component)
+        self._messages |= component.messages
+        for channel, handle in component.channels.items():
+            self._channels.setdefault(channel, []).append(handle)
+        if component.peers_changed is not None:
+            self.peers_changed.subscribe(component.peers_changed)
+        if component.admit_peer is not None:
+            self.admit_peer.subscribe(component.admit_peer)
+        if component.containers_changed is not None:
+            self.containers_changed.subscribe(component.containers_changed)
+        if component.before_attach is not None:
+            self.before_attach.subscribe(component.before_attach)
+        if component.prepare_container is not None:
+            self.prepare_container.subscribe(component.prepare_container)
 
     async def leave(self) -> None:
         """Run the graceful shutdown of all components concurrently."""
@@ -95,12 +126,6 @@ class ComponentRegistry:
         handle = self._messages.get(kind)
         if handle is not None:
             handle(source, payload)
-
-    def peers_changed(self, reachable: frozenset[PeerName]) -> None:
-        """Notify all components of the reachable peers."""
-        for component in self.components:
-            if component.peers_changed is not None:
-                component.peers_changed(reachable)
 
     def features(self) -> dict[str, Plain]:
         """Return the capabilities that the components advertise to peers."""

@@ -42,7 +42,11 @@ class Synced:
     def peers_changed(self, reachable: frozenset[PeerName]) -> None:
         """Record the reachable peers."""
         if reachable - {self._me}:
-            self._has_peer.set()
+            self.set_connected()
+
+    def set_connected(self) -> None:
+        """Start the time in which the peers' state arrives."""
+        self._has_peer.set()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Wait until this router has had time to receive its peers' state after start-up, then mark it as synced."""

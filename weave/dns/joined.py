@@ -28,7 +28,6 @@ class JoinedNames:
     def __init__(self, domain: str) -> None:
         self.reachable: frozenset[PeerName] = frozenset()
         self.recently_reachable: frozenset[PeerName] = frozenset()
-        """The peers whose records are used for a name that has no record on a reachable peer."""
         self._domain = domain
         self._entries: dict[_EntryKey, tuple[Labels, ...]] = {}
         """The names under which each entry is indexed."""
@@ -36,6 +35,14 @@ class JoinedNames:
         """The entries by name. Each entry has the qualified name."""
         self._below: Counter[Labels] = Counter()
         """The number of indexed names in the subdomains of each name."""
+
+    def set_reachable(self, peers: frozenset[PeerName]) -> None:
+        """Set the peers whose records are used."""
+        self.reachable = peers
+
+    def set_recently_reachable(self, peers: frozenset[PeerName]) -> None:
+        """Set the peers whose records are used for a name that has no record on a reachable peer."""
+        self.recently_reachable = peers
 
     def put(self, owner: PeerName, key: bytes, cluster: str, entry: NameEntry) -> None:
         """Add a DNS record, unless its name is outside the weave domain or too long with the cluster label added."""

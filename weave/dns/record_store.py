@@ -23,12 +23,13 @@ If a service and containers in the same network share a name, the name resolves 
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from struct import Struct
 
 from weave.addresses import IPAddress, IPNetwork, ip_address
+from weave.api.exports import CLUSTERSET_DOMAIN
 from weave.dns import rtypes
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.entry import SERVICE, NameEntry, check_registration, decode_name_entry, encode_name_entry
@@ -45,6 +46,7 @@ from weave.dns.labels import (
     wire_of,
 )
 from weave.errors import LocalError
+from weave.hooks import Hook, QueryHook
 from weave.names import PeerName
 from weave.wire import WireError
 
@@ -90,6 +92,7 @@ class RecordStore:
         ranges: Sequence[IPNetwork] = (),
         ttl: int = 1,
         cluster_name: str = "",
+        cluster_zone: ClusterZone | None = None,
     ):
         """Create an empty DNS record store; raise `LocalError` if `domain` is not a valid domain."""
         self.domain = domain.lower().rstrip(".") + "."
@@ -102,15 +105,15 @@ class RecordStore:
         self.name_server: Labels = (b"ns", *self.apex)
         """The name in the NS records. It resolves to the listen addresses of this server."""
         self._soa_names = wire_of(self.name_server) + wire_of((b"hostmaster", *self.apex))
-        self.cluster: ClusterZone | None = None
+        self.cluster = cluster_zone
         """The zone of the Kubernetes services, if this server serves it. Call `cluster_changed` after a change."""
-        self.clusterset: ClusterZone | None = None
+        self.clusterset = ClusterZone(CLUSTERSET_DOMAIN, (), is_clusterset=True) if cluster_name else None
         """The zone `clusterset.local`, if the cluster has a name. Call `joined_changed` after a change."""
-        self.network_of: Callable[[IPAddress], str] = lambda _address: COMMON
+        self.find_network = QueryHook[[IPAddress], str]()
         """Returns the name of an address's network. Call `networks_changed` when its results change."""
         self.joined = JoinedNames(self.domain)
         """The names of the joined clusters. Call `joined_changed` after a change."""
-        self.is_syncing: Callable[[], bool] = lambda: False
+        self.is_syncing = QueryHook[[], bool]()
         """Returns whether a restarted router is still waiting for the names of the joined clusters."""
         self._qualified_apex: Labels = (cluster_name.encode(), *self.apex)
         """The suffix of the local cluster's qualified names. Without a cluster name, no name has this suffix."""
@@ -129,8 +132,12 @@ class RecordStore:
         self._services: dict[str, dict[IPAddress, tuple[bytes, bytes]]] = {}
         """The entries of services. Each host derives them locally, so that they do not depend on another host."""
         self._service_addresses: Counter[IPAddress] = Counter()
-        self.on_named: Callable[[IPAddress], None] = lambda _: None
+        self.on_named = Hook[[IPAddress]]()
         """Called with each address whose names may have changed, but not when its host becomes unreachable."""
+
+    def network_of(self, address: IPAddress) -> str:
+        """Return the name of an address's network."""
+        return self.find_network.first(address) or COMMON
 
     # --- changes ----------------------------------------------------------------------------------------------
 
@@ -262,7 +269,7 @@ class RecordStore:
             found = self._at(name, self.apex, qtype)
         elif found.outcome is LookupOutcome.FOREIGN and name[-1:] == (b"arpa",):
             return self._reverse(name, qtype)
-        is_premature = self.is_syncing() and self._may_be_imported(name, found)
+        is_premature = any(self.is_syncing.all()) and self._may_be_imported(name, found)
         return LookupResult(LookupOutcome.SERVFAIL) if is_premature else found
 
     def _may_be_imported(self, name: Labels, found: LookupResult) -> bool:

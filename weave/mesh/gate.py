@@ -1,20 +1,19 @@
-"""The admission rules of a mesh: which pre-shared keys its handshakes use, and which peers may send gossip.
+"""The keys of a mesh: which pre-shared keys its handshakes use, and which connections may carry gossip.
 
-`Gate` admits every peer that has a configured password. `weave.features.revocation` extends `Gate` to replace the
-password at runtime.
+`Gate` has the configured passwords. `weave.features.revocation` extends `Gate` to replace the password at runtime.
+Whether a peer with a valid key is admitted is decided by the hook `MeshService.admit_peer`.
 """
 
 from collections.abc import Mapping
 
 from weave.mesh.handshake.exchange import Established, Hello
-from weave.mesh.handshake.reasons import Reason
 from weave.mesh.link import Link
 from weave.mesh.messages import Message
 from weave.wire import Plain
 
 
 class Gate:
-    """Admits every peer that has one of a fixed list of pre-shared keys."""
+    """Offers a fixed list of pre-shared keys, and accepts every message."""
 
     def __init__(self, psks: tuple[bytes, ...]) -> None:
         self._psks = psks
@@ -30,10 +29,6 @@ class Gate:
     def select_psk(self, _responder: Hello, /) -> bytes:
         """Return the pre-shared key to use in an outbound handshake, given the remote peer's hello."""
         return self._psks[0]
-
-    def refusal(self, _remote: Hello, _psk: bytes, /) -> Reason | None:
-        """Return the reason to refuse a peer because of the pre-shared key that it used; None admits the peer."""
-        return None
 
     def opened(self, _link: Link, _established: Established, /) -> None:
         """Register a connection before its first message; raise `HandshakeRefused` to refuse the connection."""

@@ -7,7 +7,7 @@ Invariant: the two meshes exchange no entries. So the IPAM ring, services and VI
 routers of earlier releases receive nothing from other clusters.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
 import trio
@@ -17,11 +17,10 @@ from store.changes import Change
 from weave.mesh import limits
 from weave.mesh.core import MeshCore
 from weave.mesh.gossip import rows
-from weave.mesh.handshake.exchange import Handshake, Hello
-from weave.mesh.handshake.reasons import Refusal
+from weave.mesh.handshake.exchange import Handshake
 from weave.mesh.keepalive import ProbeWatch
 from weave.mesh.link import Link
-from weave.mesh.service import INTER_CLUSTER, MeshService
+from weave.mesh.service import MeshService
 
 REGISTRY_CHANNEL = "clusters"
 EXPORTS_CHANNEL = "exports"
@@ -34,9 +33,7 @@ class InterClusterService(MeshService):
     """Runs the inter-cluster mesh. It has no listener: the local cluster's mesh passes inbound connections to it."""
 
     def __init__(self, local: MeshService, core: MeshCore) -> None:
-        super().__init__(local._identity, core, local._config)
-        self.check_responder: Callable[[Hello], Refusal | None] = lambda _hello: None
-        """Returns the reason to refuse a peer that this mesh has dialled."""
+        super().__init__(local._identity, core, local._config, local.gate)
         self._local = local
         local.inter_cluster = self
 
@@ -52,9 +49,7 @@ class InterClusterService(MeshService):
         link.probe_watch = None if outbound else ProbeWatch()
 
     def _dial_handshake(self, stream: trio.SocketStream) -> Handshake:
-        return self._local._handshake(
-            stream, initiator=True, features={INTER_CLUSTER: True}, check=self.check_responder
-        )
+        return self._local._handshake(stream, initiator=True, dials_inter_cluster=True)
 
 
 class InterClusterStore:

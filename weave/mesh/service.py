@@ -8,10 +8,9 @@ service's nursery.
 import logging
 import secrets
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
-from functools import partial
+from dataclasses import dataclass, field
 from math import floor
 
 import trio
@@ -20,6 +19,7 @@ from store.changes import Change
 from weave.addresses import IPAddress, IPNetwork
 from weave.clock import Timer, suspended_s
 from weave.errors import EnvironmentFailure, RemoteError
+from weave.hooks import AsyncHook, Hook, QueryHook
 from weave.logs import RateLimit, fields
 from weave.mesh import limits
 from weave.mesh.core import MeshCore
@@ -96,34 +96,42 @@ class InboundRefusal:
     at: float
 
 
-def _refuse_inter_cluster(hello: Hello) -> Refusal | None:
-    """Return a refusal if the hello asks for the inter-cluster mesh, which this router does not run; otherwise None."""
-    return (Reason.NO_CLUSTER, "") if INTER_CLUSTER in hello.features else None
+@dataclass(frozen=True, slots=True)
+class AuthenticatedPeer:
+    """The remote peer of a handshake, before it is admitted."""
+
+    hello: Hello
+    psk: bytes = field(repr=False)
+    """The pre-shared key that the peer has proved."""
+    is_inter_cluster_responder: bool
+    """Whether the inter-cluster mesh has dialled the peer."""
 
 
 class MeshService:
     """Owns the control connections of this peer, and runs the mesh state machine."""
 
-    def __init__(self, identity: Identity, core: MeshCore, config: ServiceConfig) -> None:
+    def __init__(self, identity: Identity, core: MeshCore, config: ServiceConfig, gate: Gate | None = None) -> None:
+        """Without a `gate`, the mesh uses the pre-shared keys of `config` for as long as it runs."""
         self.core = core
-        self.gate = Gate(config.psks)
+        self.gate = gate or Gate(config.psks)
         self.handshake_failures: Counter[str] = Counter()
         self.terminations = 0
-        self.on_changed: Callable[[str, Sequence[ChannelChange]], None] = lambda _channel, _changes: None
-        self.on_deliver: Callable[[str, PeerName, bytes], None] = lambda _kind, _source, _payload: None
-        self.on_peers_changed: Callable[[], None] = lambda: None
-        self.on_persist: Callable[[Sequence[Change]], None] = lambda _changes: None
+        self.on_changed = Hook[[str, Sequence[ChannelChange]]]()
+        self.on_deliver = Hook[[str, PeerName, bytes]]()
+        self.on_peers_changed = Hook[[]]()
+        self.on_persist = Hook[[Sequence[Change]]]()
         self.invitations = Invitations()
-        self.join_settings: Callable[[], bytes] = lambda: b""
+        self.join_settings = QueryHook[[], bytes]()
         """Returns the encoded `JoinSettings` for a host that presents an invitation token."""
-        self.on_local_event: Callable[[LocalEvent], None] = lambda _event: None
-        self.on_published: Callable[[str], None] = lambda _channel: None
-        self.on_connections_changed: Callable[[], None] = lambda: None
-        self.on_invited: Callable[[Hello], Awaitable[None]] | None = None
+        self.on_local_event = Hook[[LocalEvent]]()
+        self.on_published = Hook[[str]]()
+        self.on_connections_changed = Hook[[]]()
+        self.on_invited = AsyncHook[[Hello]]()
         """Awaited after a token is redeemed and before the join settings are sent; may raise `LinkClosed`."""
-        self.hello_features: Mapping[str, Plain] = {}
-        self.check_peer: Callable[[Hello], Refusal | None] = _refuse_inter_cluster
-        """Returns the reason to refuse a peer because of its cluster."""
+        self.hello_features = QueryHook[[], Mapping[str, Plain]]()
+        """Returns additional fields for the hello message of each handshake."""
+        self.admit_peer = QueryHook[[AuthenticatedPeer], Reason | Refusal]()
+        """Returns the reason to refuse a peer of this mesh or of the inter-cluster mesh; None admits the peer."""
         self.inter_cluster: MeshService | None = None
         """The mesh that spans the joined clusters (`weave.mesh.inter_cluster`); None without `--cluster-name`."""
         self.inbound_refusals: deque[InboundRefusal] = deque(maxlen=MAX_INBOUND_REFUSALS)
@@ -333,10 +341,10 @@ class MeshService:
         if not self.invitations.redeem(token, trio.current_time()):
             return
         log.info("invitation used", extra=fields(nickname=established.hello.nickname, address=address))
-        settings = self.join_settings()  # before any await, so that the settings are those of the token's lifetime
+        # Before any await, so that the settings are those of the token's lifetime.
+        settings = self.join_settings.first() or b""
         with trio.move_on_after(HANDSHAKE_DEADLINE_S):
-            if self.on_invited is not None:
-                await self.on_invited(established.hello)
+            await self.on_invited(established.hello)
             try:
                 await stream.send_all(established.session.seal(settings))
             except trio.BrokenResourceError as exc:
@@ -426,14 +434,9 @@ class MeshService:
         *,
         initiator: bool,
         tokens: Sequence[bytes] = (),
-        features: Mapping[str, Plain] | None = None,
-        check: Callable[[Hello], Refusal | None] | None = None,
+        dials_inter_cluster: bool = False,
     ) -> Handshake:
-        """Create a connection's handshake state machine.
-
-        `features` are extra fields for the hello message. `check`, if given, is called instead of `check_peer` to
-        accept or refuse the remote peer.
-        """
+        """Create a connection's handshake state machine."""
         remote = remote_host(stream)
         hello = Hello(
             identity=self._identity.public,
@@ -445,9 +448,9 @@ class MeshService:
             trusts_remote=self.trusts(remote),
             features={
                 OBSERVED_ADDRESS: remote.packed,
-                **self.hello_features,
+                **{name: value for features in self.hello_features.all() for name, value in features.items()},
                 **self.gate.hello_features(),
-                **(features or {}),
+                **({INTER_CLUSTER: True} if dials_inter_cluster else {}),
             },
         )
         return Handshake(
@@ -457,25 +460,23 @@ class MeshService:
             select_psk=self.gate.select_psk,
             initiator=initiator,
             ephemeral=secrets.token_bytes(32),
-            authorize=partial(self._authorize, check or self.check_peer),
+            authorize=lambda hello, psk: self._authorize(AuthenticatedPeer(hello, psk, dials_inter_cluster)),
         )
 
     def trusts(self, address: IPAddress) -> bool:
         """Return whether container traffic may travel unencrypted to this underlay address."""
         return any(address in subnet for subnet in self._config.trusted_subnets)
 
-    def _authorize(
-        self, check_cluster: Callable[[Hello], Refusal | None], hello: Hello, psk: bytes
-    ) -> Reason | Refusal | None:
-        """Return the reason to refuse an authenticated peer, or None to accept the peer.
-
-        A peer is refused if it is revoked, if its name is pinned to another key, or if `check_cluster` refuses it.
-        """
-        if (reason := self.gate.refusal(hello, psk)) is not None:
+    def _authorize(self, peer: AuthenticatedPeer) -> Reason | Refusal | None:
+        """Return the reason to refuse an authenticated peer, or None to admit the peer."""
+        if (reason := self.admit_peer.first(peer)) is not None:
             return reason
-        if self.core.identity_of(hello.identity.name) not in (None, hello.identity.encode()):
+        identity = peer.hello.identity
+        if self.core.identity_of(identity.name) not in (None, identity.encode()):
             return Reason.DUPLICATE_NAME
-        return check_cluster(hello)
+        if INTER_CLUSTER in peer.hello.features and self.inter_cluster is None:
+            return Reason.NO_CLUSTER, ""
+        return None
 
     def _log_rejected_entries(self, conn: int) -> None:
         """Log the gossip entries that were rejected since the last call. Rejected entries do not close a connection."""

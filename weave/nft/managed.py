@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 import trio
 
 from weave.errors import EnvironmentFailure, WeaveError
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.netlink.codec import GarbledNetlink, KernelReply, Message
 from weave.netlink.connection import NetlinkFailure
@@ -57,11 +58,11 @@ class ManagedTable:
         error message if a load fails.
         """
         self.reconciler = Reconciler(name, self._reconcile, impact=impact, debounce_s=debounce_s)
-        self.on_applied: Callable[[], None] = lambda: None
+        self.on_applied = Hook[[]]()
         """Called after each successful pass."""
-        self.on_damaged: Callable[[TableName], None] = lambda _: None
+        self.on_damaged = Hook[[TableName]]()
         """Called when another program has changed a table, before the repair."""
-        self.on_diverged: Callable[[], None] = lambda: None
+        self.on_diverged = Hook[[]]()
         """Called as soon as the kernel may lack the desired state: after a foreign change, or after a failed load."""
         self._restored_first: list[Callable[[], Awaitable[None]]] = []
         self.changes = 0

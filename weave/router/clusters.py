@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 from weave.addresses import IPAddress
 from weave.api.clusters import ClusterReport
-from weave.api.control import ContainerAttachment
 from weave.api.report import MODE_NONE, MODE_SLEEVE
 from weave.controllers.change_counter import ChangeCounter
 from weave.controllers.component import Component
@@ -35,22 +34,24 @@ class JoinedClusters:
     that cleans up, and only if the state file still has rows of the inter-cluster mesh.
     """
 
-    def __init__(self, router: Controllers, state: SelfState, networks: Networks, services: Services) -> None:
+    def __init__(
+        self, router: Controllers, state: SelfState, networks: Networks, services: Services, pods: PodInterfaces
+    ) -> None:
         self.controller: Clusters | None = None
         self.exports: Exports | None = None
         self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
         """Counts the changes of the endpoints of other clusters."""
         self.base_components: list[Component] = []
         self.components: list[Component] = []
-        self._routes: ClusterRoutes | None = None
+        self.route_components: list[Component] = []
+        """List these before the services: a new container needs its routes before its load balancer table."""
         if router.settings.cluster is not None:
-            self._routes = _cluster_routes(router)
-            self.controller = _controller(router, self._routes, networks, self.endpoint_watch, services)
+            routes = _cluster_routes(router)
+            self.controller = _controller(router, routes, networks, self.endpoint_watch, services, pods)
             self.exports = _exports(router, self.controller, services)
-            self.base_components, self.components = (
-                [self.controller.base_component],
-                [self.controller.component, self.exports.component],
-            )
+            self.base_components = [self.controller.base_component]
+            self.route_components = [Component(name="routes to joined clusters", prepare_container=routes.prepare)]
+            self.components = [self.controller.component, self.exports.component]
         elif any(state.inter_cluster_rows.values()):
             from weave.features.clusters.cleanup import cleanup_component
             from weave.features.exports import cleanup
@@ -60,25 +61,20 @@ class JoinedClusters:
                 cleanup_component(_cluster_routes(router), router.disk, state.inter_cluster_rows),
             ]
 
-    def containers_changed(self) -> None:
-        """Update the exported backends, because a local container has been attached or detached."""
-        if self.exports is not None:
-            self.exports.publisher.reconciler.trigger()
-
-    def share_labels(self, pods: PodInterfaces) -> None:
-        """Publish the labels of this node's pods to other clusters, if the router has a `--cluster-name`."""
-        if self.controller is not None:
-            self.controller.exporter.pod_labels = pods.labels_of
-            pods.watch_labels(partial(self.controller.exporter.channel_changed, endpoints.CHANNEL))
-
-    async def prepare(self, attachment: ContainerAttachment) -> None:
-        """Give a new container its routes to the joined clusters."""
-        if self._routes is not None:
-            await self._routes.prepare(attachment)
-
     def reports(self) -> list[ClusterReport]:
         """Return the status report's rows for clusters; empty without `--cluster-name`."""
         return [] if self.controller is None else self.controller.reports()
+
+
+def joined_addresses(router: Controllers) -> list[IPAddress]:
+    """Return the IPs of the reachable containers of joined clusters."""
+    reachable = router.linked.reachable()
+    return [
+        address.ip
+        for endpoint in router.link_manager.joined_table.endpoints()
+        if endpoint.peer in reachable
+        for address in endpoint.addresses
+    ]
 
 
 def _cluster_routes(router: Controllers) -> "ClusterRoutes":
@@ -106,7 +102,12 @@ def _dead_links(router: Controllers) -> set[PeerName]:
 
 
 def _controller(
-    router: Controllers, routes: "ClusterRoutes", networks: Networks, watch: ChangeCounter, services: Services
+    router: Controllers,
+    routes: "ClusterRoutes",
+    networks: Networks,
+    watch: ChangeCounter,
+    services: Services,
+    pods: PodInterfaces,
 ) -> "Clusters":
     from weave.features.clusters.controller import ClusterHost, Clusters
     from weave.features.clusters.exchange import Imports
@@ -138,10 +139,12 @@ def _controller(
             routes_into=router.datapath.routes_into,
             dead_links=lambda: _dead_links(router),
             joined_subnets=() if settings.route_subnets else settings.ipalloc_default_subnet,
+            pod_labels=pods.labels_of,
         ),
     )
-    networks.on_changed.append(lambda: controller.exporter.channel_changed(names.CHANNEL))
-    router.exposure.on_addresses.append(lambda _addresses: routes.reconciler.trigger())
+    networks.on_changed.subscribe(lambda: controller.exporter.channel_changed(names.CHANNEL))
+    router.exposure.on_addresses.subscribe(lambda _addresses: routes.reconciler.trigger())
+    pods.watch_labels(partial(controller.exporter.channel_changed, endpoints.CHANNEL))
     return controller
 
 
@@ -155,16 +158,6 @@ def _clusterset_ips(router: Controllers) -> "ClusterSetIps":
 
 def _exports(router: Controllers, clusters: "Clusters", services: Services) -> "Exports":
     from weave.features.exports.controller import ExportHost, Exports
-    from weave.mesh.inter_cluster import EXPORTS_CHANNEL
-
-    def joined_addresses() -> list[IPAddress]:
-        reachable = router.linked.reachable()
-        return [
-            address.ip
-            for endpoint in router.link_manager.joined_table.endpoints()
-            if endpoint.peer in reachable
-            for address in endpoint.addresses
-        ]
 
     assert router.inter_cluster is not None
     exports = Exports(
@@ -186,7 +179,7 @@ def _exports(router: Controllers, clusters: "Clusters", services: Services) -> "
         ),
         _clusterset_ips(router),
     )
-    clusters.channels[EXPORTS_CHANNEL], clusters.on_members_changed = exports.table.receive, exports.hosts_changed
-    services.on_changed, services.wait_for_imports = exports.publisher.reconciler.trigger, exports.wait_until_synced
-    services.joined_addresses = joined_addresses
+    clusters.on_members_changed.subscribe(exports.hosts_changed)
+    services.on_changed.subscribe(exports.publisher.reconciler.trigger)
+    services.wait_for_imports.subscribe(exports.wait_until_synced)
     return exports

@@ -18,7 +18,7 @@ from weave.api.report import EndpointReport, Report
 from weave.api.samples import Metric
 from weave.mesh.dialing.dial_address import dial_key
 from weave.mesh.invitations import TOKEN_BYTES, make_token
-from weave.router.components import RouterComponents
+from weave.router.features import RouterFeatures
 from weave.router.invitation import invitation
 from weave.router.state import remember_targets
 
@@ -33,7 +33,7 @@ class StopCallback(Protocol):
 class RouterControl:
     """Implements `weave.api.control.Control` using the router's components."""
 
-    def __init__(self, components: RouterComponents, on_stop: StopCallback) -> None:
+    def __init__(self, components: RouterFeatures, on_stop: StopCallback) -> None:
         self.components = components
         self._on_stop = on_stop
         self._storing_targets = trio.Lock()
@@ -78,7 +78,7 @@ class RouterControl:
         Fail if the network's password cannot be written to a password file.
         """
         mesh, token = self.components.mesh, make_token(secrets.token_bytes(TOKEN_BYTES))
-        mesh.join_settings()
+        mesh.join_settings.first()
         mesh.invitations.open(token, trio.current_time())
         return invitation(self.components.settings, mesh.core.peers(), token)
 

@@ -1,39 +1,20 @@
 """Build the controllers that every router runs, and route events between them. Features depend on these controllers."""
 
 import random
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
-
-import trio
-
-from weave import __version__
-from weave.config.settings import Settings
-from weave.controllers.links.link_manager import CAN_SLEEVE, CAN_VXLAN, CARRIES, ENCRYPTED
-from weave.controllers.links.underlay import Ability
-from weave.controllers.names.name_servers import ANSWERS_NAMES
-from weave.features.flows.controller import COUNTS_FLOWS, KEEPS_FLOW_HISTORY
-from weave.mesh.core import MeshCore
-from weave.mesh.dialing.neighbours import INTER_CLUSTER_FULL_MESH_PEERS
-from weave.mesh.identity import KeyVerifier
-from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
-from weave.mesh.limits import MAX_ADDRESSES
-from weave.mesh.peers import LocalPeer, MeshConfig
-from weave.net import Datapath, DatapathConfig, Keys, SleeveConfig, features_of, has_tap, sleeve_psk
-from weave.router.state import SelfState
-
-if TYPE_CHECKING:
-    from weave.net import SecureLinks
 import secrets
-from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
+import trio
+
 from store import Store
+from weave import __version__
 from weave.addresses import IPInterface, ip_interface
 from weave.api.report import EndpointReport
 from weave.cni.plan import CniSettings
+from weave.config.settings import Settings
 from weave.controllers.change_counter import ChangeCounter
 from weave.controllers.cni import spool
 from weave.controllers.cni.ipam import IpamPlugin
@@ -53,30 +34,49 @@ from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.range_watch import RangeWatch
 from weave.controllers.containers.remote_endpoints import Announced, AnnouncedAddresses, RemoteEndpoints, addresses_in
 from weave.controllers.disk import Disk, Persister
-from weave.controllers.links.link_manager import PROVES, LinkManager
+from weave.controllers.links.link_manager import CAN_SLEEVE, CAN_VXLAN, CARRIES, ENCRYPTED, PROVES, LinkManager
 from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.links.multicast import PUBLISHES_GROUPS, Multicast
 from weave.controllers.links.relays import KIND as STANDBY_KIND
-from weave.controllers.names.name_servers import NameServers
+from weave.controllers.links.underlay import Ability
+from weave.controllers.names.name_servers import ANSWERS_NAMES, NameServers
 from weave.controllers.names.service_names import ServiceNames
 from weave.controllers.rpc import CAPTURE
 from weave.controllers.synced import Synced
 from weave.dns import RecordStore
 from weave.dns.cluster.zone import ClusterZone
+from weave.features.flows.controller import COUNTS_FLOWS, KEEPS_FLOW_HISTORY
 from weave.ipam import Allocators
+from weave.mesh.core import MeshCore
+from weave.mesh.dialing.neighbours import INTER_CLUSTER_FULL_MESH_PEERS
 from weave.mesh.effects import CloneSeen, Foreign, IncarnationBumped, LocalEvent, Resumed
 from weave.mesh.gossip.entries import ChannelChange
+from weave.mesh.identity import KeyVerifier
+from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
+from weave.mesh.limits import MAX_ADDRESSES
+from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.service import MeshService, ServiceConfig
 from weave.names import PeerName
-from weave.net import SleeveClient, VxlanProver
+from weave.net import (
+    Datapath,
+    DatapathConfig,
+    Keys,
+    SleeveClient,
+    SleeveConfig,
+    VxlanProver,
+    features_of,
+    has_tap,
+    sleeve_psk,
+)
 from weave.net.containers.admission import is_guarded
-from weave.router.metrics import mesh_metrics
+from weave.router.metrics import sleeve_metrics
 from weave.router.report_rows import EndpointRows
-from weave.router.state import incarnation_row
+from weave.router.state import SelfState, incarnation_row
 from weave.system.reconciler import Reconciler
 
 if TYPE_CHECKING:
     from weave.controllers.links.direct import DirectPaths
+    from weave.features.revocation.gate import RevocationGate
     from weave.net import SecureLinks
 
 IPAM_KIND = "ipam"
@@ -159,6 +159,15 @@ def mesh_core(
     )
 
 
+def _revocation_gate(me: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...]) -> "RevocationGate | None":
+    """Return the keys of a network whose password `weave revoke` can replace; None without a password."""
+    if not passwords:
+        return None
+    from weave.features.revocation.gate import RevocationGate
+
+    return RevocationGate(me, passwords, psks)
+
+
 class Controllers:
     """Owns the mesh, IPAM, DNS, the datapath, and the controllers that connect them."""
 
@@ -179,6 +188,8 @@ class Controllers:
         self.disk = store = Disk(store)
         self.datapath, self.secure, self.prover = datapath, secure, prover
         self.persister = Persister(store)
+        self.registry = ComponentRegistry()
+        self.revocation_gate = _revocation_gate(me, settings.passwords, psks)
         self.mesh = MeshService(
             state.identity,
             mesh_core(settings, state, uid, datapath, secure),
@@ -190,6 +201,7 @@ class Controllers:
                 uid=uid,
                 trusted_subnets=settings.trusted_subnets,
             ),
+            self.revocation_gate,
         )
         self.inter_cluster = (
             None
@@ -214,6 +226,7 @@ class Controllers:
                 before_request=self.mesh.check_suspension,
             )
         )
+        cluster_zone = ClusterZone(settings.dns_cluster_domain, ranges) if settings.dns_cluster_domain else None
         self.record_store = (
             None
             if settings.no_dns
@@ -223,6 +236,7 @@ class Controllers:
                 ranges=ranges,
                 ttl=settings.dns_ttl,
                 cluster_name="" if settings.cluster is None else settings.cluster.name,
+                cluster_zone=cluster_zone,
             )
         )
         self.sleeve = SleeveClient(sleeve_config(settings, state, datapath, psks))
@@ -246,7 +260,6 @@ class Controllers:
         self.name_registrar = NameRegistrar(store=store, mesh=self.mesh, record_store=self.record_store, me=me)
         self.endpoint_publisher = EndpointPublisher(self.mesh, me)
         self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
-        self.endpoint_publisher.on_changed = self._local_endpoints_changed
         self.exposure = HostExposure(
             store=store,
             datapath=datapath,
@@ -264,8 +277,7 @@ class Controllers:
             admission=Admission(datapath),
             remote_endpoints=remote_endpoints,
         )
-        cluster = settings.dns_cluster_domain
-        self.service_names = ServiceNames(store, self.record_store, ClusterZone(cluster, ranges) if cluster else None)
+        self.service_names = ServiceNames(store, self.record_store, cluster_zone)
         self.synced = Synced(me, expects_peers=bool(self.targets))
         self.name_servers = (
             None
@@ -284,8 +296,7 @@ class Controllers:
             debounce_s=MASQUERADE_DEBOUNCE_S,
         )
         self._endpoint_rows = EndpointRows(me)
-        self.registry = ComponentRegistry(())
-        """Set at start-up."""
+        self._subscribe()
 
     def all_endpoints(self) -> list[EndpointReport]:
         """Return the status report's rows for the container interfaces of all hosts."""
@@ -337,60 +348,98 @@ class Controllers:
         held = {ip_interface(address) for address in self.address_manager.held()}
         return frozenset(held.union(*(endpoint.addresses for endpoint in self.link_manager.living_endpoints())))
 
-    def _base_components(self) -> Sequence[Component]:
-        """Return the components that start first, such as the mesh and IPAM. The others need them to recover state."""
-        keys = {} if self.secure is None else {KEYS_KIND: self.secure.message}
-        ring = {} if self.ipam is None else {IPAM_KIND: self.ipam.message}
-        return [
-            Component(name="disk", tasks=(self.persister.reconciler.run,), warnings=lambda: self.disk.warnings),
-            Component(name="encrypted links", messages=keys, tasks=() if self.secure is None else (self.secure.run,)),
-            Component(
-                name="addresses",
-                messages=ring,
-                tasks=() if self.ipam is None else (self.ipam.run,),
-                channels={IPAM_CHANNEL: self._ring_changed},
-                peers_changed=self._update_ipam_peers,
-                refused=lambda: Counter() if self.ipam is None else self.ipam.refused(),
-            ),
-            *([] if self.name_servers is None else [self.name_servers.component]),
-            Component(name="mesh", tasks=(self.mesh.run,), metrics=partial(mesh_metrics, self.mesh)),
-            Component(name="announcements", tasks=(self.endpoint_publisher.reconciler.run,)),
-        ]
+    def start_mesh(self) -> None:
+        """Dial the configured peers. The components for the mesh and IPAM must be running."""
+        self.mesh.connect(self.targets)
+        if self.ipam is not None and not self.targets:
+            self.ipam.assume_standalone()
 
-    def _direct_component(self) -> Component:
+    @property
+    def ipam_component(self) -> Component:
+        """Return the task and the gossip handlers of IPAM; a component without either if IPAM is disabled."""
+        if self.ipam is None:
+            return Component(name="addresses")
+        return Component(
+            name="addresses",
+            tasks=(self.ipam.run,),
+            messages={IPAM_KIND: self.ipam.message},
+            channels={IPAM_CHANNEL: self._ring_changed},
+            peers_changed=self._update_ipam_peers,
+            refused=self.ipam.refused,
+        )
+
+    @property
+    def encryption_component(self) -> Component | None:
+        """Return the key exchange of the encrypted kernel tunnels, if this host has any."""
+        if self.secure is None:
+            return None
+        return Component(name="encrypted links", messages={KEYS_KIND: self.secure.message}, tasks=(self.secure.run,))
+
+    @property
+    def exposure_component(self) -> Component:
+        """Return the recovery and the tasks of `weave expose`."""
+        return Component(
+            name="host on the network",
+            recover=self.exposure.recover,
+            tasks=(self.exposure.claim_unrecorded, self._masquerade_exemptions.run),
+        )
+
+    @property
+    def containers_component(self) -> Component:
+        """Return the recovery and the garbage collection of attachments, and the handler of remote endpoints."""
+        return Component(
+            name="containers",
+            recover=self.containers.recovery.recover,
+            tasks=(self.containers.collector.run, self.containers.recovery.claim_orphans),
+            channels={endpoints.CHANNEL: self._endpoints_changed},
+            findings=self.containers.findings,
+        )
+
+    @property
+    def direct_component(self) -> Component:
         """Return the component for direct (unencapsulated) links.
 
         If direct links are disabled, the returned component only removes their stale rules.
         """
-        direct = self.link_manager.direct
-        return (
-            direct.component
-            if direct is not None
-            else Component(name="direct links", tasks=(self.datapath.remove_direct_links,))
+        if self.link_manager.direct is None:
+            return Component(name="direct links", tasks=(self.datapath.remove_direct_links,))
+        return self.link_manager.direct.component
+
+    @property
+    def sleeve_component(self) -> Component:
+        """Return the task that supervises the sleeve process."""
+        return Component(
+            name="sleeve",
+            tasks=(self.sleeve.run,),
+            metrics=partial(sleeve_metrics, self.sleeve),
+            warnings=lambda: [] if self.sleeve.failure is None else [self.sleeve.failure],
         )
 
-    def _connect(self) -> None:
-        """Register the handlers for events of the mesh, the tunnels and the controllers, before any task starts."""
-        self.mesh.core.add_features(self.registry.features())
-        self.mesh.on_changed = self.registry.entries_changed
-        self.mesh.on_deliver = self.registry.message
-        self.mesh.on_peers_changed = self._peers_changed
-        self.mesh.on_persist = self.persister.enqueue
-        self.mesh.on_local_event = self._on_local_event
+    def _subscribe(self) -> None:
+        """Subscribe to the hooks of the mesh, the tunnels and the controllers."""
+        self.endpoint_publisher.on_changed.subscribe(self._local_endpoints_changed, self.registry.containers_changed)
+        self.containers.on_attaching.subscribe(self.registry.before_attach)
+        self.containers.on_attached.subscribe(self.registry.prepare_container)
+        self.mesh.admit_peer.subscribe(self.registry.admit_peer.first)
+        self.mesh.on_changed.subscribe(self.registry.entries_changed)
+        self.mesh.on_deliver.subscribe(self.registry.message)
+        self.mesh.on_peers_changed.subscribe(self.peers_changed)
+        self.mesh.on_persist.subscribe(self.persister.enqueue)
+        self.mesh.on_local_event.subscribe(self._on_local_event)
         if self.inter_cluster is not None:
             self.inter_cluster.core.add_features({PROVES: True, PUBLISHES_GROUPS: True})
-            self.inter_cluster.on_deliver = self._inter_cluster_message
+            self.inter_cluster.on_deliver.subscribe(self._inter_cluster_message)
         if self.secure is not None:
-            self.secure.on_send = self._send_keys
-            self.secure.on_changed = self.link_manager.peers_changed
+            self.secure.on_send.subscribe(self._send_keys)
+            self.secure.on_changed.subscribe(self.link_manager.peers_changed)
         if self.name_servers is not None:
-            self.exposure.on_addresses.append(self.name_servers.bridge_has)
-        self.link_manager.on_links = self._peers_changed
-        self.multicast.on_changed = self.link_manager.peers_changed
-        self.prover.on_changed = self.link_manager.peers_changed
-        self.sleeve.on_change = self.link_manager.peers_changed
+            self.exposure.on_addresses.subscribe(self.name_servers.bridge_has)
+        self.link_manager.on_links.subscribe(self.peers_changed)
+        self.multicast.on_changed.subscribe(self.link_manager.peers_changed)
+        self.prover.on_changed.subscribe(self.link_manager.peers_changed)
+        self.sleeve.on_change.subscribe(self.link_manager.peers_changed)
         if self.link_manager.direct is not None:
-            self.link_manager.direct.links.on_changed = self.endpoint_watch.advance
+            self.link_manager.direct.links.on_changed.subscribe(self.endpoint_watch.advance)
 
     def _local_endpoints_changed(self) -> None:
         self.endpoint_watch.advance()
@@ -414,7 +463,8 @@ class Controllers:
             )
             self.ipam.peers_changed(reachable, self.mesh.core.nicknames())
 
-    def _peers_changed(self) -> None:
+    def peers_changed(self) -> None:
+        """Notify all components of the reachable peers."""
         self.registry.peers_changed(self.mesh.core.reachable())
         self.endpoint_watch.advance()
 

@@ -118,7 +118,7 @@ def cluster_connections(
     core, by_peer = mesh.inter_cluster.core, {link.peer: link for link in links}
     rows: list[ConnectionReport] = []
     for view in core.connections():
-        if (cluster := view.features.get(CLUSTER)) != mesh.hello_features.get(CLUSTER):
+        if (cluster := view.features.get(CLUSTER)) != str(settings.cluster):
             row = _live(settings, view, by_peer.get(view.peer), mtu)
             rows.append({**row, "Attrs": {**row["Attrs"], "cluster": str(cluster).partition(" ")[0]}})
     return rows + [

@@ -38,8 +38,9 @@ from weave.nft.hooks import Owner, tables
 from weave.nft.runner import remove
 from weave.page import Access, page_routes
 from weave.router import first_start, reserve
-from weave.router.components import RouterComponents, feature_operations
+from weave.router.components import feature_operations, start_components
 from weave.router.control import RouterControl
+from weave.router.features import RouterFeatures
 from weave.router.host_lock import HostLock, host_lock
 from weave.router.state import SelfState, load_self
 from weave.system.systemd import READY, STOPPING, notify
@@ -206,19 +207,19 @@ class Router:
             else:
                 secure = await stack.enter_async_context(_open_links(config, state, psks, datapath, ability))
             prover = await stack.enter_async_context(VxlanProver.open(config))
-            components = RouterComponents(settings, state, store, datapath, psks, secure, prover)
+            components = RouterFeatures(settings, state, store, datapath, psks, secure, prover)
             async with trio.open_nursery() as nursery:
-                await components.start(nursery, lock.component)
+                await start_components(components, nursery, lock.component)
                 await serve_clients(
                     nursery, RouterControl(components, self.stop), feature_operations(components), settings
                 )
-                components.ready = True
+                components.set_ready(True)
                 log.info("ready", extra=fields(version=__version__, peer=me, nickname=self._settings.nickname))
                 notify(READY)
                 reserve.fill(self._settings.database)
                 await self._stopping.wait()
                 notify(STOPPING)
-                components.ready = False
+                components.set_ready(False)
                 if not self._wipe:
                     components.prepare_restart()
                 with trio.move_on_after(LEAVE_S):

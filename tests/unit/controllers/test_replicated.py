@@ -49,7 +49,7 @@ class Host:
         (self.me,) = self.mesh.core.reachable()
         self.values, self.notified = LwwMap[str, str](), list[Sequence[str]]()
         self.published: list[Change] = []
-        self.mesh.on_persist = self.published.extend
+        self.mesh.on_persist.subscribe(self.published.extend)
         self.map = ReplicatedMap(self.mesh, self.me, self.store, CODEC, self.values, self.notified.append)
 
     async def restarted(self) -> "Host":

@@ -35,7 +35,7 @@ def network_of(address: IPAddress) -> str:
 @pytest.fixture
 def view() -> ContainerView:
     record_store = small_catalogue(ZONE)
-    record_store.network_of = network_of
+    record_store.find_network.subscribe(network_of)
     return ContainerView(record_store)
 
 

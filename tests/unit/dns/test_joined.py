@@ -6,7 +6,6 @@ import pytest
 
 from tests.unit.dns.support import GONE, ME, OTHER, make_query, rcode, read, register
 from weave.dns import NameEntry, RecordStore, rtypes
-from weave.dns.cluster.zone import ClusterZone
 from weave.dns.container_view import ContainerView
 from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of, reverse_of, wire_of
@@ -85,7 +84,6 @@ def test_a_name_without_addresses_gets_servfail_until_the_router_has_synced(
     name: str, rtype: str, expected: str
 ) -> None:
     record_store, query = west(), make_query(name, rtype)
-    record_store.clusterset = ClusterZone("clusterset.local", (), is_clusterset=True)
     responder = Responder(record_store)
 
     def rcodes() -> set[str]:
@@ -95,7 +93,8 @@ def test_a_name_without_addresses_gets_servfail_until_the_router_has_synced(
         )
         return {rcode(read(reply, query)) for reply in replies}
 
-    record_store.is_syncing = lambda: True
+    syncing = [True]
+    record_store.is_syncing.subscribe(lambda: syncing[0])
     assert rcodes() == {expected}
-    record_store.is_syncing = lambda: False
+    syncing[0] = False
     assert "SERVFAIL" not in rcodes()

@@ -17,9 +17,9 @@ TOKEN, OTHER = make_token(b"t" * 20), make_token(b"o" * 20)
 SETTINGS = JoinSettings("secret", ("192.0.2.9:6783",), {"--vxlan-port": "7000"})
 
 
-def inviting(psk: bytes = b"1" * 32, age_s: float = 0) -> MeshService:
+def inviting(psk: bytes = b"1" * 32, age_s: float = 0, settings: JoinSettings = SETTINGS) -> MeshService:
     service = make_service("h1", psk=psk)
-    service.join_settings = SETTINGS.encode
+    service.join_settings.subscribe(settings.encode)
     service.invitations.open(TOKEN, trio.current_time() - age_s)
     return service
 
@@ -35,8 +35,7 @@ async def test_a_token_fetches_the_settings_once_and_makes_no_peer(psk: bytes):
 
 
 async def test_a_host_that_joins_again_is_no_peer_of_its_own():
-    service = inviting()
-    service.join_settings = replace(SETTINGS, peers=("127.0.0.1", "127.0.0.1:7000", *SETTINGS.peers)).encode
+    service = inviting(settings=replace(SETTINGS, peers=("127.0.0.1", "127.0.0.1:7000", *SETTINGS.peers)))
     async with running(service):
         assert await _fetch(address_of(service), TOKEN) == SETTINGS
 

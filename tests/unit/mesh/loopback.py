@@ -10,6 +10,7 @@ from ipaddress import ip_address
 import trio
 
 from weave.mesh.core import MeshCore
+from weave.mesh.gate import Gate
 from weave.mesh.handshake.password import OPEN_PSK
 from weave.mesh.identity import Identity, KeyVerifier
 from weave.mesh.peers import LocalPeer, MeshConfig
@@ -30,7 +31,12 @@ def free_port() -> int:
 
 
 def make_service(
-    nickname: str, *, psk: bytes = OPEN_PSK, seed: bytes | None = None, port: int | None = None
+    nickname: str,
+    *,
+    psk: bytes = OPEN_PSK,
+    seed: bytes | None = None,
+    port: int | None = None,
+    gate: Gate | None = None,
 ) -> MeshService:
     identity, uid = Identity.from_seed(seed or secrets.token_bytes(32)), secrets.randbits(63)
     port = port or free_port()
@@ -56,6 +62,7 @@ def make_service(
         ServiceConfig(
             listen=ip_address("127.0.0.1"), port=port, psks=(psk,), nickname=nickname, uid=uid, trusted_subnets=()
         ),
+        gate,
     )
 
 

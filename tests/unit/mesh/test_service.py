@@ -21,7 +21,7 @@ from weave.mesh.service import OBSERVED_ADDRESS
 async def test_three_peers_find_each_other_from_one_address_and_gossip():
     a, b, c = make_service("a"), make_service("b"), make_service("c")
     received = []
-    c.on_changed = lambda channel, changes: received.extend((channel, change.value) for change in changes)
+    c.on_changed.subscribe(lambda channel, changes: received.extend((channel, change.value) for change in changes))
     async with running(a, b, c):
         b.connect([address_of(a)])
         c.connect([address_of(a)])
@@ -90,8 +90,8 @@ async def test_two_machines_with_one_key_report_each_other():
     seed = secrets.token_bytes(32)
     a, b = make_service("a", seed=seed), make_service("b", seed=seed)
     reported = []
-    a.on_local_event = lambda updates: reported.append(("a", updates))
-    b.on_local_event = lambda updates: reported.append(("b", updates))
+    a.on_local_event.subscribe(lambda updates: reported.append(("a", updates)))
+    b.on_local_event.subscribe(lambda updates: reported.append(("b", updates)))
     async with running(a, b):
         b.connect([address_of(a)])
         await until(lambda: len(reported) == 2)
@@ -104,7 +104,7 @@ async def test_a_suspension_is_reported_once_before_the_next_request(monkeypatch
 
     service = make_service("a")
     reported = []
-    service.on_local_event = reported.append
+    service.on_local_event.subscribe(reported.append)
     service.check_suspension()
     slept[0] += limits.SUSPENDED_S + 1
     service.check_suspension()
@@ -115,7 +115,7 @@ async def test_a_suspension_is_reported_once_before_the_next_request(monkeypatch
 async def test_stalled_process_counts_as_a_suspend(monkeypatch):
     service = make_service("a")
     reported = []
-    service.on_local_event = reported.append
+    service.on_local_event.subscribe(reported.append)
     service.core.start(trio.current_time())
     due = service.core.deadline()
     monkeypatch.setattr(service_module.trio, "current_time", lambda: due + limits.SUSPENDED_S + 1)

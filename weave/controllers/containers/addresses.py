@@ -4,7 +4,7 @@ Without a range (`--ipalloc-range none`) the caller must specify each address, a
 unique.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -16,6 +16,7 @@ from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddre
 from weave.api.errors import Conflict, FeatureOff, NotFound
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
 from weave.errors import LocalError, WeaveError
+from weave.hooks import Hook
 from weave.ipam import AddressNotHeld, AddressTaken, Allocators, Reservation
 from weave.net import AttachRequest, Datapath, Route
 
@@ -45,12 +46,12 @@ class AddressManager:
         self._remote_endpoints = remote_endpoints
         self.bridge: IPInterface | None = None
         """The bridge's own address, once it has one."""
-        self.on_bridge_addresses: Callable[[], None] = lambda: None
-        self.reserved_idents = {
+        self.on_bridge_addresses = Hook[[]]()
+        self._reserved_idents = {
             EXPOSE_IDENT: "is this host; use `weave expose` and `weave hide`",
             EXTERN_IDENT: "owns DNS names that have no container; use `weave dns-add` and `weave dns-remove`",
         }
-        """The ids that are not containers, each with an explanation. A feature may add its own id."""
+        """The ids that are not containers, each with an explanation."""
         self._bridge_lock = trio.Lock()
 
     @property
@@ -67,10 +68,18 @@ class AddressManager:
             )
         return self._ipam
 
+    def reserve_ident(self, ident: str, explanation: str) -> None:
+        """Reserve an id for a feature's own addresses, so that no API request can use the id for a container."""
+        self._reserved_idents[ident] = explanation
+
+    def adopt_bridge_address(self, address: IPInterface | None) -> None:
+        """Use an address that the bridge has from a previous router process as the bridge's own address."""
+        self.bridge = address
+
     def refuse_reserved(self, ident: str) -> None:
         """Raise `LocalError` if `ident` is an IPAM owner id that weave reserves for internal use."""
-        if ident in self.reserved_idents:
-            raise LocalError(f"{ident} is not a container: it {self.reserved_idents[ident]}")
+        if ident in self._reserved_idents:
+            raise LocalError(f"{ident} is not a container: it {self._reserved_idents[ident]}")
 
     def expand(self, requests: Sequence[AddressRequest]) -> list[AddressRequest]:
         """Expand a request for the default subnet into one request for each address family that has a range."""

@@ -7,11 +7,11 @@ Containers that start together are announced in one batch.
 
 import logging
 from collections import Counter
-from collections.abc import Callable
 from dataclasses import replace
 
 from weave.controllers.containers.endpoints import CHANNEL, encode_endpoint, key_of
 from weave.errors import LocalError
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -37,7 +37,7 @@ class EndpointPublisher:
         self.reconciler = Reconciler(
             "endpoints", self._publish, impact="endpoints are not announced", debounce_s=DEBOUNCE_S
         )
-        self.on_changed: Callable[[], None] = lambda: None
+        self.on_changed = Hook[[]]()
 
     def local(self) -> list[Endpoint]:
         """Return the local endpoints, sorted by MAC."""

@@ -6,7 +6,7 @@ network. Exposed IPs are stored, and restored when the router restarts.
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 
@@ -23,6 +23,7 @@ from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import EnvironmentFailure, LocalError
+from weave.hooks import Hook
 from weave.ipam import Reservation
 from weave.logs import fields
 from weave.net import Datapath, Endpoint
@@ -63,9 +64,9 @@ class HostExposure:
         self._lock = trio.Lock()
         """Runs one request at a time, so that a rollback cannot affect another request."""
         self._exposed: dict[IPInterface, _Exposed] = {}
-        self.on_addresses: list[Callable[[Sequence[IPInterface]], None]] = []
+        self.on_addresses = Hook[[Sequence[IPInterface]]]()
         """Called with the addresses of the bridge after each request."""
-        address_manager.on_bridge_addresses = self.announce
+        address_manager.on_bridge_addresses.subscribe(self.announce)
 
     @property
     def is_exposed(self) -> bool:
@@ -113,7 +114,7 @@ class HostExposure:
                 if self._address_manager.is_in_range(address.ip)
             ]
         await self._datapath.restore_exposed([*desired, *self._unrecorded], masqueraded, self._exposed)
-        self._address_manager.bridge = self._bridge_address()
+        self._address_manager.adopt_bridge_address(self._bridge_address())
         self.announce()
 
     async def claim_unrecorded(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -134,7 +135,7 @@ class HostExposure:
                 )
                 await self._remove_from_bridge(address)
         if self._address_manager.bridge is None:
-            self._address_manager.bridge = self._bridge_address()
+            self._address_manager.adopt_bridge_address(self._bridge_address())
 
     async def _remove_from_bridge(self, address: IPInterface) -> None:
         async with self._lock:
@@ -291,5 +292,4 @@ class HostExposure:
             )
         else:
             self._endpoint_publisher.withdraw(self._datapath.bridge_mac, EXPOSE_IDENT, "")
-        for notify in self.on_addresses:
-            notify(addresses)
+        self.on_addresses(addresses)

@@ -5,7 +5,7 @@ containers. Garbage collection detaches containers whose interface no longer exi
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
@@ -35,6 +35,7 @@ from weave.controllers.containers.records import (
 from weave.controllers.containers.recovery import Recovery
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
 from weave.controllers.containers.rollback import rollback_on_error, run_all, shielded
+from weave.hooks import AsyncHook
 from weave.ipam import Reservation
 from weave.labels import check_labels
 from weave.logs import fields
@@ -92,9 +93,9 @@ class Containers:
             resync_s=GC_RESYNC_S,
         )
         self.lost = LostInterfaces()
-        self.on_attaching: Callable[[ContainerAttachment], Awaitable[None]] = _no_hook
+        self.on_attaching = AsyncHook[[ContainerAttachment]]()
         """Awaited before a container is connected, or gets more addresses."""
-        self.on_attached: Callable[[ContainerAttachment], Awaitable[None]] = _no_hook
+        self.on_attached = AsyncHook[[ContainerAttachment]]()
         """Awaited before a new container is used."""
 
     def findings(self) -> Iterable[FindingReport]:
@@ -428,10 +429,6 @@ class Containers:
     async def _release(self, container: str, interface: str, address: IPAddress | None = None) -> None:
         with suppress(NotFound):
             await self._address_manager.release(ident_of(container, interface), address)
-
-
-async def _no_hook(_attachment: ContainerAttachment) -> None:
-    """Do nothing. This is the default for the callbacks that run when a container is attached."""
 
 
 def _refuse_changes(spec: AttachSpec, before: ContainerAttachment) -> None:

@@ -38,6 +38,7 @@ from weave.controllers.links.underlay import (
     within,
 )
 from weave.errors import EnvironmentFailure, RemoteError
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import static_key_of
@@ -104,7 +105,7 @@ class LinkManager:
         """The mode of the link to each reachable peer, and since when."""
         self.failure: str | None = None
         """Why the kernel could not be programmed for any peer. Errors of single devices are not included."""
-        self.on_links: Callable[[], None] = lambda: None
+        self.on_links = Hook[[]]()
         self._settings = settings
         self._mesh = mesh
         self._datapath = datapath

@@ -23,6 +23,15 @@ class LinkedPeers:
         """The peers to which the sleeve link may become idle."""
         self._mesh = mesh
 
+    def set_joined(self, peers: frozenset[PeerName]) -> None:
+        """Set the known peers of the joined clusters."""
+        self.joined = peers
+
+    def set_rendezvous(self, relays: frozenset[PeerName], on_demand: frozenset[PeerName]) -> None:
+        """Set the rendezvous relays, and the peers to which the sleeve link may therefore become idle."""
+        self.rendezvous = relays
+        self.on_demand = on_demand
+
     def peers(self) -> list[PeerView]:
         """Return all known peers, reachable or not, sorted by name."""
         own, inter = self._mesh.core.peers(), self._inter_cluster()

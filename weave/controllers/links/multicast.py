@@ -17,7 +17,7 @@ value  an empty map; unknown keys are skipped
 """
 
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from itertools import chain, repeat
 from math import inf
 
@@ -26,6 +26,7 @@ import trio
 from weave.controllers.component import Component
 from weave.controllers.containers.endpoints import MAC_BYTES
 from weave.errors import EnvironmentFailure
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
@@ -61,6 +62,10 @@ class GroupDirectory:
         self._reporting_since: dict[PeerName, float] = {}
         self._known_since: dict[Mac, float] = {}
         self._deadline = inf
+
+    def set_local(self, membership: Membership) -> None:
+        """Set the groups that this host's containers have joined."""
+        self.local = membership
 
     def claim(self, owner: PeerName, key: bytes, *, holds: bool) -> bool:
         """Record a peer's multicast membership entry; return whether the entry is valid."""
@@ -104,7 +109,7 @@ class Multicast:
     def __init__(self, own_name: PeerName, mesh: MeshService, datapath: Datapath) -> None:
         self.groups = GroupDirectory()
         self.refused = 0
-        self.on_changed: Callable[[], None] = lambda: None
+        self.on_changed = Hook[[]]()
         self._own_name = own_name
         self._mesh = mesh
         self._datapath = datapath
@@ -165,7 +170,7 @@ class Multicast:
         found = self._datapath.members()
         if found == self.groups.local:
             return
-        self.groups.local = found
+        self.groups.set_local(found)
         desired = {ALL_GROUPS} if found.everything else {bytes(mac) for mac in found.macs}
         for key in sorted(desired - self._published):
             self._mesh.publish(CHANNEL, key, _VALUE)

@@ -95,8 +95,8 @@ class NameServers:
             ),
         )
         self._port = DnsPort()
-        self._port.table.on_applied = lambda: self.server.set_rewritten(True)
-        self._port.table.on_diverged = lambda: self.server.set_rewritten(False)
+        self._port.table.on_applied.subscribe(lambda: self.server.set_rewritten(True))
+        self._port.table.on_diverged.subscribe(lambda: self.server.set_rewritten(False))
         self._record_store = record_store
         self._kernel = DnsAddresses(settings.bridge, settings.dns_addresses)
         self._mesh = mesh

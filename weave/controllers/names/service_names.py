@@ -33,8 +33,6 @@ class ServiceNames:
         self._stored: dict[str, bytes] = {}
         self._missing: set[str] | None = None
         """During a complete update: the stored services that the update has not listed yet. Otherwise None."""
-        if record_store is not None:
-            record_store.cluster = zone
 
     @property
     def component(self) -> Component:

@@ -92,6 +92,10 @@ class BackendTracker:
         """Return the backends that were removed from their pool but may still have open connections."""
         return self._former
 
+    def request_scan(self) -> None:
+        """Request a conntrack scan, although no pool has changed."""
+        self.must_scan = True
+
     def update(self, changes: PoolChanges) -> None:
         """Record the changed pools. If a pool has lost a backend, set `must_scan` to request a conntrack scan."""
         for frontend, new in changes.items():

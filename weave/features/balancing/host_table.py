@@ -34,7 +34,7 @@ class HostTable:
         self._is_adopted = False
         self._has_update = False
         self._managed = ManagedTable(label, (name,), self._desired, impact=impact)
-        self._managed.on_applied = self._write_pending
+        self._managed.on_applied.subscribe(self._write_pending)
         self.reconciler = self._managed.reconciler
 
     @property

@@ -32,13 +32,21 @@ from weave.features.clusters.gossip import MAX_VERSION, REGISTRY, cluster_in
 from weave.features.clusters.kernel_routes import ClusterRoutes
 from weave.features.clusters.rendezvous import on_demand_peers, rendezvous_relays
 from weave.features.clusters.state import ClusterState
+from weave.hooks import Hook
+from weave.labels import UNKNOWN_LABELS, Labels, PodLabels
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.handshake.exchange import Hello
 from weave.mesh.handshake.reasons import Reason, Refusal
-from weave.mesh.inter_cluster import REGISTRY_CHANNEL, InterClusterService, InterClusterStore, with_table_prefix
+from weave.mesh.inter_cluster import (
+    REGISTRY_CHANNEL,
+    SHARED_CHANNELS,
+    InterClusterService,
+    InterClusterStore,
+    with_table_prefix,
+)
 from weave.mesh.link import LinkClosed
-from weave.mesh.service import INTER_CLUSTER, MeshService
+from weave.mesh.service import INTER_CLUSTER, AuthenticatedPeer, MeshService
 from weave.names import PeerName
 from weave.net import ForeignRoute
 from weave.system.reconciler import Reconciler
@@ -74,6 +82,8 @@ class ClusterHost:
     """Returns the peers to which container traffic does not pass."""
     joined_subnets: Sequence[IPNetwork] = ()
     """The only local subnets that reach other clusters; empty if this host routes between subnets."""
+    pod_labels: Callable[[Labels], PodLabels] = lambda _endpoint_labels: UNKNOWN_LABELS
+    """Returns the labels of a local endpoint's pod and namespace."""
 
 
 class Clusters:
@@ -83,10 +93,8 @@ class Clusters:
         self, local: Cluster, network_ranges: Sequence[IPNetwork], cluster_peers: Sequence[str], host: ClusterHost
     ) -> None:
         self.state = ClusterState(local, network_ranges)
-        self.exporter = Exporter(host.me, host.mesh, host.inter_cluster, host.network_of)
-        self.channels: dict[str, Callable[[Sequence[ChannelChange]], None]] = {}
-        """The handlers of the inter-cluster channels that other features own."""
-        self.on_members_changed: Callable[[], None] = lambda: None
+        self.exporter = Exporter(host.me, host.mesh, host.inter_cluster, host.network_of, host.pod_labels)
+        self.on_members_changed = Hook[[]]()
         self._host, self._inter, self._cluster_peers = host, host.inter_cluster, tuple(cluster_peers)
         self._importer = Importer(self._inter, host.imports)
         self._registry = ReplicatedMap(
@@ -128,20 +136,21 @@ class Clusters:
 
     def _connect(self) -> None:
         mesh, inter = self._host.mesh, self._inter
-        mesh.hello_features = {CLUSTER: str(self.state.local)}
-        mesh.check_peer, mesh.on_invited = self._check_peer, self._admit
-        mesh.on_published = self.exporter.channel_changed
-        mesh.on_connections_changed = self._reconciler.trigger
-        inter.core.add_features(mesh.hello_features)
-        inter.check_responder = lambda hello: self.state.check_responder(cluster_in(hello.features))
-        inter.on_changed, inter.on_peers_changed = self._entries_changed, self._refresh
-        inter.on_connections_changed = self._cleanup.trigger
-        inter.on_persist = lambda changes: self._host.persister.enqueue(with_table_prefix(changes))
+        features = {CLUSTER: str(self.state.local)}
+        mesh.hello_features.subscribe(lambda: features)
+        mesh.on_invited.subscribe(self._admit)
+        mesh.on_published.subscribe(self.exporter.channel_changed)
+        mesh.on_connections_changed.subscribe(self._reconciler.trigger)
+        inter.core.add_features(features)
+        inter.on_changed.subscribe(self._entries_changed)
+        inter.on_peers_changed.subscribe(self._refresh)
+        inter.on_connections_changed.subscribe(self._cleanup.trigger)
+        inter.on_persist.subscribe(lambda changes: self._host.persister.enqueue(with_table_prefix(changes)))
 
     @property
     def base_component(self) -> Component:
         """Return the task that runs the inter-cluster mesh. Start it before the local mesh accepts connections."""
-        return Component(name="inter-cluster mesh", tasks=(self._inter.run,))
+        return Component(name="inter-cluster mesh", tasks=(self._inter.run,), admit_peer=self._admit_peer)
 
     @property
     def component(self) -> Component:
@@ -226,6 +235,11 @@ class Clusters:
 
     # --- handshakes ----------------------------------------------------------------------------------------------
 
+    def _admit_peer(self, peer: AuthenticatedPeer) -> Refusal | None:
+        if peer.is_inter_cluster_responder:
+            return self.state.check_responder(cluster_in(peer.hello.features))
+        return self._check_peer(peer.hello)
+
     def _check_peer(self, hello: Hello) -> Refusal | None:
         remote = cluster_in(hello.features)
         if CLUSTER in hello.features and remote is None:
@@ -257,9 +271,7 @@ class Clusters:
     def _entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
         if channel == REGISTRY_CHANNEL:
             self._registry.receive(changes)
-        elif channel in self.channels:
-            self.channels[channel](changes)
-        else:
+        elif channel in SHARED_CHANNELS:
             self._importer.entries_changed(channel, changes)
 
     def _refresh(self) -> None:
@@ -276,7 +288,7 @@ class Clusters:
             log.info("cluster removed" if cluster in before else "cluster joined", extra=fields(cluster=cluster))
         own = self._host.mesh.core.nicknames()
         peers = {peer: cluster for peer, cluster in state.joined_peers().items() if peer not in own}
-        self._host.linked.joined = frozenset(peers)
+        self._host.linked.set_joined(frozenset(peers))
         self._importer.set_peers(peers)
         self.on_members_changed()
         self._reconciler.trigger()
@@ -289,7 +301,7 @@ class Clusters:
         relays = rendezvous_relays(self._inter.core.peers(), self.members())
         on_demand = on_demand_peers(self._host.me, linked.joined, relays)
         if (relays, on_demand) != (linked.rendezvous, linked.on_demand):
-            linked.rendezvous, linked.on_demand = relays, on_demand
+            linked.set_rendezvous(relays, on_demand)
             self._host.imports.links_changed()
 
     async def _reconcile(self) -> None:

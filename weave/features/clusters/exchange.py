@@ -33,7 +33,12 @@ class Exporter:
     """Publishes this router's DNS names, endpoints and multicast groups in the inter-cluster mesh."""
 
     def __init__(
-        self, me: PeerName, mesh: MeshService, inter_cluster: MeshService, network_of: Callable[[IPAddress], str]
+        self,
+        me: PeerName,
+        mesh: MeshService,
+        inter_cluster: MeshService,
+        network_of: Callable[[IPAddress], str],
+        pod_labels: Callable[[Labels], PodLabels],
     ) -> None:
         self.reconciler = Reconciler(
             "cluster-exports",
@@ -41,8 +46,7 @@ class Exporter:
             debounce_s=DEBOUNCE_S,
             impact="other clusters do not receive this host's containers and names",
         )
-        self.pod_labels: Callable[[Labels], PodLabels] = lambda _endpoint_labels: UNKNOWN_LABELS
-        """Returns the labels of a local endpoint's pod and namespace."""
+        self._pod_labels = pod_labels
         self._me, self._mesh, self._inter_cluster, self._network_of = me, mesh, inter_cluster, network_of
         self._stale = set(SHARED_CHANNELS)
 
@@ -60,7 +64,7 @@ class Exporter:
                 if channel != names.CHANNEL or self._is_public(entry)
             }
             if channel == endpoints.CHANNEL:
-                desired = with_pod_labels(desired, self.pod_labels)
+                desired = with_pod_labels(desired, self._pod_labels)
             present = {entry.key: entry.value for entry in self._inter_cluster.core.entries_of(channel, self._me)}
             for key in sorted(desired.keys() | present.keys()):
                 if desired.get(key) != present.get(key):
@@ -113,7 +117,7 @@ class Importer:
                 ],
             )
         if self._imports.record_store is not None:
-            self._imports.record_store.joined.reachable = core.reachable()
+            self._imports.record_store.joined.set_reachable(core.reachable())
             self._imports.record_store.joined_changed()
         self._imports.links_changed()
 

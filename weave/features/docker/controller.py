@@ -101,20 +101,20 @@ class DockerService:
         async def trigger_late_start() -> None:
             late_start.trigger()
 
-        self.watcher.on_connected += [
+        self.watcher.on_connected.subscribe(
             trigger_late_start,
             self.names.refresh_all,
             self.reattacher.attach_all,
             self.secondary_networks.connect_all,
             self.service_labels.define_all,
             self.hairpin.docker_started,
-        ]
-        self.watcher.on_event += [
+        )
+        self.watcher.on_event.subscribe(
             self.names.handle_event,
             self.reattacher.handle_event,
             self.secondary_networks.handle_event,
             self.service_labels.handle_event,
-        ]
+        )
         async with trio.open_nursery() as nursery:
             for task in (self.names.run, self.driver.run, late_start.run, self.watcher.run):
                 await nursery.start(task)
@@ -158,9 +158,14 @@ def build_service(
         DockerNames(engine, containers, name_registrar, networks),
     )
     addresses = DockerAddresses(
-        store=store, address_manager=address_manager, ranges=ranges, networks=networks, daemon=daemon
+        store=store,
+        address_manager=address_manager,
+        ranges=ranges,
+        networks=networks,
+        daemon=daemon,
+        in_use=lambda: [address.ip for attachment in containers.attachments() for address in attachment.addresses],
     )
-    networks.on_changed.append(addresses.update_exclusions)
+    networks.on_changed.subscribe(addresses.update_exclusions)
     provisioner = NetworkProvisioner(
         daemon=daemon,
         networks=networks,
@@ -170,7 +175,7 @@ def build_service(
         used=used_addresses,
     )
     policy = ForwardPolicy(lambda: datapath.has_enabled_forwarding and not settings.no_host_firewall)
-    watcher.on_connected += [policy.docker_started, isolation.isolate]
+    watcher.on_connected.subscribe(policy.docker_started, isolation.isolate)
     driver = DockerDriver(
         me=me,
         daemon=daemon,
@@ -186,7 +191,7 @@ def build_service(
         gateways=gateways,
     )
     secondary_networks = SecondaryNetworks(store, engine, secondary_interfaces)
-    secondary_interfaces.on_attached = secondary_networks.attached
+    secondary_interfaces.on_attached.subscribe(secondary_networks.attached)
     return DockerService(
         api_socket,
         daemon,

@@ -17,6 +17,7 @@ from weave.addresses import IPAddress, IPNetwork, is_within, parse_address, pars
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.docker.driver.aliases import NAMES
 from weave.features.docker.engine import Engine, JoiningContainer, reading
+from weave.hooks import Hook
 
 TIMEOUT_S = 1.0
 """The query timeout for a daemon that may be starting. Queries normally take milliseconds."""
@@ -122,7 +123,7 @@ class Daemon:
         self.engine = engine
         self.is_serving = is_serving
         """Returns whether Docker has finished starting, and serves its API."""
-        self.on_connected: Callable[[], None] = lambda: None
+        self.on_connected = Hook[[]]()
         """Called when Docker responds for the first time, and when it responds again after a timeout."""
         self._is_unresponsive = False
         self._became_unresponsive = trio.Event()

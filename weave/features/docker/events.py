@@ -18,6 +18,7 @@ from weave.api.http1 import request_path
 from weave.clock import sleep_about
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.docker.engine import DEADLINE_S, Engine, reading
+from weave.hooks import AsyncHook
 from weave.logs import fields
 
 log = logging.getLogger("weave.docker")
@@ -44,9 +45,9 @@ class EventWatcher:
     """Watches Docker's events and calls the subscribers for each event, sequentially."""
 
     def __init__(self, engine: Engine) -> None:
-        self.on_connected: list[Callable[[], Awaitable[None]]] = []
+        self.on_connected = AsyncHook[[]]()
         """Called whenever the watch connects: at startup, and after each restart of the daemon."""
-        self.on_event: list[Callable[[ContainerEvent], Awaitable[None]]] = []
+        self.on_event = AsyncHook[[ContainerEvent]]()
         self.is_connected = False
         """Docker serves its API, and so has finished starting its containers."""
         self._engine = engine

@@ -59,12 +59,17 @@ class NetworkIsolation:
         """The isolated subnets as of the latest reconciliation."""
         self._uplinks: frozenset[str] | None = None
         self._resync_at = 0.0
-        networks.on_changed.append(self.changed)
+        networks.on_changed.subscribe(self.changed)
 
     @property
     def component(self) -> Component:
         """Return the task that the router runs for network isolation."""
-        return Component(name="isolation of Docker networks", tasks=(self._table.run,), explain=self._explain)
+        return Component(
+            name="isolation of Docker networks",
+            tasks=(self._table.run,),
+            explain=self._explain,
+            containers_changed=self.changed,
+        )
 
     def changed(self) -> None:
         """Reconcile the isolation rules, because networks, containers or exposed subnets may have changed."""

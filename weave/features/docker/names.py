@@ -64,7 +64,7 @@ class DockerNames:
     """Endpoints whose namespace does not exist yet."""
 
     def __post_init__(self) -> None:
-        self.networks.on_changed.append(self._find_networks)
+        self.networks.on_changed.subscribe(self._find_networks)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Answer the DNS queries of the containers that were attached before the router started, until cancelled."""

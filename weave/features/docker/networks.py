@@ -16,7 +16,7 @@ value  map {"n": name, "s": subnets, "f": static IPs, "c": [Compose service, dig
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from store import Store
@@ -27,6 +27,7 @@ from weave.controllers.component import Component
 from weave.controllers.lww import Codec, PeerTable
 from weave.controllers.replicated import GossipTable
 from weave.errors import LocalError
+from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -67,7 +68,7 @@ class Networks:
     """Gossips this host's Docker networks in the channel `networks`, and stores the networks of all hosts."""
 
     def __init__(self, store: Store, mesh: MeshService, me: PeerName) -> None:
-        self.on_changed: list[Callable[[], None]] = []
+        self.on_changed = Hook[[]]()
         """Called after every change of names, subnets or static IPs."""
         self._store = store
         self._me = me
@@ -244,8 +245,7 @@ class Networks:
         for text in sorted(found - self._reported):
             log.warning(text)
         self._reported = found
-        for call in self.on_changed:
-            call()
+        self.on_changed()
 
 
 def encode_network(network: DockerNetwork) -> bytes:

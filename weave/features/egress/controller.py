@@ -146,7 +146,7 @@ class Egress:
         self._tables = ManagedTable(
             "egress", TABLES, self._desired, debounce_s=DEBOUNCE_S, impact="egress rules are not applied on this host"
         )
-        self._tables.on_applied = self._on_applied
+        self._tables.on_applied.subscribe(self._on_applied)
         datapath.masquerade_after(self._tables)
         self._conntrack = Reconciler(
             "egress-conntrack",
@@ -176,6 +176,8 @@ class Egress:
             tasks=(self._tables.run, self._conntrack.run, self._routes.run, self._run_after_sync),
             channels={RULES.channel: self._replica.receive, ENDPOINTS: self._endpoints_changed},
             peers_changed=lambda _reachable: self.trigger(),
+            containers_changed=self.trigger,
+            before_attach=self.prepare,
             features={FEATURE: True},
             warnings=self._warnings,
             virtual_servers=lambda: [

@@ -5,7 +5,7 @@ the same service, the replicated map selects one IP, and the other IP is release
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 
 import trio
@@ -20,6 +20,7 @@ from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import ReplicatedMap
 from weave.features.exports.gossip import CLUSTERSET_IPS
 from weave.features.services.registry import PSEUDO_PEER, Reserve
+from weave.hooks import Hook
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 
@@ -40,7 +41,7 @@ class ClusterSetIps:
     ) -> None:
         self.values = LwwMap[str, tuple[IPAddress, ...]]()
         self.replica = ReplicatedMap(mesh, me, store, CLUSTERSET_IPS, self.values, self._changed)
-        self.on_changed: Callable[[Sequence[str]], None] = lambda _keys: None
+        self.on_changed = Hook[[Sequence[str]]]()
         self._mesh, self._me, self._address_manager, self._reserve = mesh, me, address_manager, reserve
         self._addresses: dict[str, tuple[IPAddress, ...]] = {}
         self._reserved: Counter[IPAddress] = Counter()

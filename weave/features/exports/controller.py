@@ -15,7 +15,7 @@ import trio
 
 from store import Store
 from weave.addresses import IPAddress, IPNetwork
-from weave.api.exports import CLUSTERSET_DOMAIN, MAX_SERVICES, ImportReport
+from weave.api.exports import MAX_SERVICES, ImportReport
 from weave.api.report import EndpointReport
 from weave.api.trace import StepReport
 from weave.api.virtual_servers import VirtualServer
@@ -24,15 +24,15 @@ from weave.controllers.component import Component
 from weave.controllers.lww import PeerTable
 from weave.controllers.names.name_servers import RecentPeers
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable
-from weave.controllers.synced import CATCH_UP_S, SYNC_TIMEOUT_S
+from weave.controllers.synced import Synced
 from weave.dns import RecordStore
-from weave.dns.cluster.zone import ClusterZone
 from weave.features.balancing.pools import Pools
 from weave.features.exports import findings, state
 from weave.features.exports.addresses import ALLOCATES, ClusterSetIps
 from weave.features.exports.gossip import CLUSTERSET_IPS, EXPORTS, Export, is_kubernetes
 from weave.features.exports.publisher import LocalServices, Publisher
 from weave.features.exports.state import ClusterSet, Import
+from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.system.reconciler import Reconciler
@@ -76,8 +76,7 @@ class Exports:
         self._peers = RecentPeers()
         self._changed: set[str] = set()
         self._over_limit: set[str] = set()
-        self._zone = ClusterZone(CLUSTERSET_DOMAIN, (), is_clusterset=True)
-        self._is_connected, self._is_synced = trio.Event(), trio.Event()
+        self._synced = Synced(host.me, expects_peers=True)
         self._reconciler = Reconciler(
             "service-imports",
             self._reconcile,
@@ -93,10 +92,10 @@ class Exports:
             impact="cannot allocate IPs for imported services (see `weave status ipam`)",
         )
         self._must_compact = False
-        addresses.on_changed = self._services_changed
+        host.inter_cluster.on_changed.subscribe(self._entries_changed)
+        addresses.on_changed.subscribe(self._services_changed)
         if host.record_store is not None:
-            host.record_store.clusterset = self._zone
-            host.record_store.is_syncing = lambda: not self.is_synced and bool(host.joined())
+            host.record_store.is_syncing.subscribe(lambda: not self.is_synced and bool(host.joined()))
 
     @property
     def component(self) -> Component:
@@ -112,18 +111,19 @@ class Exports:
             explain=self._explain,
             features={ALLOCATES: True} if self._addresses.can_allocate else {},
             peers_changed=lambda _reachable: self.hosts_changed(),
+            containers_changed=self.publisher.reconciler.trigger,
             refused=lambda: +Counter({"malformed export": self.table.refused + replica.refused}),
         )
 
     @property
     def is_synced(self) -> bool:
         """Return whether this router has had time to receive the exports of all clusters since it started."""
-        return self._is_synced.is_set()
+        return self._synced.is_set()
 
     async def wait_until_synced(self) -> None:
         """Wait for the sync of imported services after a restart, unless the cluster has no ClusterSet IPs."""
         if self._addresses.values.all_keys():
-            await self._is_synced.wait()
+            await self._synced.wait()
 
     def reports(self) -> list[ImportReport]:
         """Return the imported services, sorted by name."""
@@ -135,6 +135,10 @@ class Exports:
     def hosts_changed(self) -> None:
         """Reconcile, because a cluster has joined or left, or the reachability of a host has changed."""
         self._reconciler.trigger()
+
+    def _entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
+        if channel == EXPORTS.channel:
+            self.table.receive(changes)
 
     def _services_changed(self, keys: Sequence[str]) -> None:
         self._changed.update(keys)
@@ -149,10 +153,10 @@ class Exports:
             self._hosts = hosts
             keys.update(self._entries.all_keys())
             if (record_store := self._host.record_store) is not None:
-                record_store.joined.recently_reachable = hosts.reachable | hosts.recent
+                record_store.joined.set_recently_reachable(hosts.reachable | hosts.recent)
                 record_store.joined_changed()
         if hosts.is_connected:
-            self._is_connected.set()
+            self._synced.set_connected()
         self._over_limit = set()
         for key in sorted(keys, key=lambda key: (key not in self._imports, key)):
             self._update(key)
@@ -182,7 +186,10 @@ class Exports:
         if (record_store := self._host.record_store) is None:
             return
         if is_kubernetes(key):
-            self._zone.put(key, None if service is None else state.dns_data(key, service, addresses, self._hosts))
+            assert record_store.clusterset is not None, "the cluster has a name"
+            record_store.clusterset.put(
+                key, None if service is None else state.dns_data(key, service, addresses, self._hosts)
+            )
         else:
             name, _, cluster = key.partition(".")
             record_store.joined.put_service(self._host.me, name, cluster, addresses)
@@ -197,10 +204,7 @@ class Exports:
     async def _run_allocation(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Allocate ClusterSet IPs, after waiting for other hosts to gossip their allocations and exported services."""
         task_status.started()
-        with trio.move_on_after(SYNC_TIMEOUT_S):
-            await self._is_connected.wait()
-            await trio.sleep(CATCH_UP_S)
-        self._is_synced.set()
+        await self._synced.run()
         await self._allocation.run()
 
     def _request_compaction(self) -> None:

@@ -65,7 +65,12 @@ class FlowCache:
             debounce_s=DEBOUNCE_S,
             watch=self._wait_for_proposal,
         )
-        self.component = Component(name="flow cache", tasks=() if self._reason else (self._run,), metrics=self._metrics)
+        self.component = Component(
+            name="flow cache",
+            tasks=() if self._reason else (self._run,),
+            metrics=self._metrics,
+            containers_changed=self.containers_changed,
+        )
 
     def containers_changed(self) -> None:
         """Schedule a poll of the container ports' counters, because a container was attached or detached."""

@@ -103,6 +103,10 @@ class FlowStore:
         self.seen: Totals = {}
         """The kernel's counters at the last reading."""
 
+    def set_baseline(self, totals: Totals) -> None:
+        """Set the counters from which the next `update` computes the increase."""
+        self.seen = totals
+
     def update(self, totals: Totals, now: float) -> None:
         """Add the increase of the kernel's flow counters since the previous poll to the stored flows."""
         for name, counted in totals.items():

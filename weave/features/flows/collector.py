@@ -152,7 +152,7 @@ class FlowCollector:
             impact="connections are not counted",
             advice=ADVICE,
         )
-        self._table.on_damaged = self._table_damaged
+        self._table.on_damaged.subscribe(self._table_damaged)
         self._is_reset = False
         """Another program has deleted the table since the last reading, so the counters have restarted at zero."""
         self._error = ""
@@ -234,7 +234,8 @@ class FlowCollector:
             self._store = await self._resume()
         await self._table.apply()
         if self._is_reset:
-            self._store.seen, self._is_reset = {}, False
+            self._store.set_baseline({})
+            self._is_reset = False
         await trio.to_thread.run_sync(self._read_counters, self._store, self._cached())
 
     def _table_damaged(self, name: TableName) -> None:

@@ -4,7 +4,7 @@ Names are cached as soon as an endpoint or a DNS name changes, because a contain
 flows are read from the kernel.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from weave.addresses import IPAddress, IPNetwork, ip_interface
 from weave.api.flows import FlowEndReport
@@ -23,11 +23,17 @@ class EndpointNames:
     """Maps the IP addresses in flows to the names of containers and hosts."""
 
     def __init__(
-        self, ranges: Sequence[IPNetwork], domain: str, names: Callable[[IPAddress], Sequence[str]] | None
+        self,
+        ranges: Sequence[IPNetwork],
+        domain: str,
+        names: Callable[[IPAddress], Sequence[str]] | None,
+        joined_names: Callable[[IPAddress], Iterable[str]] = lambda _address: (),
     ) -> None:
-        """`names` returns the registered names of an address; None if this router runs without DNS."""
-        self.joined_names: Callable[[IPAddress], Sequence[str]] = lambda _address: ()
-        """Returns the qualified names of an address in a joined cluster."""
+        """`names` returns the registered names of an address; None if this router runs without DNS.
+
+        `joined_names` returns the qualified names of an address in a joined cluster.
+        """
+        self._joined_names = joined_names
         self._ranges = ranges
         self._domain = f".{domain}"
         self._names = names
@@ -92,7 +98,7 @@ class EndpointNames:
         known = self._ends.get(address)
         if known is not None:
             return known
-        name = min(self.joined_names(address), default=str(address)).removesuffix(self._domain)
+        name = min(self._joined_names(address), default=str(address)).removesuffix(self._domain)
         return {"Name": name, "Address": str(address), "NickName": "", "ContainerID": ""}
 
     def is_elsewhere(self, address: IPAddress) -> bool:

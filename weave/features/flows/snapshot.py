@@ -50,10 +50,12 @@ def decode_store(text: str, ends: EndpointNames) -> FlowStore:
             store.flows[key] = CountedFlow(
                 known[client], known[server], key, bool(is_served), float(last), array("Q", slots)
             )
-        store.seen = {
-            name: {bytes.fromhex(key): int(total) for key, total in document["seen"].get(name, {}).items()}
-            for name in SETS
-        }
+        store.set_baseline(
+            {
+                name: {bytes.fromhex(key): int(total) for key, total in document["seen"].get(name, {}).items()}
+                for name in SETS
+            }
+        )
     except (KeyError, TypeError, IndexError, AttributeError, OverflowError, RecursionError) as exc:
         raise ValueError(f"a field of the flow snapshot is missing or has the wrong type: {exc!r}") from exc
     return store

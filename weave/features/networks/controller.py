@@ -33,6 +33,7 @@ from weave.controllers.containers.records import ContainerLocks
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import WeaveError
 from weave.features.networks.records import TABLE, ExtraRecord, Place, decode_record, encode_record, record_key
+from weave.hooks import AsyncHook
 from weave.logs import fields
 from weave.net.containers.secondary_links import SecondaryLinks
 from weave.net.naming import short_id
@@ -66,7 +67,7 @@ class SecondaryInterfaces:
 
         The plugins in `builtin` run in-process. All other plugins run in `mount_namespace`, if it is set.
         """
-        self.on_attached: Callable[[ExtraRecord], Awaitable[None]] | None = None
+        self.on_attached = AsyncHook[[ExtraRecord]]()
         """Called after `weave attach --plugin` has created an interface."""
         self._store = store
         self._builtin = builtin
@@ -109,8 +110,7 @@ class SecondaryInterfaces:
         [made] = await self.add(Place(container, str(netns)), [read_extra(decode(description))])
         async with rollback_on_error() as undo:
             undo.push_async_callback(self.remove, container, owner="", interface=made.extra.interface)
-            if self.on_attached is not None:
-                await self.on_attached(made)
+            await self.on_attached(made)
         return made.attachment
 
     async def add(self, place: Place, desired: Sequence[ExtraInterface]) -> list[ExtraRecord]:

@@ -52,7 +52,9 @@ class PodmanNetworks:
             debounce_s=DEBOUNCE_S,
             impact="other hosts do not know this host's Podman networks",
         )
-        self.component = Component(name="Podman networks", tasks=(self.reconciler.run,))
+        self.component = Component(
+            name="Podman networks", tasks=(self.reconciler.run,), containers_changed=self.reconciler.trigger
+        )
 
     async def _reconcile(self) -> None:
         announced = {

@@ -56,12 +56,17 @@ class PublishedPorts:
             self._desired,
             impact="published ports of Podman containers are unreachable",
         )
-        self._table.on_applied = self._enable_loopback
+        self._table.on_applied.subscribe(self._enable_loopback)
 
     @property
     def component(self) -> Component:
         """Return the startup step and the task that publish ports. The router must recover its containers first."""
-        return Component(name="published ports", recover=self._recover, tasks=(self._table.run,))
+        return Component(
+            name="published ports",
+            recover=self._recover,
+            tasks=(self._table.run,),
+            containers_changed=self.containers_changed,
+        )
 
     def containers_changed(self) -> None:
         """Request an update of the DNAT rules, because a container with published ports may have been detached."""

@@ -7,7 +7,7 @@ it gossips the password's ID. `revoke` waits until every remaining peer has goss
 import logging
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import trio
 
@@ -19,9 +19,9 @@ from weave.controllers.component import Component
 from weave.errors import CannotStore, LocalError, RemoteError
 from weave.features.revocation.gate import PASSWORD_ID, RevocationGate
 from weave.features.revocation.record import ID_BYTES, Record, Secret
-from weave.features.revocation.state import Keyring, remaining_peers
+from weave.features.revocation.state import remaining_peers
 from weave.mesh.handshake.password import stretch
-from weave.mesh.handshake.reasons import printable
+from weave.mesh.handshake.reasons import Reason, printable
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
 from weave.names import PeerName, parse_peer_name
@@ -58,31 +58,41 @@ class Revocations:
     def __init__(
         self,
         me: PeerName,
-        passwords: Sequence[str],
+        gate: RevocationGate,
         meshes: Sequence[MeshService],
         store: Store,
         tunnels: Tunnels,
         *,
         former_hosts: Callable[[], Mapping[PeerName, str]] = dict,
     ) -> None:
-        """`meshes` are the cluster's own mesh and, if it exists, the inter-cluster mesh.
+        """`meshes` are the cluster's own mesh and, if it exists, the inter-cluster mesh. Both use `gate`.
 
         `former_hosts` returns the nicknames of hosts, including hosts that the mesh has forgotten.
         """
-        configured = tuple(map(Secret, passwords, meshes[0].gate.psks()))
-        self._gate = RevocationGate(me, Keyring(configured), meshes)
+        self._gate = gate
         self._me, self._meshes, self._store, self._tunnels = me, meshes, store, tunnels
         self._former_hosts = former_hosts
         self._stored: Record | None = None
         self._has_stale_tunnels = False
         self._reconciler = Reconciler("revocation", self._reconcile, impact="a revocation is incomplete on this host")
         self._merger = Reconciler("revocation merge", self._merge, impact="cannot merge concurrent revocations")
-        self._gate.on_adopted, self._gate.on_concurrent = self._adopted, self._merger.trigger
+        gate.on_password_replaced.subscribe(self._evict)
+        gate.on_adopted.subscribe(self._adopted)
+        gate.on_concurrent.subscribe(self._merger.trigger)
         for mesh in meshes:
             mesh.core.add_features({PASSWORD_ID: b""})
         self._hidden_peer = ""
         if len(meshes) > 1:
             meshes[0].core.add_features({INTER_CLUSTER: True})
+
+    @property
+    def base_component(self) -> Component:
+        """Return the admission check. List it first, so that a revoked peer learns no other reason for a refusal."""
+        return Component(
+            name="revoked peers",
+            recover=self._recover,
+            admit_peer=lambda peer: self._gate.refusal(peer.hello, peer.psk),
+        )
 
     @property
     def component(self) -> Component:
@@ -102,8 +112,8 @@ class Revocations:
         """Return the passwords in use, the primary password first."""
         return tuple(secret.password for secret in self._gate.keyring.secrets)
 
-    async def load(self) -> None:
-        """Load the revocation record from the state file. Call this before the mesh accepts connections."""
+    async def _recover(self) -> None:
+        """Load the revocation record from the state file, before the mesh accepts connections."""
         rows = await self._store.read(TABLE)
         if RECORD_KEY not in rows:
             return
@@ -114,7 +124,8 @@ class Revocations:
                 f"the revocation record in the state file is damaged ({exc}); restore the file from a "
                 "backup, or run `weave reset --force` and join the network again"
             ) from exc
-        keyring = self._gate.keyring = replace(self._gate.keyring, record=self._stored)
+        self._gate.restore(self._stored)
+        keyring = self._gate.keyring
         self._has_stale_tunnels = PENDING_KEY in rows
         self._tunnels.set_psks(keyring.psks)
         if keyring.secrets != keyring.configured:
@@ -234,6 +245,12 @@ class Revocations:
         return {"Revoked": hosts(revoked), "Remaining": hosts(remaining), "Offline": hosts(offline), "Unconfirmed": []}
 
     # --- reconciliation ------------------------------------------------------------------------------------------
+
+    def _evict(self) -> None:
+        """Revoke all invitations, and disconnect the peers that do not get the new password."""
+        for mesh in self._meshes:
+            mesh.invitations.revoke_all()
+            mesh.evict(self._gate.is_kept, Reason.PASSWORD_REPLACED.sentence)
 
     def _adopted(self) -> None:
         """Pass the new keys to the tunnels after a revocation, and schedule the removal of tunnels to revoked hosts.

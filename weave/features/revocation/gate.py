@@ -10,12 +10,13 @@ password. A neighbour that has sent the record no longer relays messages of non-
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from weave.errors import RemoteError
 from weave.features.revocation.record import Order, Record, Secret, merge
 from weave.features.revocation.state import Keyring
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.gate import Gate
 from weave.mesh.handshake.exchange import Established, HandshakeRefused, Hello
@@ -23,7 +24,6 @@ from weave.mesh.handshake.reasons import Reason
 from weave.mesh.invitations import JOINING_PEER
 from weave.mesh.link import Link
 from weave.mesh.messages import Delta, Message, Unicast
-from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.wire import Plain
 
@@ -50,17 +50,22 @@ class _Neighbour:
 class RevocationGate(Gate):
     """Accepts or refuses each peer's control connection, based on the passwords and the revocation record."""
 
-    def __init__(self, me: PeerName, keyring: Keyring, meshes: Sequence[MeshService]) -> None:
-        super().__init__(meshes[0].gate.psks())
-        self.keyring = keyring
+    def __init__(self, me: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...]) -> None:
+        """`psks` are the stretched `passwords`."""
+        super().__init__(psks)
+        self.keyring = Keyring(tuple(map(Secret, passwords, psks)))
         self.refused: Counter[str] = Counter()
-        self.on_adopted: Callable[[], None] = lambda: None
-        self.on_concurrent: Callable[[], None] = lambda: None
+        self.on_password_replaced = Hook[[]]()
+        """Called when the meshes must evict the peers for which `is_kept` is false."""
+        self.on_adopted = Hook[[]]()
+        self.on_concurrent = Hook[[]]()
         """Called when a record has arrived that needs `merge_concurrent`."""
-        self._me, self._meshes = me, meshes
+        self._me = me
         self._neighbours: dict[Link, _Neighbour] = {}
-        for mesh in meshes:
-            mesh.gate = self
+
+    def restore(self, record: Record) -> None:
+        """Apply the stored revocation record, before the first connection."""
+        self.keyring = replace(self.keyring, record=record)
 
     def psks(self) -> tuple[bytes, ...]:
         """Return the current and the retired pre-shared keys. `refusal` decides which peers may use a retired key."""
@@ -133,13 +138,11 @@ class RevocationGate(Gate):
             self._neighbours = {
                 link: neighbour
                 for link, neighbour in self._neighbours.items()
-                if self._is_kept(neighbour.name, neighbour.identity)
+                if self.is_kept(neighbour.name, neighbour.identity)
             }
         self._send_record(list(self._neighbours))  # before the gossip that the eviction causes
         if has_new_keys:
-            for mesh in self._meshes:
-                mesh.invitations.revoke_all()
-                mesh.evict(self._is_kept, Reason.PASSWORD_REPLACED.sentence)
+            self.on_password_replaced()
         self.on_adopted()
 
     def has_concurrent(self) -> bool:
@@ -160,7 +163,7 @@ class RevocationGate(Gate):
         if received is not None and local is not None and self.keyring.order(received) is Order.CONCURRENT:
             self.adopt(merge(local, received, secret))
 
-    def _is_kept(self, peer: PeerName, identity: bytes) -> bool:
+    def is_kept(self, peer: PeerName, identity: bytes) -> bool:
         """Return whether a peer stays in the mesh after a password change."""
         return peer not in self.keyring.revoked and self.keyring.is_member(identity)
 

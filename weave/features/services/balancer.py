@@ -90,7 +90,7 @@ class ClientBalancer:
         if situation.is_complete and before is not None and not before.is_complete:
             self.tables.invalidate()
             self._reported.clear()
-            self.backends.must_scan = True
+            self.backends.request_scan()
 
     async def apply(self) -> None:
         """Update the load balancer tables of all containers, and reset or rebalance connections to former backends."""

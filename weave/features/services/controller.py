@@ -8,7 +8,7 @@ A restarted router leaves the tables in the kernel unchanged until it has synced
 """
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from math import ceil, inf
 
 import trio
@@ -49,6 +49,7 @@ from weave.features.services.registry import Registry, Reserve
 from weave.features.services.report import service_reports
 from weave.features.services.state import ServiceState
 from weave.features.vip.feature import Vips
+from weave.hooks import AsyncHook, Hook
 from weave.ipam import Allocators
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
@@ -87,8 +88,12 @@ class Services:
         containers: Containers,
         endpoints: Callable[[], Iterable[Endpoint]],
         vips: Vips,
+        joined_addresses: Callable[[], Iterable[IPAddress]] = tuple,
     ) -> None:
-        """`endpoints` returns the endpoints of this host and of all reachable hosts."""
+        """`endpoints` returns the endpoints of this host and of all reachable hosts.
+
+        `joined_addresses` returns the IPs of the reachable containers of joined clusters.
+        """
         self._mesh, self._me, self._synced, self._datapath, self._ipam = mesh, me, synced, datapath, ipam
         self._name_registrar, self._exposure, self._containers, self._endpoints = (
             name_registrar,
@@ -97,12 +102,10 @@ class Services:
             endpoints,
         )
         self._vips, self._state = vips, ServiceState()
-        self.on_changed: Callable[[], None] = lambda: None
+        self.on_changed = Hook[[]]()
         """Called when the result of `local_services` may have changed."""
-        self.wait_for_imports: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+        self.wait_for_imports = AsyncHook[[]]()
         """Returns once a restarted router has called `set_imported` for all imported services."""
-        self.joined_addresses: Callable[[], Iterable[IPAddress]] = tuple
-        """Returns the IPs of the reachable containers of joined clusters."""
         self._definitions = ReplicatedMap(
             mesh, me, store, DEFINITIONS, self._state.definitions, self._definitions_changed
         )
@@ -112,7 +115,7 @@ class Services:
         self._balancer = ClientBalancer(
             self._state,
             lambda: clients_of(containers.attachments()),
-            lambda: {*self._container_addresses(), *self.joined_addresses()},
+            lambda: {*self._container_addresses(), *joined_addresses()},
         )
         self._situation: tuple[Situation, frozenset[PeerName]] | None = None
         """The situation and the failed VIP owners at the last pass."""
@@ -150,6 +153,9 @@ class Services:
             impact="unused service IPs are not released",
         )
         vips.controller.subscribe(self._sync.trigger)
+        vips.drain.on_changed.subscribe(self.drain_host)
+        vips.drain.services.subscribe(self.reports)
+        exposure.on_addresses.subscribe(lambda _addresses: self.containers_changed())
 
     @property
     def component(self) -> Component:
@@ -165,6 +171,8 @@ class Services:
             },
             features={HAS_SERVICES: True, HAS_SERVICES_V2: True},
             peers_changed=self._peers_changed,
+            containers_changed=self.containers_changed,
+            prepare_container=self.prepare,
             metrics=self._metrics,
             warnings=self._warnings,
             explain=self._explain,
@@ -228,7 +236,7 @@ class Services:
 
     def drain_host(self, is_drained: bool) -> None:
         """Drain or undrain all backends on this host. This method does not persist the setting."""
-        self._drains.is_host_drained = is_drained
+        self._drains.drain_host(is_drained)
         self._select_all()
 
     def reports(self, name: str | None = None) -> list[ServiceReport]:
@@ -444,7 +452,7 @@ class Services:
 
     async def _resync_all(self) -> None:
         """Run a full resync, to catch renamed containers, expired peers and missed conntrack entries."""
-        self._balancer.backends.must_scan = True
+        self._balancer.backends.request_scan()
         self._select_all()
         self._sync.trigger()
 

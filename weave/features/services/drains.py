@@ -85,6 +85,10 @@ class Drains:
         self.is_host_drained = False
         """Whether all backends on this host are drained, by `weave drain`."""
 
+    def drain_host(self, is_drained: bool) -> None:
+        """Drain or undrain all backends on this host."""
+        self.is_host_drained = is_drained
+
     def is_drained(self, service: str, container: str) -> bool:
         """Return whether a local container is drained as a backend of a service."""
         return self.is_host_drained or bool(self._drains.get((service, container)))

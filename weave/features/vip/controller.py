@@ -92,7 +92,7 @@ class VipController:
         self._renewal = Reconciler(
             "vip-renewal", self._renew, impact="the VIPs of this host may expire", max_backoff_s=RENEWAL_S
         )
-        exposure.on_addresses.append(lambda _addresses: self._election.trigger())
+        exposure.on_addresses.subscribe(lambda _addresses: self._election.trigger())
 
     @property
     def component(self) -> Component:

@@ -24,6 +24,7 @@ from weave.features.vip.controller import VipController
 from weave.features.vip.relay import find_relays, relay_tables
 from weave.features.vip.return_path import UnreachableHosts
 from weave.features.vip.ruleset import ReturnPath, new_backends, return_path_tables
+from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -58,7 +59,7 @@ class DnatController:
         """`ranges` are the container ranges. `endpoints` returns the endpoints of all hosts."""
         self._ranges, self._bridge, self._mesh, self._me, self._vips = tuple(ranges), bridge, mesh, me, vips
         self._endpoints = endpoints
-        self.on_vips: Callable[[frozenset[IPAddress]], None] = lambda _: None
+        self.on_vips = Hook[[frozenset[IPAddress]]]()
         """Called with all external IPs when a frontend is added or removed."""
         self._registry, self._backends = PoolRegistry(), BackendTracker()
         self._pending_sources: set[str] = set()
@@ -91,6 +92,7 @@ class DnatController:
         return Component(
             name="external IPs",
             peers_changed=self._peers_changed,
+            containers_changed=self.containers_changed,
             tasks=(self._dnat.run, self._return_path.run, self._relay.run, self.reconciler.run, self._conntrack.run),
             channels={ENDPOINTS: self._endpoints_changed},
         )

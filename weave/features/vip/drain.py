@@ -6,7 +6,8 @@ it.
 """
 
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
+from itertools import chain
 
 import trio
 
@@ -17,6 +18,7 @@ from weave.api.vip import DrainReport, ownerless_warnings
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
 from weave.features.vip.controller import VipController, poll_until
+from weave.hooks import Hook, QueryHook
 
 log = logging.getLogger("weave.vip")
 
@@ -30,9 +32,11 @@ class HostDrain:
     def __init__(self, store: Store, vips: VipController, nickname: str) -> None:
         self._store, self._vips, self._nickname = store, vips, nickname
         self._lock = trio.Lock()
-        self.on_changed: list[Callable[[bool], None]] = [vips.drain]
+        self.on_changed = Hook[[bool]]()
         """Called with the setting at start-up and after each command."""
-        self.services: Callable[[], Iterable[ServiceReport]] = tuple
+        self.on_changed.subscribe(vips.drain)
+        self.services = QueryHook[[], Iterable[ServiceReport]]()
+        """Returns the services whose backends a drain affects."""
 
     @property
     def component(self) -> Component:
@@ -45,7 +49,7 @@ class HostDrain:
             owned = self._vips.owned() if is_drained else frozenset()
             with trio.CancelScope(shield=True):  # a client that disconnects must not separate the two steps
                 await self._store.commit([Put(TABLE, KEY, b"") if is_drained else Delete(TABLE, KEY)])
-                self._apply(is_drained=is_drained)
+                self.on_changed(is_drained)
             log.info("host drained" if is_drained else "host drain undone")
             with trio.move_on_after(RELEASE_TIMEOUT_S) as scope:
                 await poll_until(lambda: not (is_drained and self._vips.owned()))
@@ -64,7 +68,7 @@ class HostDrain:
         }
 
     def _service_warnings(self) -> Iterator[str]:
-        for service in self.services():
+        for service in chain.from_iterable(self.services.all()):
             hosts = {backend["NickName"] for backend in service["Backends"]}
             serving = {backend["NickName"] for backend in service["Backends"] if backend["State"] == "up"}
             if self._nickname in hosts and serving <= {self._nickname}:
@@ -75,8 +79,4 @@ class HostDrain:
     async def _recover(self) -> None:
         if KEY in await self._store.read(TABLE):
             log.warning("this host is drained; to end the maintenance, run `weave drain --undo`")
-            self._apply(is_drained=True)
-
-    def _apply(self, *, is_drained: bool) -> None:
-        for notify in self.on_changed:
-            notify(is_drained)
+            self.on_changed(True)

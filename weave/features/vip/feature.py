@@ -36,7 +36,7 @@ class Vips:
         self.controller = VipController(settings, mesh, me, exposure, synced)
         self.dnat = DnatController(settings.container_ranges, settings.bridge, mesh, me, self.controller, endpoints)
         reply_routes = ReplyRoutes(settings.bridge, [peer.address for peer in settings.bgp])
-        self.dnat.on_vips = reply_routes.set_vips
+        self.dnat.on_vips.subscribe(reply_routes.set_vips)
         self.load_balancers = LoadBalancers(
             store,
             self.controller,

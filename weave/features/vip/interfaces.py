@@ -49,7 +49,7 @@ class Interfaces:
         """`on_dad` is called with the VIP and the sender's MAC when a DAD probe for an owned VIP arrives."""
         self._bridge, self._on_dad = bridge, on_dad
         self.lan = Lan((), (), bridge)
-        self.prober = Prober()
+        self.prober = Prober(lambda: self.lan.macs)
         self._placement: dict[IPAddress, Nic | str] = {}
         """A cache of `place`."""
         self._owned: dict[IPAddress, Nic] = {}
@@ -99,7 +99,6 @@ class Interfaces:
 
     def _read_lan(self) -> None:
         self.lan, self._placement = lan.read_lan(self._netlink, self._bridge), {}
-        self.prober.own_macs = self.lan.macs
 
     def place(self, vip: IPAddress) -> Nic | str:
         """Return the NIC for a VIP, or the reason why there is none, as of the last `refresh`."""

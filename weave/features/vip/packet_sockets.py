@@ -71,9 +71,9 @@ def _receive(sock: socket.socket) -> Iterator[Packet]:
 class Prober:
     """Sends ARP and NDP probes and announcements. Replies are read only on demand."""
 
-    def __init__(self) -> None:
-        self.own_macs: Collection[str] = ()
-        """A reply from one of these MACs is ignored: it comes from another NIC of this host on the same LAN."""
+    def __init__(self, own_macs: Callable[[], Collection[str]]) -> None:
+        """A reply from one of `own_macs` is ignored: it comes from another NIC of this host on the same LAN."""
+        self._own_macs = own_macs
         self._sockets: dict[Nic, socket.socket] = {}
         self._replies: dict[IPAddress, tuple[int, Packet]] = {}
         """The last reply for each address, with the number of probes that had been sent when the reply was read."""
@@ -112,7 +112,7 @@ class Prober:
 
     def _read_replies(self, nic: Nic) -> None:
         for packet in _receive(self._sockets[nic]) if nic in self._sockets else ():
-            if packet.mac not in self.own_macs:
+            if packet.mac not in self._own_macs():
                 self._replies.pop(packet.address, None)
                 self._replies[packet.address] = self._sent, packet
                 if len(self._replies) > MAX_REPLIES:

@@ -9,7 +9,7 @@ import logging
 import random
 import secrets
 import socket
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 
@@ -18,6 +18,7 @@ import trio
 from weave.addresses import IPAddress, ip_address
 from weave.clock import sleep_about
 from weave.errors import EnvironmentFailure
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.names import PeerName
 from weave.net.crypt import limits
@@ -88,8 +89,8 @@ class SecureLinks:
     """Manages the kernel's encrypted tunnels on this host."""
 
     def __init__(self, config: CryptConfig, netlink: Netlink, namespace: int | None, sockets: ProbeSockets) -> None:
-        self.on_send: Callable[[PeerName, bytes], None] = lambda _peer, _payload: None
-        self.on_changed: Callable[[], None] = lambda: None
+        self.on_send = Hook[[PeerName, bytes]]()
+        self.on_changed = Hook[[]]()
         self._config = config
         self._namespace = namespace
         self._sockets = sockets

@@ -15,6 +15,7 @@ import trio
 from weave.addresses import IPNetwork
 from weave.clock import Timer, sleep_about
 from weave.errors import EnvironmentFailure
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.names import PeerName
 from weave.net.bridge.devices import find
@@ -49,7 +50,7 @@ class DirectLinks:
         self, config: DatapathConfig, networks: Sequence[IPNetwork], near: Callable[[], Mapping[Packed, Mac]]
     ) -> None:
         """`networks` are the container IP ranges; `near` is a callback that returns the local containers' IPs."""
-        self.on_changed: Callable[[], None] = lambda: None
+        self.on_changed = Hook[[]]()
         """Called when the set of hosts that get packets directly changes, or the reason why one does not."""
         self._config, self._networks, self._local = config, tuple(networks), near
         self._proof = DirectProof(config.peer, networks[0], secrets.token_bytes)
@@ -69,7 +70,7 @@ class DirectLinks:
             debounce_s=DEBOUNCE_S,
             impact="container traffic uses VXLAN instead of direct links",
         )
-        self._table.on_applied = self._applied
+        self._table.on_applied.subscribe(self._applied)
         self._planned: frozenset[PeerName] | None = None
         """The peers that have a chain in the latest description of the table; None before the first description."""
         self._routed: frozenset[PeerName] = frozenset()

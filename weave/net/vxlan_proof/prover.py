@@ -7,13 +7,14 @@ bridge.
 
 import secrets
 import socket
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
 
 import trio
 
 from weave.clock import Timer
 from weave.errors import EnvironmentFailure
+from weave.hooks import Hook
 from weave.names import PeerName
 from weave.net.crypt.probe_sockets import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER
 from weave.net.host.namespace import run_in_netns
@@ -34,7 +35,7 @@ class VxlanProver:
     def __init__(
         self, config: DatapathConfig, proof: VxlanProof, inbox: socket.socket, outlets: Mapping[int, socket.socket]
     ) -> None:
-        self.on_changed: Callable[[], None] = lambda: None
+        self.on_changed = Hook[[]]()
         """Called when the set of peers that VXLAN reaches changes."""
         self._config = config
         self._proof = proof

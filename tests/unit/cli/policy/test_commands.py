@@ -221,7 +221,9 @@ def test_policy_is_asked_about_a_container_of_a_service_and_its_port(tmp_path, r
 
 
 def test_policy_output_omits_other_networks(tmp_path, router):
-    router.extras.made = [ExtraAttachment("c1", "net1", "shop/cameras", "", ("192.0.2.5/24",), "shop/web")]
+    router.secondary_interfaces.made = [
+        ExtraAttachment("c1", "net1", "shop/cameras", "", ("192.0.2.5/24",), "shop/web")
+    ]
     with controller(tmp_path / "npc.sock", [{"synced": True, "manifests": PODS}]):
         printed = run("--npc-socket", tmp_path / "npc.sock", "trace", "shop/db", "192.0.2.5", code=1)
     assert "192.0.2.5 is the address of the secondary interface net1 of shop/web in the network shop/cameras" in printed

@@ -58,7 +58,7 @@ def endpoint(mac: str, *addresses: str) -> Endpoint:
 async def test_simultaneous_changes_are_debounced_into_one_announcement(autojump_clock: MockClock) -> None:
     async with announcing() as (endpoint_publisher, mesh):
         changes: list[int] = []
-        endpoint_publisher.on_changed = lambda: changes.append(len(mesh.published))
+        endpoint_publisher.on_changed.subscribe(lambda: changes.append(len(mesh.published)))
         endpoint_publisher.announce(endpoint(MAC, "10.32.0.1/12"))
         endpoint_publisher.announce(endpoint(OTHER, "10.32.0.2/12"))
         assert not mesh.published

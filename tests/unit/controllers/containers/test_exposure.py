@@ -53,7 +53,7 @@ async def test_what_the_kernel_refuses_is_undone_wholly(autojump_clock: MockCloc
 async def test_exposing_that_is_cancelled_at_any_step_is_undone(autojump_clock: MockClock) -> None:
     async with fake_host() as made:
         received: list[list[IPInterface]] = []
-        made.exposure.on_addresses.append(lambda addresses: received.append(sorted(addresses)))
+        made.exposure.on_addresses.subscribe(lambda addresses: received.append(sorted(addresses)))
         before = await made.state()
         for steps in count():
             began = trio.current_time()

@@ -4,9 +4,10 @@ import pytest
 import trio
 
 from store.memory import MemoryStore
-from tests.unit.dns.support import small_catalogue
+from tests.unit.dns.support import ME
 from weave.api.errors import FeatureOff
 from weave.controllers.names.service_names import TABLE, ServiceNames
+from weave.dns import RecordStore
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of
@@ -17,7 +18,8 @@ DB = {"namespace": "shop", "name": "db", "addresses": ["10.96.0.8"]}
 
 
 def names(store, domain="cluster.local."):
-    return ServiceNames(store, small_catalogue(), ClusterZone(domain, []) if domain else None)
+    zone = ClusterZone(domain, []) if domain else None
+    return ServiceNames(store, RecordStore(me=ME, cluster_zone=zone), zone)
 
 
 def knows(made, name):

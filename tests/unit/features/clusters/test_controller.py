@@ -31,6 +31,7 @@ from weave.features.clusters.gossip import decode_cluster
 from weave.features.clusters.kernel_routes import ClusterRoutes
 from weave.features.diagnosis.trace.endpoints import find_pairs
 from weave.install.joining import _fetch
+from weave.labels import UNKNOWN_LABELS
 from weave.mesh.core import MeshCore
 from weave.mesh.identity import KeyVerifier
 from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
@@ -58,9 +59,11 @@ class Routes(ClusterRoutes):
 
 
 class Host:
-    def __init__(self, nickname: str, cluster: str, *cluster_peers: "Host") -> None:
+    def __init__(
+        self, nickname: str, cluster: str, *cluster_peers: "Host", pod_labels=lambda _: UNKNOWN_LABELS
+    ) -> None:
         self.mesh = mesh = make_service(nickname)
-        mesh.join_settings = JoinSettings("", (), {}).encode
+        mesh.join_settings.subscribe(JoinSettings("", (), {}).encode)
         self.me, store = mesh.core._me.name, MemoryStore()
         self.inter = InterClusterService(
             mesh,
@@ -91,8 +94,10 @@ class Host:
                 self.routes,
                 lambda address: "back" if address in ISOLATED else "",
                 lambda _: self.host_routes,
+                pod_labels=pod_labels,
             ),
         )
+        mesh.admit_peer.subscribe(self.clusters.base_component.admit_peer)
 
     def run_container(self, name: str, address: str) -> None:
         interface = ip_interface(f"{address}/13")
@@ -129,7 +134,7 @@ async def join(inviter: Host, cluster: str, version: int = 0) -> JoinSettings:
 async def test_clusters_share_endpoints_and_names_but_a_router_without_a_name_receives_nothing() -> None:
     w1, w2, old = Host("w1", WEST), Host("w2", WEST), make_service("old")
     e1, received = Host("e1", EAST, w1), []
-    old.on_changed = lambda channel, changes: received.extend((channel, change.owner) for change in changes)
+    old.on_changed.subscribe(lambda channel, changes: received.extend((channel, change.owner) for change in changes))
     async with started(w1, w2, e1), running(old):
         w2.mesh.connect([address_of(w1.mesh)])
         old.connect([address_of(w1.mesh)])
@@ -223,7 +228,10 @@ async def test_weave_check_resolves_qualified_names_and_reports_an_unreachable_c
 async def test_a_failed_cluster_peer_is_listed_and_is_an_error_only_if_a_cluster_is_unreachable() -> None:
     w1, down = Host("w1", WEST), Host("w2", WEST)
     e1, e2 = Host("e1", EAST, w1, down), Host("e2", EAST)
-    settings = replace(parse_settings([], {}), cluster_peer=(address_of(w1.mesh), address_of(down.mesh)))
+    settings = replace(
+        parse_settings(["--cluster-name=east", "--ipalloc-range=10.40.0.0/13", "--network-range=10.32.0.0/11"], {}),
+        cluster_peer=(address_of(w1.mesh), address_of(down.mesh)),
+    )
 
     def findings() -> list[str]:
         return [item["State"] for item in e1.clusters.component.findings() if "--cluster-peer" in item["Cause"]]

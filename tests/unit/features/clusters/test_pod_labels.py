@@ -2,8 +2,6 @@
 
 import json
 from ipaddress import ip_interface
-from types import SimpleNamespace
-from typing import Any, cast
 
 import pytest
 
@@ -19,7 +17,6 @@ from weave.labels import MAX_LABELS, POD_NAME, POD_NAMESPACE, POD_UID, UNKNOWN_L
 from weave.mesh.limits import MAX_VALUE_BYTES
 from weave.names import PeerName
 from weave.net import Endpoint
-from weave.router.clusters import JoinedClusters
 
 DB = {"pod": {"app": "db"}, "namespace": {"team": "a"}}
 JOB = {"pod": {"app": "job"}, "namespace": {"team": "a"}}
@@ -119,8 +116,8 @@ def test_endpoints_beyond_the_limit_of_a_host_are_shared_without_labels(monkeypa
 @pytest.mark.slow
 async def test_another_cluster_receives_label_changes_and_a_reused_address_has_no_old_labels() -> None:
     w1, pods = Host("w1", WEST), PodInterfaces(MemoryStore())
-    e1 = Host("e1", EAST, w1)
-    JoinedClusters.share_labels(cast("Any", SimpleNamespace(controller=e1.clusters)), pods)
+    e1 = Host("e1", EAST, w1, pod_labels=pods.labels_of)
+    pods.watch_labels(lambda: e1.clusters.exporter.channel_changed("endpoints"))
 
     def received() -> list[tuple[str, object]]:
         return [(one["labels"][POD_UID], one["kubernetes_labels"]) for one in w1.clusters.endpoints()]

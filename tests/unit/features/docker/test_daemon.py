@@ -26,7 +26,7 @@ class SwitchedEngine:
 async def test_docker_is_asked_until_it_answers_and_again_when_it_has_become_silent(autojump_clock: MockClock) -> None:
     engine, answered = SwitchedEngine(), []
     daemon = Daemon(engine)  # type: ignore[arg-type]
-    daemon.on_connected = lambda: answered.append(trio.current_time())
+    daemon.on_connected.subscribe(lambda: answered.append(trio.current_time()))
     async with trio.open_nursery() as nursery:
         await nursery.start(daemon.run)
         await trio.sleep(60)

@@ -107,7 +107,7 @@ def made(
     addresses = DockerAddresses(
         store=home.store, address_manager=home.address_manager, ranges=ranges, networks=networks, daemon=daemon
     )
-    networks.on_changed.append(addresses.update_exclusions)
+    networks.on_changed.subscribe(addresses.update_exclusions)
     return DockerDriver(
         me=ME,
         daemon=daemon,

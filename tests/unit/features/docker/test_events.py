@@ -35,7 +35,7 @@ async def test_the_stream_is_closed_if_a_container_ends_because_docker_stops(tmp
     await listener.bind(str(tmp_path / "docker.sock"))
     listener.listen()
     events = EventWatcher(Engine(tmp_path / "docker.sock"))
-    events.on_event.append(receive)
+    events.on_event.subscribe(receive)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(trio.serve_listeners, serve, [trio.SocketListener(listener)])
         await nursery.start(events.run)

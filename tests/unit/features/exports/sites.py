@@ -27,7 +27,6 @@ from weave.kube.informer import Informer
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.nodes import read_node
 from weave.kube.reflector import Synced, Upsert
-from weave.mesh.inter_cluster import EXPORTS_CHANNEL
 
 NAME = "web.shop.svc.clusterset.local"
 HTTP = {"name": "http", "protocol": "TCP", "port": 80}
@@ -76,12 +75,11 @@ class Router(Host):
             ),
             self.addresses,
         )
-        self.clusters.channels[EXPORTS_CHANNEL] = self.exports.table.receive
-        self.clusters.on_members_changed = self.exports.hosts_changed
+        self.clusters.on_members_changed.subscribe(self.exports.hosts_changed)
         self.components = ComponentRegistry([self.clusters.component, self.exports.component])
         self.mesh.core.add_features(self.components.features())
-        self.mesh.on_changed = self.components.entries_changed
-        self.mesh.on_peers_changed = lambda: self.components.peers_changed(self.mesh.core.reachable())
+        self.mesh.on_changed.subscribe(self.components.entries_changed)
+        self.mesh.on_peers_changed.subscribe(lambda: self.components.peers_changed(self.mesh.core.reachable()))
         self.scope = trio.CancelScope()
 
     async def run(self, task_status=trio.TASK_STATUS_IGNORED):

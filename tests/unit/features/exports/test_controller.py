@@ -12,6 +12,7 @@ from tests.unit.mesh.loopback import address_of, until
 from weave.api.exports import render_imports
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec
 from weave.api.virtual_servers import VirtualServer
+from weave.controllers import synced
 from weave.dns.container_view import ContainerView
 from weave.features.balancing.pools import Frontend, Pool, Target
 from weave.features.exports import addresses, controller
@@ -124,14 +125,14 @@ async def test_docker_containers_resolve_exported_services_unless_their_network_
 
 
 async def test_dns_waits_for_the_initial_sync_only_if_a_cluster_has_joined(monkeypatch):
-    monkeypatch.setattr(controller, "CATCH_UP_S", 60)
+    monkeypatch.setattr(synced, "CATCH_UP_S", 60)
     west = Router("w1", WEST)
     async with running(west):
-        assert not west.record_store.is_syncing()
+        assert not west.record_store.is_syncing.first()
         async with running(Router("e1", EAST, west)):
-            await until(west.record_store.is_syncing)
-            west.exports._is_synced.set()
-            assert not west.record_store.is_syncing()
+            await until(west.record_store.is_syncing.first)
+            west.exports._synced._event.set()
+            assert not west.record_store.is_syncing.first()
 
 
 async def test_the_names_of_a_cluster_outlive_a_short_outage(monkeypatch):

@@ -17,6 +17,7 @@ from weave.controllers.disk import Disk
 from weave.errors import LocalError
 from weave.features.revocation import controller
 from weave.features.revocation.controller import PENDING_KEY, RECORD_KEY, TABLE, Revocations, Tunnels
+from weave.features.revocation.gate import RevocationGate
 from weave.install.joining import _fetch
 from weave.mesh.handshake.reasons import Reason
 from weave.mesh.identity import Identity
@@ -47,19 +48,19 @@ class Host:
         self.seed = secrets.token_bytes(32) if previous is None else previous.seed
         self.store = MemoryStore() if previous is None else previous.store
         self.name = Identity.from_seed(self.seed).name
-        self.mesh = make_service(nickname, psk=stretch(password), seed=self.seed)
+        gate = RevocationGate(self.name, [password], (stretch(password),))
+        self.mesh = make_service(nickname, seed=self.seed, gate=gate)
         self.meshes = [self.mesh]
         if has_clusters:
             self.meshes.append(InterClusterService(self.mesh, make_service(nickname, seed=self.seed).core))
-            self.mesh.check_peer = lambda _hello: None
         self.tunnel_psks: tuple[bytes, ...] = ()
         self.removals = 0
         self.revocations = Revocations(
-            self.name, [password], self.meshes, Disk(self.store), Tunnels(self._set_psks, self._remove_unknown)
+            self.name, gate, self.meshes, Disk(self.store), Tunnels(self._set_psks, self._remove_unknown)
         )
-        self.mesh.on_peers_changed = lambda: ComponentRegistry([self.revocations.component]).peers_changed(
-            self.mesh.core.reachable()
-        )
+        registry = ComponentRegistry([self.revocations.base_component, self.revocations.component])
+        self.mesh.admit_peer.subscribe(registry.admit_peer.first)
+        self.mesh.on_peers_changed.subscribe(lambda: registry.peers_changed(self.mesh.core.reachable()))
 
     def _set_psks(self, psks: tuple[bytes, ...]) -> None:
         self.tunnel_psks = psks
@@ -86,7 +87,7 @@ class Host:
 async def running(*hosts: Host) -> AsyncIterator[None]:
     async with trio.open_nursery() as nursery:
         for host in hosts:
-            await host.revocations.load()
+            await host.revocations.base_component.recover()
             for task in (*(mesh.run for mesh in reversed(host.meshes)), *host.revocations.component.tasks):
                 await nursery.start(task)
         yield
@@ -148,7 +149,8 @@ async def test_after_a_restart_with_the_old_password_only_the_new_password_admit
 
 async def test_a_revoked_host_cannot_redeem_a_token_until_it_has_a_new_identity() -> None:
     a, x = map(Host, "ax")
-    a.mesh.join_settings, token = lambda: JoinSettings(a.password, (), {}).encode(), "t" * 32
+    a.mesh.join_settings.subscribe(lambda: JoinSettings(a.password, (), {}).encode())
+    token = "t" * 32
     async with network((x, a)):
         await a.revocations.revoke({x.name})
         a.mesh.invitations.open(token, trio.current_time())

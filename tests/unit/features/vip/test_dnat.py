@@ -16,6 +16,7 @@ from weave.features.vip.controller import VipController
 from weave.features.vip.dnat import DnatController
 from weave.features.vip.election import Claim
 from weave.features.vip.gossip import CHANNEL, encode_claim
+from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName
 from weave.nft import managed
@@ -37,7 +38,7 @@ class Host:
             SimpleNamespace(bridge="weave"),
             mesh,
             self.me,
-            SimpleNamespace(on_addresses=[]),
+            SimpleNamespace(on_addresses=Hook()),
             Synced(self.me, expects_peers=False),
         )
         self.dnat = DnatController([ip_network("10.32.0.0/12")], "weave", mesh, self.me, self.vips, list)

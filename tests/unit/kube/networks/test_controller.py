@@ -73,7 +73,7 @@ async def test_interfaces_are_written_back_to_pods_that_select_networks(scene):
             return Reply(value={})
         return scene.cluster(request)
 
-    scene.control.extras.made = [
+    scene.control.secondary_interfaces.made = [
         ExtraAttachment("c1", "net1", "shop/lan", "", ("192.0.2.5/24",), f"shop/{name}") for name in ("web", "db")
     ]
     async with scene.playing(script):

@@ -68,7 +68,7 @@ class Scene:
     async def serve(self) -> None:
         """Run the client until the sleeve reports its paths; then kill the sleeve, which would outlive the client."""
         reported = trio.Event()
-        self.client.on_change = reported.set
+        self.client.on_change.subscribe(reported.set)
         with trio.fail_after(DEADLINE_S):
             async with trio.open_nursery() as nursery:
                 await nursery.start(self.client.run)

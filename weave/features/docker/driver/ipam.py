@@ -15,7 +15,7 @@ containers have a previous address in a subnet, the driver refuses their request
 
 import logging
 import secrets
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -87,7 +87,10 @@ class DockerAddresses:
         ranges: Sequence[IPNetwork],
         networks: Networks,
         daemon: Daemon,
+        in_use: Callable[[], Collection[IPAddress]] = tuple,
     ) -> None:
+        """`in_use` returns the addresses of attached containers."""
+        self._in_use = in_use
         self._store = store
         self._address_manager = address_manager
         self._ranges = ranges
@@ -97,8 +100,6 @@ class DockerAddresses:
         self._last: dict[str, tuple[IPAddress, ...]] = {}
         self._with_static_ip: frozenset[str] = frozenset()
         """The names of the containers that have a static IP."""
-        self.in_use: Callable[[], Collection[IPAddress]] = tuple
-        """Returns the addresses of attached containers."""
         self._expected = ""
         """The name of the container that the router itself is starting."""
         self._new_pools: set[str] = set()
@@ -223,7 +224,7 @@ class DockerAddresses:
 
     async def _start(self, subnet: IPNetwork, *, is_static: bool) -> Start:
         """Identify the container for which Docker requests an address."""
-        used = {*self.in_use(), *(held.ip for _, held in self.held())}
+        used = {*self._in_use(), *(held.ip for _, held in self.held())}
         last = {
             name: address
             for name, addresses in self._last.items()
@@ -289,7 +290,7 @@ class DockerAddresses:
         allocates a new IP. The previous IP is then added as a second address, because clients may still use it. A
         container with a static IP gets only that IP.
         """
-        used = self.in_use()
+        used = self._in_use()
         prefixes = {self._subnet_of(address.ip): address.network.prefixlen for address in interface}
         return [
             parse_interface(f"{address}/{prefixes[self._subnet_of(address)]}")
@@ -336,6 +337,10 @@ class DockerAddresses:
             ),
             None,
         )
+
+    def replace_reserved(self, outdated: frozenset[IPAddress], current: Iterable[Iterable[IPAddress]]) -> None:
+        """Replace the `outdated` reserved addresses by those of the networks that Docker lists now."""
+        self.reserved = (self.reserved - outdated).union(*current)
 
     async def learn(self, containers: Collection[ListedContainer]) -> None:
         """Publish the static IPs of the containers, and drop the previous addresses of removed containers."""

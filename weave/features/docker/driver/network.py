@@ -113,7 +113,6 @@ class DockerDriver:
             resync_s=UNUSED_S / 2,
             impact="Docker's networks and static IPs are not in sync with weave",
         )
-        addresses.in_use = lambda: [address.ip for item in containers.attachments() for address in item.addresses]
 
     @property
     def handlers(self) -> Mapping[str, Handler]:
@@ -144,7 +143,7 @@ class DockerDriver:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             await self._addresses.recover()
-            self._daemon.on_connected = self._reconciler.trigger
+            self._daemon.on_connected.subscribe(self._reconciler.trigger)
             await nursery.start(self._daemon.run)
             task_status.started()
             await self._reconciler.run()
@@ -176,7 +175,7 @@ class DockerDriver:
                 await self._provisioner.publish(network, containers)
             else:
                 await self._provisioner.provision(network.identity)
-        self._addresses.reserved = (self._addresses.reserved - replaced).union(*(item.reserved for item in networks))
+        self._addresses.replace_reserved(replaced, (network.reserved for network in networks))
         await self._addresses.learn(containers)
 
     # -- networks -----------------------------------------------------------------------------------------------------

@@ -7,7 +7,7 @@ restarted with backoff. The sleeve keeps running when the router exits, so conta
 
 import logging
 import subprocess
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -15,6 +15,7 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure, RemoteError
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.net.sleeve import limits
 from weave.net.sleeve.control.command import command
@@ -76,7 +77,7 @@ class SleeveClient:
         """False once the sleeve has reported that it forwards all frames in Python."""
         self.starts = 0
         self.failure: str | None = None
-        self.on_change: Callable[[], None] = lambda: None
+        self.on_change = Hook[[]]()
         """Called when a path was established, was lost, or changed its address."""
         self._config = config
         self._peers: tuple[PeerConfig, ...] = ()

@@ -1,0 +1,54 @@
+"""Reject assignments to another object's attributes in the router, the controllers and the features.
+
+Such an assignment hides a dependency, and a second assignment silently replaces the first. Pass a dependency to the
+constructor, or subscribe to a hook (`weave.hooks`). A package may assign the data fields of its own dataclasses.
+"""
+
+import ast
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+
+PACKAGES = ("weave/router", "weave/controllers", "weave/features")
+LIBRARY_SETTINGS = frozenset({"shield", "deadline", "check_hostname", "verify_mode"})
+"""`trio.CancelScope` and `ssl.SSLContext` are configured by assignment."""
+
+
+def _data_fields(modules: Iterable[ast.Module]) -> Iterator[str]:
+    """Yield the names of the fields of mutable dataclasses, except for callbacks."""
+    for node in (node for module in modules for node in module.body if isinstance(node, ast.ClassDef)):
+        decorators = " ".join(map(ast.unparse, node.decorator_list))
+        if "dataclass" not in decorators or "frozen=True" in decorators:
+            continue
+        for field in node.body:
+            if isinstance(field, ast.AnnAssign) and "Callable" not in ast.unparse(field.annotation):
+                yield ast.unparse(field.target)
+
+
+def findings(package: Mapping[Path, ast.Module]) -> Iterator[str]:
+    """Yield a message for each assignment to another object's attribute in the modules of one package."""
+    allowed = LIBRARY_SETTINGS.union(_data_fields(package.values()))
+    for path, module in package.items():
+        for node in ast.walk(module):
+            is_assignment = isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
+            if is_assignment and ast.unparse(node.value) != "self" and node.attr not in allowed:
+                yield (
+                    f"{path}:{node.lineno}: assignment to {ast.unparse(node)}, an attribute of another object; "
+                    "use a constructor argument, a hook or a method"
+                )
+
+
+def main() -> int:
+    """Print the findings, and return the exit status."""
+    directories = sorted(path.parent for package in PACKAGES for path in Path(package).rglob("__init__.py"))
+    messages = [
+        message
+        for directory in directories
+        for message in findings({path: ast.parse(path.read_bytes()) for path in sorted(directory.glob("*.py"))})
+    ]
+    sys.stdout.writelines(f"{message}\n" for message in messages)
+    return 1 if messages else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,26 @@
+"""The lint rule against wiring by assignment."""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+from scripts.lint_wiring import findings
+
+RECORD = "@dataclass\nclass Neighbour:\n    since: float\n    on_up: Callable[[], None]\n"
+
+
+@pytest.mark.parametrize(
+    ("statement", "count"),
+    [
+        ("self.gate = gate", 0),
+        ("neighbour.since = now", 0),
+        ("scope.shield = True", 0),
+        ("mesh.gate = self", 1),
+        ("self.mesh.on_changed += [handler]", 1),
+        ("mesh.gate, mesh.on_invited = gate, admit", 2),
+        ("neighbour.on_up = handler", 1),
+    ],
+)
+def test_only_assignments_to_other_objects_are_rejected(statement, count):
+    assert len(list(findings({Path("feature.py"): ast.parse(RECORD + statement)}))) == count

@@ -1,0 +1,285 @@
+"""Build the router's features on its controllers. `weave.router.components` lists their start-up order."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from random import SystemRandom
+from typing import TYPE_CHECKING
+
+from store import Store
+from weave.api.flows import FlowQuery, FlowReport
+from weave.api.report import MODE_SLEEVE, Report
+from weave.config.settings import Settings
+from weave.controllers.cni.server import CniServer
+from weave.defaults import NPC_SOCKET_NAME
+from weave.dns.labels import reverse_of
+from weave.features.diagnosis.controller import LazyDiagnosis
+from weave.features.docker.isolation import NetworkIsolation
+from weave.features.docker.networks import Networks
+from weave.features.egress.controller import EGRESS_IDENT, Egress
+from weave.features.flow_cache.controller import FlowCache
+from weave.features.flows.collector import FlowCollector, flows_file
+from weave.features.flows.controller import Flows
+from weave.features.flows.endpoints import EndpointNames
+from weave.features.flows.history_file import HistoryFile, history_path
+from weave.features.hosts.controller import Hosts
+from weave.features.networks.controller import SecondaryInterfaces
+from weave.features.networks.pod_plugin import PodPlugin
+from weave.features.networks.pods import PodInterfaces
+from weave.features.podman.networks import PodmanNetworks
+from weave.features.podman.plugin import NetavarkPlugin
+from weave.features.podman.ports import PublishedPorts
+from weave.features.policy_rollback.controller import PolicyChanges, journal_file
+from weave.features.services.controller import Services
+from weave.features.vip.feature import Vips
+from weave.names import PeerName
+from weave.net import Datapath, VxlanProver, use_gateways
+from weave.net.containers.secondary_links import SecondaryLinks
+from weave.router.clusters import JoinedClusters, joined_addresses
+from weave.router.controllers import Controllers
+from weave.router.invitation import join_settings
+from weave.router.report_rows import NameRows
+from weave.router.state import SelfState
+from weave.router.status_report import status_report
+
+if TYPE_CHECKING:
+    from weave.features.bgp.controller import BgpSpeaker
+    from weave.features.diagnosis.service import DiagnosisService
+    from weave.features.docker.controller import DockerService
+    from weave.features.revocation.controller import Revocations
+    from weave.net import SecureLinks
+
+
+class RouterFeatures(Controllers):
+    """Owns the features of a running router, in addition to its controllers."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        state: SelfState,
+        store: Store,
+        datapath: Datapath,
+        psks: tuple[bytes, ...],
+        secure: "SecureLinks | None",
+        prover: VxlanProver,
+    ) -> None:
+        super().__init__(settings, state, store, datapath, psks, secure, prover)
+        self.networks = Networks(self.disk, self.mesh, self.me)
+        self.isolation = NetworkIsolation(
+            self.networks, self.containers, settings.bridge, datapath.bridge_mac, lambda: self.exposure.exposed_subnets
+        )
+        self.vips = Vips(
+            settings,
+            self.mesh,
+            self.me,
+            self.disk,
+            self.exposure,
+            self.synced,
+            lambda: [*self.endpoint_publisher.local(), *self.link_manager.endpoints()],
+        )
+        self.services = Services(
+            settings,
+            mesh=self.mesh,
+            me=self.me,
+            store=self.disk,
+            synced=self.synced,
+            datapath=datapath,
+            ipam=self.ipam,
+            address_manager=self.address_manager,
+            reserve=self.announced_addresses_changed,
+            name_registrar=self.name_registrar,
+            exposure=self.exposure,
+            containers=self.containers,
+            vips=self.vips,
+            endpoints=lambda: [*self.endpoint_publisher.local(), *self.link_manager.living_endpoints()],
+            joined_addresses=partial(joined_addresses, self),
+        )
+        self.egress = Egress(
+            settings,
+            mesh=self.mesh,
+            me=self.me,
+            store=self.disk,
+            synced=self.synced,
+            datapath=datapath,
+            endpoint_publisher=self.endpoint_publisher,
+            exposure=self.exposure,
+            containers=self.containers,
+            remote_endpoints=self.link_manager.endpoints,
+            vips=self.vips.controller,
+        )
+        self.address_manager.reserve_ident(EGRESS_IDENT, "is the egress gateway; use `weave egress`")
+        self.pods = PodInterfaces(self.disk, settings.nickname, expects_agent=settings.expect_agent)
+        self.clusters = JoinedClusters(self, state, self.networks, self.services, self.pods)
+        self.bgp = self._bgp_speaker() if settings.bgp else None
+        plugins = self._cni_plugins()
+        self.secondary_interfaces = SecondaryInterfaces(
+            self.disk, plugins, use_gateways, settings.socket, SecondaryLinks(), settings.plugin_mount_namespace
+        )
+        pod_plugin = PodPlugin(plugins["weave-net"], self.secondary_interfaces, self.pods)
+        self.ports = PublishedPorts(self.disk, self.endpoint_publisher, datapath, settings)
+        self.podman = PodmanNetworks(
+            self.containers, self.endpoint_publisher, settings.ipalloc_default_subnet, self.networks.replace_podman
+        )
+        netavark = NetavarkPlugin(self._cni_settings(), plugins["weave-net"], self.address_manager, self.ports)
+        self.cni = CniServer({**plugins, "weave-net": pod_plugin}, self.spool.forget, netavark.perform)
+        self.docker = None if settings.docker is None else self._serve_docker(settings.docker)
+        self.lazy_diagnosis = LazyDiagnosis(self._diagnosis_service)
+        self.flow_cache = FlowCache(datapath.ports, settings.vxlan_port, enabled=settings.flow_cache)
+        self.flows = Flows(
+            self.mesh,
+            settings.nickname,
+            None if settings.no_flows else self._flow_collector(),
+            settings.dns_domain,
+            self.services.reports,
+        )
+        self.policy_changes = PolicyChanges(journal_file(settings.database))
+        self.hosts = Hosts(
+            self.mesh,
+            self.me,
+            settings.bridge,
+            targets=self.targets,
+            store=self.disk,
+            persister=self.persister,
+            synced=self.synced,
+            ring_owners=self._ring_owners,
+            on_changed=self.endpoint_watch.advance,
+        )
+        self.revocations = self._revocations()
+        self._name_rows = NameRows()
+        self.ready = False
+        self._subscribe_features()
+
+    def _subscribe_features(self) -> None:
+        """Subscribe to the hooks that connect features with the controllers and with other features."""
+        self.mesh.join_settings.subscribe(self._join_settings)
+        self.exposure.on_addresses.subscribe(lambda _addresses: self.isolation.changed())
+        if self.record_store is not None:
+            self.record_store.find_network.subscribe(self.networks.network_of)
+            self.networks.on_changed.subscribe(self.record_store.networks_changed)
+        if self.bgp is not None:
+            self.vips.drain.on_changed.subscribe(self.bgp.drain)
+
+    def set_ready(self, is_ready: bool) -> None:
+        """Set whether the router reports that it is ready for requests."""
+        self.ready = is_ready
+
+    def _join_settings(self) -> bytes:
+        passwords = () if self.revocations is None else self.revocations.passwords
+        return join_settings(replace(self.settings, passwords=passwords), self.mesh.core.peers()).encode()
+
+    def prepare_restart(self) -> None:
+        """Prepare to keep this host's VIPs while the router restarts.
+
+        Do nothing if the link to any peer uses the sleeve (the userspace tunnel), unless the sleeve is a standalone
+        process. The sleeve would stop with the router's pod, and the backends on that peer would be unreachable.
+        """
+        if self.settings.sleeve_apart or all(link.mode != MODE_SLEEVE for link in self.link_manager.links):
+            self.vips.prepare_restart()
+
+    def _bgp_speaker(self) -> "BgpSpeaker":
+        from weave.features.bgp.anycast import Anycast  # imported late: few hosts use BGP
+        from weave.features.bgp.controller import BgpSpeaker
+        from weave.features.bgp.sources import RouteSources
+
+        sources = RouteSources(self.ipam, self.endpoint_publisher, self.exposure, self.services, self.vips)
+        return BgpSpeaker(
+            self.settings.bgp,
+            self.settings.bgp_asn,
+            self.me,
+            routes=sources.routes,
+            host_addresses=self.datapath.addresses_by_stability,
+            rng=SystemRandom(),
+            ready=sources.wait_until_ready,
+            anycast=Anycast(self.mesh, self.me),
+        )
+
+    def _revocations(self) -> "Revocations | None":
+        if self.revocation_gate is None:
+            return None
+        from weave.features.revocation.controller import Revocations, Tunnels  # imported late: needs a password
+
+        return Revocations(
+            self.me,
+            self.revocation_gate,
+            [self.mesh, *filter(None, [self.inter_cluster])],
+            self.disk,
+            Tunnels(self.link_manager.set_psks, self.link_manager.remove_unknown),
+            former_hosts=self.hosts.nicknames,
+        )
+
+    def _ring_owners(self) -> set[PeerName]:
+        return {owner.peer for view in ([] if self.ipam is None else self.ipam.views()) for owner in view.owners}
+
+    def _serve_docker(self, api_socket: Path) -> "DockerService":
+        from weave.features.docker.controller import build_service
+
+        return build_service(
+            api_socket,
+            self.settings,
+            me=self.me,
+            store=self.disk,
+            datapath=self.datapath,
+            address_manager=self.address_manager,
+            containers=self.containers,
+            name_registrar=self.name_registrar,
+            networks=self.networks,
+            isolation=self.isolation,
+            secondary_interfaces=self.secondary_interfaces,
+            used_addresses=self._used_addresses,
+            gateways=lambda: self.exposure.gateways,
+            define_service=partial(self.services.add, from_label=True),
+        )
+
+    async def remove_networks(self, force: bool) -> list[str]:
+        """Remove this host's weave networks from Docker; return a message for the user about each network."""
+        return [] if self.docker is None else await self.docker.remove_networks(force=force)
+
+    @property
+    def diagnosis(self) -> "DiagnosisService":
+        """Return the service behind `weave check` and `weave trace`, which is loaded on first use."""
+        return self.lazy_diagnosis.service()
+
+    def _diagnosis_service(self) -> "DiagnosisService":
+        from weave.features.diagnosis.service import DiagnosisService
+
+        return DiagnosisService(
+            self.settings,
+            self.mesh,
+            self.linked,
+            self.datapath,
+            self.containers,
+            self.report,
+            lambda: self.exposure.is_gateway,
+            self._flows_now,
+            self.secondary_interfaces.attachments,
+            self.registry,
+        )
+
+    async def _flows_now(self, query: FlowQuery) -> Sequence[FlowReport]:
+        return (await self.flows.report(query))["Flows"]
+
+    def _endpoint_names(self) -> EndpointNames:
+        ranges, domain = self.settings.ipalloc_range, self.settings.dns_domain
+        if (records := self.record_store) is None:
+            return EndpointNames(ranges, domain, None)
+        names = EndpointNames(ranges, domain, records.names, lambda address: records.joined.names(reverse_of(address)))
+        records.on_named.subscribe(names.renamed)
+        return names
+
+    def _flow_collector(self) -> FlowCollector:
+        settings = self.settings
+        return FlowCollector(
+            ends=self._endpoint_names(),
+            endpoints=self.all_endpoints,
+            changes=self.endpoint_watch,
+            nickname=settings.nickname,
+            file=flows_file(settings.socket),
+            memory=HistoryFile(history_path(settings.database), settings.nickname),
+            policy_socket=settings.socket.with_name(NPC_SOCKET_NAME),
+            cached=self.flow_cache.take_bytes,
+        )
+
+    def report(self) -> Report:
+        """Return the router's status report."""
+        return status_report(self, self._name_rows)

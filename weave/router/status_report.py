@@ -1,0 +1,64 @@
+"""Assemble the status report from the rows of the controllers and the features."""
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from weave import __version__
+from weave.api.report import Report
+from weave.router import report
+from weave.router.report_rows import NameRows
+
+if TYPE_CHECKING:
+    from weave.router.features import RouterFeatures
+
+
+def status_report(router: "RouterFeatures", name_rows: NameRows) -> Report:
+    """Return the router's status report."""
+    now, nicknames = trio.current_time(), router.mesh.core.nicknames()
+    mtu = router.datapath.mtu
+    tunnels = {} if router.secure is None else router.secure.qualities()
+    rings = [] if router.ipam is None else [report.ipam_report(view) for view in router.ipam.views()]
+    return {
+        "Ready": router.ready,
+        "Version": __version__,
+        "Router": report.router_report(
+            router.settings,
+            router.mesh,
+            router.link_manager,
+            name=router.me,
+            uid=router.uid,
+            mtu=mtu,
+            refused=router.registry.refused(),
+            warnings=router.registry.warnings(),
+            now=now,
+        ),
+        "IPAM": rings[0] if rings else None,
+        "IPAM6": rings[1] if len(rings) > 1 else None,
+        "DNS": None
+        if router.name_servers is None or router.record_store is None
+        else report.dns_report(
+            router.name_servers.server, router.record_store, router.settings, name_rows.rows(router.record_store)
+        ),
+        "Endpoints": router.all_endpoints(),
+        "Links": report.link_reports(
+            router.link_manager.shown_links(),
+            router.sleeve.statuses,
+            tunnels,
+            mtu,
+            router.link_manager.mtu,
+            router.link_manager.starting(),
+        ),
+        "Bridge": report.bridge_report(router.datapath, router.link_manager.mtu.explain(nicknames, now)),
+        "FlowCache": router.flow_cache.report(),
+        "SlowPaths": report.slow_paths(
+            None if router.name_servers is None else router.name_servers.server,
+            has_fast_sleeve=router.sleeve.has_fast_path,
+        ),
+        "BGP": [] if router.bgp is None else router.bgp.reports(),
+        "Services": router.services.reports(),
+        "Outside": router.vips.controller.reports(),
+        "Egress": router.egress.reports(),
+        "Drained": router.vips.controller.drained_hosts(),
+        "Clusters": router.clusters.reports(),
+    }
