@@ -23,6 +23,8 @@ from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import RateLimit, fields
 from weave.nft.runner import is_possible
 from weave.npc.denials import Denials, DeniedAttempt
+from weave.npc.domains.addresses import ResolvedAddresses
+from weave.npc.domains.journal import Journal
 from weave.npc.domains.learner import NameLearner
 from weave.npc.endpoints import EndpointStore, RouterEndpoint
 from weave.npc.http.denial_log import DeniedRequest
@@ -52,6 +54,7 @@ COALESCE_S = 0.005
 """The minimum debounce; the pods of a deployment appear within milliseconds of each other. The debounce is at least as
 long as the last compilation, so a busy cluster uses at most half a core."""
 HTTP_DIRECTORY = Path(DEFAULT_NPC_SOCKET).with_suffix(".http")
+DOMAINS_FILE = Path(DEFAULT_NPC_SOCKET).with_suffix(".domains")
 MAX_COUNTED_PORTS = 1000
 """The maximum number of ports with a separate denial counter; untrusted clients choose the ports."""
 
@@ -78,6 +81,9 @@ class Controller:
     """The directory for the HTTP proxy's configuration and sockets."""
     http_proxy: str = "own"
     """Where the HTTP proxy runs: the value of `--http-proxy`."""
+    domains_file: Path = DOMAINS_FILE
+    """The journal of the IPs that were learned for domain names."""
+    domain_min_lifetime_s: float = 0.0
     store: PolicyStore = field(default_factory=PolicyStore)
     endpoint_store: EndpointStore = field(default_factory=EndpointStore)
     times: Timings = field(default_factory=Timings)
@@ -96,6 +102,7 @@ class Controller:
     names: NameLearner = field(init=False)
     http: HttpProxy = field(init=False)
     _reports: bool = True
+    _has_restored_names: bool = False
     _compiler: Compiler = field(default_factory=Compiler)
     _fail_closed: FailClosed = field(default_factory=FailClosed)
     _placement: Placement = field(init=False)
@@ -113,7 +120,10 @@ class Controller:
         )
         self.enforcer = Enforcer(self.options, self.kernel)
         self.watch = RouterWatch(self.router_socket, self.endpoint_store, self._trigger)
-        self.names = NameLearner(self.enforcer, self._trigger, self._await_proxy)
+        addresses = ResolvedAddresses(self.domain_min_lifetime_s)
+        self.names = NameLearner(
+            self.enforcer, self._trigger, self._await_proxy, addresses, Journal(self.domains_file, addresses)
+        )
         self.http = HttpProxy(
             self.http_directory, self.options.bridge, self._trigger, self._explain_request, self.http_proxy
         )
@@ -206,10 +216,11 @@ class Controller:
 
     async def _enforce(self, endpoints: Sequence[RouterEndpoint]) -> None:
         start = time.perf_counter()
+        if not self._has_restored_names:
+            placed = self._place(endpoints)
+            await self.names.restore(self._compiler.compile(placed.cluster, placed.local))
+            self._has_restored_names = True
         placed, rules = await self._compile(endpoints)
-        if self.enforcer.loaded is None and self.placed is None and rules.delays_replies:
-            self.names.restore(rules)
-            placed, rules = await self._compile(endpoints)
         compiled = time.perf_counter()
         await self.enforcer.enforce(rules if self._reports else without_reports(rules))
         self.times = Timings(compiled - start, time.perf_counter() - compiled)
@@ -229,13 +240,15 @@ class Controller:
                 ),
             )
 
-    async def _compile(self, endpoints: Sequence[RouterEndpoint]) -> tuple[Placed, PolicyRuleset]:
+    def _place(self, endpoints: Sequence[RouterEndpoint]) -> Placed:
+        """Combine the policies with the router's endpoints and the learned IPs of domain names."""
+        self.names.set_policies(self.store.cluster)
         hosts = self.endpoint_store.hosts
         known = self._fail_closed.apply(
             self.store.cluster, knows_hosts=hosts.is_complete, knows_services=self.store.state.knows_services
         )
         placed = self._placement.place(known, endpoints, hosts.hosts)
-        placed = replace(
+        return replace(
             placed,
             cluster=replace(
                 placed.cluster,
@@ -244,6 +257,9 @@ class Controller:
                 joined_endpoints=self.endpoint_store.joined_endpoints,
             ),
         )
+
+    async def _compile(self, endpoints: Sequence[RouterEndpoint]) -> tuple[Placed, PolicyRuleset]:
+        placed = self._place(endpoints)
         plan = plan_requests(placed.cluster, placed.local)
         self._proxied_domains = plan.domains
         steering = await self.http.follow(plan, endpoints, placed.cluster.joined_endpoints)

@@ -69,12 +69,13 @@ async def _run(settings: ControllerSettings) -> None:
         raise EnvironmentFailure("weave-npc changes the kernel's packet filter: run it as root")
     require_nft("no policy can be enforced")
     if settings.wipe:
-        await nft.load(empty_text())
-        await remove((STEERING, UNSTEERED, OWN))
-        if HTTP_PROXY in (name for _, name in socket.if_nameindex()):  # the proxy exits when its port is deleted
-            await run_program(["ip", "link", "delete", HTTP_PROXY], b"", None, "install iproute2")
+        await wipe(settings)
         return
-    require_single_instance(settings.status_socket)
+    if is_running(settings.status_socket):
+        raise LocalError(
+            f"another weave-npc runs on this host (it listens on {settings.status_socket}). To restart it, run "
+            "`systemctl restart weave-npc`, or stop that process first"
+        )
     source, mode = make_source(settings)
     with Kernel() as kernel:
         controller = Controller(
@@ -86,6 +87,8 @@ async def _run(settings: ControllerSettings) -> None:
             settings.node_name or "",
             http_directory(settings),
             settings.http_proxy,
+            domains_file(settings),
+            settings.domain_min_lifetime_s,
         )
         async with trio.open_nursery() as nursery:
             await nursery.start(process.stop_at_signal, partial(_stop, nursery.cancel_scope))
@@ -98,19 +101,37 @@ async def _run(settings: ControllerSettings) -> None:
             notify(READY)
 
 
+async def wipe(settings: ControllerSettings) -> None:
+    """Remove the controller's nftables tables, its HTTP proxy and its learned IPs."""
+    if is_running(settings.status_socket):
+        raise LocalError(
+            f"cannot remove the policy rules: weave-npc is running (it listens on {settings.status_socket}) and would "
+            "restore them. Stop it first, for example with `systemctl disable --now weave-npc`"
+        )
+    await nft.load(empty_text())
+    await remove((STEERING, UNSTEERED, OWN))
+    if HTTP_PROXY in (name for _, name in socket.if_nameindex()):  # the proxy exits when its port is deleted
+        await run_program(["ip", "link", "delete", HTTP_PROXY], b"", None, "install iproute2")
+    try:
+        domains_file(settings).unlink(missing_ok=True)
+    except OSError as exc:
+        raise EnvironmentFailure(f"cannot remove {exc.filename}: {exc.strerror}") from exc
+
+
+def domains_file(settings: ControllerSettings) -> Path:
+    """Return the file for the learned IPs of domain names, next to the controller's socket."""
+    return settings.status_socket.with_suffix(".domains")
+
+
 def http_directory(settings: ControllerSettings) -> Path:
     """Return the directory for the HTTP proxy's files, next to the controller's socket."""
     return settings.status_socket.with_suffix(".http")
 
 
-def require_single_instance(path: Path) -> None:
-    """Raise `LocalError` if another policy controller is already listening on this socket."""
+def is_running(path: Path) -> bool:
+    """Return whether a policy controller is listening on this socket."""
     with socket.socket(socket.AF_UNIX) as probe:
-        if probe.connect_ex(str(path)) == 0:
-            raise LocalError(
-                f"another weave-npc runs on this host (it listens on {path}). To restart it, run "
-                "`systemctl restart weave-npc`, or stop that process first"
-            )
+        return probe.connect_ex(str(path)) == 0
 
 
 def make_source(settings: ControllerSettings) -> tuple[Source, Mode]:

@@ -12,6 +12,8 @@ from weave.nft.hooks import is_quotable
 
 DEFAULT_METRICS_ADDRESS = "127.0.0.1:6781"
 MAX_INTERFACE_CHARACTERS = 15
+MAX_MIN_LIFETIME_S = 7 * 86400
+"""The limit of `--domain-min-lifetime`: one week."""
 PROXY_PLACES = ("own", "apart", "only", "off")
 
 
@@ -33,6 +35,7 @@ class ControllerSettings:
     log_format: str
     http_proxy: str
     """One of `PROXY_PLACES`."""
+    domain_min_lifetime_s: int
     wipe: bool
     """Remove the rules and exit; all connections are then allowed."""
 
@@ -77,6 +80,12 @@ def build_parser() -> argparse.ArgumentParser:
         "container, so that connections survive a restart. only: be that container, and run only the proxy. "
         "off: run no proxy; ports with HTTP rules stay closed",
     )
+    add(
+        "--domain-min-lifetime",
+        metavar="SECONDS",
+        help="keep an IP that was learned for a domain name rule allowed for at least this long, even if its TTL is "
+        "shorter (default: WEAVE_NPC_DOMAIN_MIN_LIFETIME or 0)",
+    )
     add("--log-level", metavar="LEVEL", help=f"one of {', '.join(LOG_LEVELS)} (default: WEAVE_LOG_LEVEL or info)")
     add("--log-format", choices=("text", "json"), default="text", help="key=value lines, or JSON")
     add("--wipe", action="store_true", help="remove all policy rules and exit; all traffic is then allowed")
@@ -88,26 +97,37 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> Controller
 
     A usage error exits with status 2 and a usage line, as in argparse.
     """
-    given = build_parser().parse_args(argv)
-    level = str(given.log_level or environ.get("WEAVE_LOG_LEVEL") or "info").lower()
+    args = build_parser().parse_args(argv)
+    level = str(args.log_level or environ.get("WEAVE_LOG_LEVEL") or "info").lower()
     if level not in LOG_LEVELS:
         raise LocalError(f"invalid log level {level!r}; use one of {', '.join(LOG_LEVELS)}")
-    if not 0 < len(given.bridge) <= MAX_INTERFACE_CHARACTERS or not is_quotable(given.bridge) or " " in given.bridge:
-        raise LocalError(f"--bridge {given.bridge!r} is not a valid interface name")
+    if not 0 < len(args.bridge) <= MAX_INTERFACE_CHARACTERS or not is_quotable(args.bridge) or " " in args.bridge:
+        raise LocalError(f"--bridge {args.bridge!r} is not a valid interface name")
     return ControllerSettings(
-        policy_dir=Path(given.policy_dir) if given.policy_dir else None,
-        kubeconfig=Path(given.kubeconfig) if given.kubeconfig else None,
-        node_name=given.node_name or environ.get("NODE_NAME") or None,
-        socket=Path(given.socket or environ.get("WEAVE_SOCKET") or DEFAULT_SOCKET),
-        status_socket=Path(given.status_socket or environ.get("WEAVE_NPC_SOCKET") or DEFAULT_NPC_SOCKET),
-        metrics=_metrics_address(given.metrics_addr),
-        multicast=given.allow_multicast,
-        bridge=given.bridge,
+        policy_dir=Path(args.policy_dir) if args.policy_dir else None,
+        kubeconfig=Path(args.kubeconfig) if args.kubeconfig else None,
+        node_name=args.node_name or environ.get("NODE_NAME") or None,
+        socket=Path(args.socket or environ.get("WEAVE_SOCKET") or DEFAULT_SOCKET),
+        status_socket=Path(args.status_socket or environ.get("WEAVE_NPC_SOCKET") or DEFAULT_NPC_SOCKET),
+        metrics=_metrics_address(args.metrics_addr),
+        multicast=args.allow_multicast,
+        bridge=args.bridge,
         log_level=level,
-        log_format=given.log_format,
-        http_proxy=given.http_proxy,
-        wipe=given.wipe,
+        log_format=args.log_format,
+        http_proxy=args.http_proxy,
+        domain_min_lifetime_s=_min_lifetime_s(
+            args.domain_min_lifetime or environ.get("WEAVE_NPC_DOMAIN_MIN_LIFETIME") or "0"
+        ),
+        wipe=args.wipe,
     )
+
+
+def _min_lifetime_s(text: str) -> int:
+    if not text.isdecimal() or len(text) > len(str(MAX_MIN_LIFETIME_S)) or int(text) > MAX_MIN_LIFETIME_S:
+        raise LocalError(
+            f"invalid --domain-min-lifetime {text[:40]!r}; use a number of seconds from 0 to {MAX_MIN_LIFETIME_S}"
+        )
+    return int(text)
 
 
 def _metrics_address(text: str) -> tuple[str, int] | None:

@@ -195,6 +195,43 @@ def test_connections_survive_replacement_of_the_controller(running: Controllers)
         client.kill()
 
 
+def test_restart_and_edits_keep_each_address_with_its_name(running: Controllers) -> None:
+    running.set(names("n30.example.org", "n31.example.org"))
+    assert connect(running, "web", "n30.example.org", "n31.example.org") == ["open", "open"]
+    running.kill("h1")
+    running.start("h1")
+    running.set(names("n30.example.org"))
+    assert connect(running, "web", "198.18.0.30", "198.18.0.31") == ["open", "shut"]
+    running.set(names("*.example.org"))
+    assert connect(running, "web", "198.18.0.30", "198.18.0.31") == ["open", "open"]
+
+
+def test_without_its_journal_the_controller_keeps_only_what_each_rule_allowed(running: Controllers) -> None:
+    running.set(names("n40.example.org", "n41.example.org"))
+    assert connect(running, "web", "n41.example.org") == ["open"]
+    running.kill("h1")
+    running.socket("h1").with_suffix(".domains").unlink()
+    running.start("h1")
+    assert connect(running, "web", "198.18.0.41") == ["open"]
+    running.set(names("n40.example.org"))
+    assert connect(running, "web", "198.18.0.41") == ["shut"]
+
+
+def test_wipe_needs_a_stopped_controller_and_removes_its_rules(running: Controllers) -> None:
+    running.set(names("n50.example.org"))
+    assert connect(running, "web", "n50.example.org") == ["open"]
+    wipe = partial(running.world.lab.execute, "h1", sys.executable, "-m", "weave.npc", "--wipe")
+    assert "Stop it first" in wipe().stderr
+    running.kill("h1")
+    try:
+        assert wipe().returncode == 0
+        assert "npc" not in running.world.inside("h1", "nft", "list", "tables")
+        assert not running.socket("h1").with_suffix(".domains").exists()
+        assert connect(running, "web", "n51.example.org") == ["open"]
+    finally:
+        running.start("h1")
+
+
 def test_without_a_controller_names_resolve_and_new_addresses_stay_denied(running: Controllers) -> None:
     running.set(names("*.example.org"))
     running.kill("h1")

@@ -62,7 +62,13 @@ def kernel(monkeypatch):
 
 def start(nursery, kernel, path):
     made = Controller(
-        OnePolicy(), path / "router", Mode.KUBERNETES, cast(Kernel, kernel), EnforcerOptions(), http_directory=path
+        OnePolicy(),
+        path / "router",
+        Mode.KUBERNETES,
+        cast(Kernel, kernel),
+        EnforcerOptions(),
+        http_directory=path,
+        domains_file=path / "domains",
     )
     made.endpoint_store.apply([])
     nursery.start_soon(made.run)

@@ -1,6 +1,6 @@
 """Rules by domain name: replies are read, addresses kept as long as they are needed, packets sent on as they were."""
 
-from ipaddress import IPv4Address, ip_address
+from ipaddress import ip_address
 from struct import pack, unpack
 
 import pytest
@@ -8,7 +8,6 @@ from dnslib import AAAA, CNAME, RR, A, DNSQuestion, DNSRecord
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.npc.domains.addresses import GRACE_S, MAX_ADDRESSES, RECHECK_S, ResolvedAddresses
 from weave.npc.domains.message import Resolution, read_resolution
 from weave.npc.domains.packets import TCP, UDP, read_packet, ready
 from weave.npc.domains.streams import Streams
@@ -62,63 +61,6 @@ def test_garbled_replies_have_no_addresses_and_do_no_harm(junk, length):
 
 def test_names_that_a_policy_may_write():
     assert list(patterns_of("a.b.org")) == ["a.b.org", "?.b.org", "*.b.org", "*.org"]
-
-
-# How long addresses count
-
-
-def learned(ttl_s=10):
-    known = ResolvedAddresses()
-    known.set_names(["api.example.org", "*.example.org"])
-    known.learn(Resolution("api.example.org", (ONE,), ttl_s), 0.0)
-    return known
-
-
-def test_an_address_is_new_once_for_each_name_that_means_it():
-    known = learned()
-    assert known.known == {"api.example.org": {ONE}, "*.example.org": {ONE}}
-    assert known.learn(Resolution("api.example.org", (ONE, TWO), 10), 1.0) == [
-        ("api.example.org", TWO),
-        ("*.example.org", TWO),
-    ]
-    assert known.learn(Resolution("example.org", (ONE,), 10), 1.0) == []
-
-
-def test_address_expires_unless_a_connection_uses_it():
-    known, end = learned(), 10 + GRACE_S
-    assert not known.is_any_due(end - 1)
-    assert known.is_any_due(end)
-    assert not known.expire({ONE}, end)
-    assert known.known["api.example.org"] == {ONE}
-    assert known.expire(set(), end + RECHECK_S)
-    assert known.known["api.example.org"] == frozenset()
-
-
-def test_another_reply_prolongs_the_time():
-    known = learned()
-    known.learn(Resolution("api.example.org", (ONE,), 100), 0.0)
-    known.learn(Resolution("api.example.org", (ONE,), 1), 0.0)
-    assert not known.is_any_due(99 + GRACE_S)
-
-
-def test_names_that_no_policy_mentions_any_more_are_forgotten():
-    known = learned()
-    known.set_names(["*.example.org"])
-    assert known.known == {"*.example.org": {ONE}}
-
-
-@pytest.mark.slow
-def test_a_name_has_a_bounded_number_of_addresses():
-    known = learned()
-    known.learn(Resolution("x.example.org", tuple(map(IPv4Address, range(1 << 24, (1 << 24) + MAX_ADDRESSES))), 5), 0.0)
-    assert (len(known.known["*.example.org"]), known.refused) == (MAX_ADDRESSES, 1)
-
-
-def test_a_restart_keeps_addresses_for_open_connections():
-    known = ResolvedAddresses()
-    known.set_names(["a.org"])
-    known.restore(["a.org", "b.org"], [ONE], 0.0)
-    assert known.known == {"a.org": {ONE}}
 
 
 # Packets

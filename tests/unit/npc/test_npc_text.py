@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from weave.errors import LocalError
-from weave.npc.main import require_single_instance
+from weave.npc.main import is_running
 from weave.npc.options import parse_options
 from weave.npc.policy.model import BlockPeer, Direction, Protocol
 from weave.npc.ruleset.blocks import ranges_of, text_of
@@ -96,6 +96,19 @@ def test_options_come_from_arguments_and_environment() -> None:
     assert parse_options(["--metrics-addr", "off"], {}).metrics is None
 
 
+def test_minimum_lifetime_comes_from_the_option_or_the_environment() -> None:
+    environ = {"WEAVE_NPC_DOMAIN_MIN_LIFETIME": "600"}
+    assert parse_options([], {}).domain_min_lifetime_s == 0
+    assert parse_options([], environ).domain_min_lifetime_s == 600
+    assert parse_options(["--domain-min-lifetime=0"], environ).domain_min_lifetime_s == 0
+
+
+@pytest.mark.parametrize("text", ["-1", "1h", "nan", "604801", "9" * 5000], ids=lambda text: text[:8])
+def test_invalid_minimum_lifetime_is_refused(text: str) -> None:
+    with pytest.raises(LocalError, match="from 0 to 604800"):
+        parse_options([f"--domain-min-lifetime={text}"], {})
+
+
 def test_controller_and_cli_agree_on_the_socket() -> None:
     environ = {"WEAVE_NPC_SOCKET": "/n"}
     assert str(parse_options([], environ).status_socket) == "/n"
@@ -103,13 +116,12 @@ def test_controller_and_cli_agree_on_the_socket() -> None:
     assert str(parse_options([], {}).status_socket) == "/run/weave/npc.sock"
 
 
-def test_second_controller_fails_to_start(tmp_path: Path) -> None:
-    require_single_instance(tmp_path / "npc.sock")
+def test_a_running_controller_is_detected_by_its_socket(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(tmp_path / "npc.sock"))
         listener.listen()
-        with pytest.raises(LocalError, match="another weave-npc runs on this host"):
-            require_single_instance(tmp_path / "npc.sock")
+        assert is_running(tmp_path / "npc.sock")
+    assert not is_running(tmp_path / "npc.sock")
 
 
 @pytest.mark.parametrize(

@@ -1,87 +1,162 @@
 """Cache the addresses of the domain names in policies, as learned from DNS replies. No I/O.
 
+The cache stores the queried name, the IP and the expiry time. The IPs of a policy's pattern (a name or a wildcard) are
+derived from those records, so a record outlives any edit of the policies.
+
 An address stays valid for its record's TTL plus `GRACE_S`, because applications cache addresses. It also stays valid
 while a connection to it is open.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from weave.addresses import IPAddress
 from weave.npc.domains.message import Resolution
 from weave.npc.policy.domains import is_glob, matches_domain, patterns_of
+from weave.npc.policy.model import Cluster, DomainPeer, OutsidePeer
 
 GRACE_S = 60.0
 """The grace period after a record's TTL. Some language runtimes cache an address for 30 s, even if its TTL is 1 s."""
 MAX_TTL_S = 86400.0
 MAX_ADDRESSES = 65_536
 """The limit on the addresses of one name or wildcard. Further addresses are not learned."""
+MAX_NAMED_RECORDS = 65_536
+"""Beyond this number of records, a new record stores the pattern instead of the queried name. A pod can query any
+number of names below a wildcard."""
 RECHECK_S = 60.0
 """How long an address with an open connection stays valid before it is checked again."""
+
+Patterns = tuple[str, ...]
+"""The sorted domain names and wildcards of one policy peer, which share an nftables set."""
+Origin = str | Patterns
+"""The queried name. If that name is unknown: patterns of which at least one matched it."""
+
+
+class LearnedAddress(NamedTuple):
+    """One record of the cache."""
+
+    origin: Origin
+    address: IPAddress
+    expires_at: float
+
+
+class Learned(NamedTuple):
+    """The effects of one DNS reply."""
+
+    records: list[LearnedAddress]
+    """The records that are new, or that expire later than before."""
+    allowed: list[tuple[str, IPAddress]]
+    """Each pattern with an address that is new for it."""
+
+
+def domain_peers(cluster: Cluster) -> frozenset[Patterns]:
+    """Return the patterns of each domain name peer in the cluster's policies."""
+    peers = (
+        peer.addresses if isinstance(peer, OutsidePeer) else peer
+        for policies in (cluster.policies, cluster.cluster_policies)
+        for policy in policies.values()
+        for rule in policy.egress or ()
+        for peer in rule.peers or ()
+    )
+    return frozenset(peer.names for peer in peers if isinstance(peer, DomainPeer))
 
 
 @dataclass(slots=True)
 class ResolvedAddresses:
-    """The IPs learned from DNS replies for each domain name and wildcard in the policies."""
+    """The IPs learned from DNS replies, and the domain names and wildcards in the policies that match them."""
 
+    min_lifetime_s: float = 0.0
     refused: int = 0
     """The number of addresses that were not learned, because their name has too many."""
-    _until: dict[str, dict[IPAddress, float]] = field(default_factory=dict)
-    _known: dict[str, frozenset[IPAddress]] = field(default_factory=dict)
-    _changed: set[str] = field(default_factory=set)
+    _expiry: dict[tuple[Origin, IPAddress], float] = field(default_factory=dict)
+    _peers: frozenset[Patterns] = frozenset()
+    _shared: dict[str, frozenset[str]] = field(default_factory=dict)
+    """For each pattern, the patterns that all of its peers list."""
     _globs: tuple[str, ...] = ()
     """The patterns with a wildcard inside the name, which are compared with every reply."""
+    _allowed: dict[str, set[IPAddress]] = field(default_factory=dict)
+    _known: dict[str, frozenset[IPAddress]] = field(default_factory=dict)
+    _changed: set[str] = field(default_factory=set)
 
-    def set_names(self, names: Collection[str]) -> None:
-        """Set the names and wildcards whose addresses are learned."""
-        if self._until.keys() != set(names):
-            self._until = {name: self._until.get(name, {}) for name in sorted(names)}
-            self._known = {name: found for name, found in self._known.items() if name in self._until}
-            self._changed &= self._until.keys()
-            self._globs = tuple(filter(is_glob, self._until))
+    def __len__(self) -> int:
+        return len(self._expiry)
 
-    def learn(self, resolution: Resolution, now: float) -> list[tuple[str, IPAddress]]:
-        """Cache the addresses in a DNS reply; return each new address with the domain pattern that matched."""
-        until = now + min(resolution.ttl_s, MAX_TTL_S) + GRACE_S
-        names = [name for name in patterns_of(resolution.name) if name in self._until]
-        names += (glob for glob in self._globs if matches_domain(glob, resolution.name))
-        return self._add(names, resolution.addresses, until)
+    def records(self) -> Iterator[LearnedAddress]:
+        """Yield all records, including those that no pattern matches at the moment."""
+        return (LearnedAddress(*key, expires_at) for key, expires_at in self._expiry.items())
 
-    def restore(self, names: Iterable[str], addresses: Iterable[IPAddress], now: float) -> None:
-        """Restore the learned addresses from the previous controller process, so that connections stay open."""
-        self._add([name for name in names if name in self._until], tuple(addresses), now + GRACE_S)
+    def set_peers(self, peers: frozenset[Patterns]) -> None:
+        """Set the patterns of the policies. A new pattern gets the addresses of all cached names that it matches."""
+        if peers == self._peers:
+            return
+        self._peers, self._shared = peers, {}
+        for patterns in sorted(peers):
+            listed = frozenset(patterns)
+            for pattern in patterns:
+                self._shared[pattern] = self._shared.get(pattern, listed) & listed
+        self._globs = tuple(filter(is_glob, self._shared))
+        self._reindex()
 
-    def _add(self, names: Iterable[str], addresses: Collection[IPAddress], until: float) -> list[tuple[str, IPAddress]]:
-        fresh = []
-        for name in names:
-            known = self._until[name]
-            for address in addresses:
-                if address not in known:
-                    if len(known) >= MAX_ADDRESSES:
-                        self.refused += 1
-                        continue
-                    fresh.append((name, address))
-                    self._changed.add(name)
-                known[address] = max(until, known.get(address, 0.0))
-        return fresh
+    def learn(self, resolution: Resolution, now: float) -> Learned:
+        """Cache the addresses in a DNS reply, if a pattern matches the queried name."""
+        expires_at = now + self._lifetime_s(resolution.ttl_s)
+        matching = self._matching(resolution.name)
+        learned = Learned([], [])
+        for address in resolution.addresses:
+            patterns = [pattern for pattern in matching if self._has_capacity(pattern, address)]
+            self.refused += len(matching) - len(patterns)
+            for origin in self._origins(resolution.name, address, patterns):
+                if self._expiry.get((origin, address), now) < expires_at:
+                    self._expiry[origin, address] = expires_at
+                    learned.records.append(LearnedAddress(origin, address, expires_at))
+            for pattern in patterns:
+                if address not in self._allowed[pattern]:
+                    self._allowed[pattern].add(address)
+                    self._changed.add(pattern)
+                    learned.allowed.append((pattern, address))
+        return learned
+
+    def restore(self, records: Iterable[LearnedAddress]) -> None:
+        """Add the records of the previous controller process."""
+        for origin, address, expires_at in records:
+            self._expiry[origin, address] = max(expires_at, self._expiry.get((origin, address), expires_at))
+        self._reindex()
+
+    def adopt(self, sets: Mapping[Patterns, Set[IPAddress]], now: float) -> None:
+        """Add the addresses in the kernel's sets that no record accounts for, so that their connections stay open.
+
+        A set does not say which of its patterns an address was learned for. The record therefore lists all that are
+        possible: a pattern is ruled out if another of its sets lacks the address.
+        """
+        sets_of: dict[str, list[Set[IPAddress]]] = {}
+        for patterns, addresses in sets.items():
+            for pattern in patterns:
+                sets_of.setdefault(pattern, []).append(addresses)
+        records = []
+        for patterns, addresses in sorted(sets.items()):
+            unexplained = set(addresses).difference(*(self._allowed.get(pattern, ()) for pattern in patterns))
+            for address in sorted(unexplained, key=str):
+                possible = tuple(name for name in patterns if all(address in other for other in sets_of[name]))
+                records.append(LearnedAddress(possible or patterns, address, now + self._lifetime_s(0)))
+        self.restore(records)
 
     def is_any_due(self, now: float) -> bool:
         """Return whether the TTL of any learned address has expired."""
-        return any(until <= now for known in self._until.values() for until in known.values())
+        return any(expires_at <= now for expires_at in self._expiry.values())
 
     def expire(self, in_use: Collection[IPAddress], now: float) -> bool:
         """Forget the learned IPs that have expired and are not in `in_use`; return whether any were forgotten."""
-        is_less = False
-        for name, known in self._until.items():
-            due = [address for address, until in known.items() if until <= now]
-            for address in due:
-                if address in in_use:
-                    known[address] = now + RECHECK_S
-                    continue
-                del known[address]
-                self._changed.add(name)
-                is_less = True
-        return is_less
+        count = len(self._expiry)
+        for origin, address in [key for key, expires_at in self._expiry.items() if expires_at <= now]:
+            if address in in_use:
+                self._expiry[origin, address] = now + RECHECK_S
+            else:
+                del self._expiry[origin, address]
+        if len(self._expiry) == count:
+            return False
+        self._reindex()
+        return True
 
     @property
     def known(self) -> Mapping[str, frozenset[IPAddress]]:
@@ -90,6 +165,41 @@ class ResolvedAddresses:
         While the IPs of a name do not change, each call returns the same `frozenset` object for that name.
         """
         if self._changed:
-            self._known = {**self._known, **{name: frozenset(self._until.get(name, ())) for name in self._changed}}
+            known = self._known | {name: frozenset(self._allowed.get(name, ())) for name in sorted(self._changed)}
+            self._known = {name: addresses for name, addresses in known.items() if addresses}
             self._changed.clear()
         return self._known
+
+    def _lifetime_s(self, ttl_s: float) -> float:
+        return max(min(ttl_s, MAX_TTL_S) + GRACE_S, self.min_lifetime_s)
+
+    def _has_capacity(self, pattern: str, address: IPAddress) -> bool:
+        return len(self._allowed[pattern]) < MAX_ADDRESSES or address in self._allowed[pattern]
+
+    def _origins(self, name: str, address: IPAddress, patterns: Collection[str]) -> list[Origin]:
+        """Return the origins under which to store an address of `name` that `patterns` allow."""
+        if patterns and (len(self._expiry) < MAX_NAMED_RECORDS or (name, address) in self._expiry):
+            return [name]
+        return [(pattern,) for pattern in patterns]
+
+    def _matching(self, origin: Origin) -> list[str]:
+        """Return the patterns that allow the addresses of an origin.
+
+        If the name is unknown, a pattern qualifies only if each of its peers lists all possible patterns. No rule then
+        allows an address because of a name that the rule does not list.
+        """
+        if not isinstance(origin, str):
+            return [pattern for pattern in origin if self._shared.get(pattern, frozenset()).issuperset(origin)]
+        patterns = [pattern for pattern in patterns_of(origin) if pattern in self._shared]
+        return patterns + [glob for glob in self._globs if matches_domain(glob, origin)]
+
+    def _reindex(self) -> None:
+        """Derive the addresses of each pattern from the records."""
+        before = self._allowed
+        self._allowed = {pattern: set() for pattern in self._shared}
+        matching = {origin: self._matching(origin) for origin in {origin for origin, _ in self._expiry}}
+        for origin, address in self._expiry:
+            for pattern in matching[origin]:
+                if self._has_capacity(pattern, address):
+                    self._allowed[pattern].add(address)
+        self._changed.update(name for name in {*before, *self._allowed} if before.get(name) != self._allowed.get(name))

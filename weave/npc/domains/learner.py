@@ -26,12 +26,14 @@ from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.nftables import GENERIC
 from weave.nft.hooks import NAME_REPLIES, RESENT
-from weave.npc.domains.addresses import ResolvedAddresses
+from weave.npc.domains.addresses import Patterns, ResolvedAddresses, domain_peers
+from weave.npc.domains.journal import Journal, uptime
 from weave.npc.domains.message import read_resolution
 from weave.npc.domains.packets import UDP, ParsedPacket, read_packet, ready
 from weave.npc.domains.streams import Streams
 from weave.npc.kernel.enforcer import Enforcer
 from weave.npc.kernel.reports import RECEIVE_BYTES, listening, logged_packets
+from weave.npc.policy.model import Cluster
 from weave.npc.ruleset.model import PolicyRuleset
 from weave.system.sockets import set_buffer_size
 
@@ -101,13 +103,13 @@ class PacketSender:
 
 def destinations() -> frozenset[IPAddress]:
     """Return the post-DNAT destination IPs of all conntrack entries. Blocks for about 0.3 s per 100,000 entries."""
-    found: set[bytes] = set()
+    sources: set[bytes] = set()
     with Netlink(NETLINK_NETFILTER) as netlink:
         for family, source in SOURCE_AT.items():
             for body in netlink.dump(Message(GET_CONNECTIONS, 0, GENERIC.pack(family, 0, 0)), "list connections"):
                 reply = read_attributes(body, GENERIC.size).get(TUPLE_REPLY, b"")
-                found.add(read_attributes(read_attributes(reply).get(TUPLE_IP, b"")).get(source, b""))
-    return frozenset(ip_address(address) for address in found if address)
+                sources.add(read_attributes(read_attributes(reply).get(TUPLE_IP, b"")).get(source, b""))
+    return frozenset(ip_address(address) for address in sources if address)
 
 
 @dataclass(slots=True)
@@ -119,7 +121,8 @@ class NameLearner:
     """Called when the addresses for the next ruleset have changed."""
     prepared: Callable[[Sequence[tuple[str, IPAddress]]], Awaitable[None]]
     """Waits until the HTTP proxy is also ready for the new addresses."""
-    addresses: ResolvedAddresses = field(default_factory=ResolvedAddresses)
+    addresses: ResolvedAddresses
+    journal: Journal
     problem: str = ""
     """The reason why learning fails; empty while it works."""
     lost: int = 0
@@ -128,21 +131,41 @@ class NameLearner:
     _streams: Streams = field(default_factory=Streams)
     _is_changed: bool = False
     _waiting: int = 0
+    _policies: tuple[object, object] = (None, None)
+
+    def set_policies(self, cluster: Cluster) -> None:
+        """Set the domain names to look for in DNS replies. Call this before compiling the cluster's policies."""
+        if self._policies[0] is not cluster.policies or self._policies[1] is not cluster.cluster_policies:
+            self._policies = (cluster.policies, cluster.cluster_policies)
+            self.addresses.set_peers(domain_peers(cluster))
 
     def follow(self, rules: PolicyRuleset) -> None:
-        """Set the domain names to look for in DNS replies, from the current ruleset."""
-        self.addresses.set_names({domain for domain, _ in rules.domain_sets})
+        """Start reading DNS replies if the ruleset diverts them."""
         if rules.delays_replies:
             self._is_needed.set()
 
-    def restore(self, rules: PolicyRuleset) -> None:
-        """Restore the learned addresses from the previous controller process, so that connections stay open."""
-        names: dict[str, list[str]] = {}
-        for (domain, _), sets in rules.domain_sets.items():
-            for name in sets:
-                names.setdefault(name, []).append(domain)
-        for name, domains in names.items():
-            self.addresses.restore(domains, self.enforcer.kernel.addresses_in(name), trio.current_time())
+    async def restore(self, rules: PolicyRuleset) -> None:
+        """Restore the addresses that the previous controller process learned, before `rules` replace its ruleset.
+
+        The journal has them all, unless it is lost or that process was an earlier release. The kernel's sets supply the
+        rest.
+        """
+        self.journal.load()
+        self.addresses.adopt(self._kernel_sets(rules), uptime())
+        await self._forget_expired()
+        self.journal.rewrite()
+
+    def _kernel_sets(self, rules: PolicyRuleset) -> dict[Patterns, set[IPAddress]]:
+        """Read the domain name sets of `rules` that the kernel already has. A set's name is a hash of its patterns."""
+        patterns_of: dict[str, list[str]] = {}
+        for (pattern, _), names in sorted(rules.domain_sets.items()):
+            for name in names:
+                patterns_of.setdefault(name, []).append(pattern)
+        sets: dict[Patterns, set[IPAddress]] = {}
+        for name, patterns in patterns_of.items():
+            if (addresses := self.enforcer.kernel.addresses_in(name)) is not None:
+                sets.setdefault(tuple(patterns), set()).update(addresses)
+        return sets
 
     async def run(self) -> None:
         """Start learning addresses from DNS replies once there are domain name rules; never returns."""
@@ -186,10 +209,18 @@ class NameLearner:
         """Periodically forget the learned IPs that have expired and have no open connection; never returns."""
         while True:
             await trio.sleep(EXPIRY_INTERVAL_S)
-            if self.addresses.is_any_due(trio.current_time()):
-                in_use = await trio.to_thread.run_sync(destinations)
-                if self.addresses.expire(in_use, trio.current_time()):
-                    self.changed()
+            if await self._forget_expired():
+                self.changed()
+                self.journal.rewrite()
+            elif self.journal.error:
+                self.journal.rewrite()
+
+    async def _forget_expired(self) -> bool:
+        """Return whether any learned IPs were forgotten."""
+        if not self.addresses.is_any_due(uptime()):
+            return False
+        in_use = await trio.to_thread.run_sync(destinations)
+        return self.addresses.expire(in_use, uptime())
 
     def _receive(self, replies: socket.socket) -> Sequence[ParsedPacket]:
         try:
@@ -208,8 +239,11 @@ class NameLearner:
         """Forward a DNS reply after its addresses are in the nftables sets, preserving the order of replies."""
         messages = [packet.payload] if packet.protocol == UDP else self._streams.feed(packet)
         fresh: list[tuple[str, IPAddress]] = []
-        for resolution in map(read_resolution, messages):
-            fresh += self.addresses.learn(resolution, trio.current_time()) if resolution else []
+        for resolution in filter(None, map(read_resolution, messages)):
+            learned = self.addresses.learn(resolution, uptime())
+            self.journal.append(learned.records)
+            fresh += learned.allowed
+        self._is_changed = self._is_changed or bool(fresh)
         if (not fresh and not self._waiting) or self._waiting >= MAX_WAITING:
             out.send(packet)
             return
@@ -218,7 +252,6 @@ class NameLearner:
 
     async def _admit(self, fresh: Sequence[tuple[str, IPAddress]], packet: ParsedPacket, out: PacketSender) -> None:
         """Add the new addresses to the nftables sets, then forward the DNS reply."""
-        self._is_changed = self._is_changed or bool(fresh)
         try:
             with trio.move_on_after(MAX_DELAY_S):
                 await self.enforcer.add_addresses(fresh)

@@ -62,16 +62,16 @@ class Kernel:
             else:
                 return
 
-    def addresses_in(self, name: str) -> list[IPAddress]:
-        """Return the addresses in a set of the policy table; empty if the set does not exist."""
+    def addresses_in(self, name: str) -> list[IPAddress] | None:
+        """Return the addresses in a set of the policy table; None if the set does not exist."""
         request = Message(nftables.NFNL_SUBSYS_NFTABLES << 8 | nftables.NFT_MSG_GETSETELEM, 0, _set_head(POLICY, name))
         try:
             bodies = self._netlink.dump(request, f"read the nftables set {name}")
         except NetlinkFailure as exc:
             if exc.code == errno.ENOENT:
-                return []
+                return None
             raise
-        return [found for body in bodies for found in _read_addresses(body)]
+        return [address for body in bodies for address in _read_addresses(body)]
 
     def table(self, table: TableName) -> TableState | None:
         """Return the handle and the object count of an nftables table; None if the table does not exist."""
