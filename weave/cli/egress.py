@@ -63,7 +63,7 @@ def list_(as_json: bool) -> None:
     if as_json:
         print_json(client().value("GET", "egress"))
         return
-    click.echo(client().request("GET", "egress", accept="text/plain").text, nl=False)
+    click.echo(client().call("GET", "egress", accept="text/plain").text, nl=False)
 
 
 @egress.command(epilog="Example: weave egress rm 192.168.1.60")

@@ -140,7 +140,7 @@ def list_(as_json: bool) -> None:
         print_json(client().value("GET", "service"))
         return
     if (screen := terminal()) is None:
-        click.echo(client().request("GET", "service", accept="text/plain").text, nl=False)
+        click.echo(client().call("GET", "service", accept="text/plain").text, nl=False)
         return
     from weave.cli.service_tables import service_tables
 

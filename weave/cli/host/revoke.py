@@ -91,7 +91,7 @@ def _confirm(plan: str) -> None:
 @click.command(epilog="Example: weave password > /etc/weave/password")
 def password() -> None:
     """Print the password that this router uses. After `weave revoke`, it differs from the configured password."""
-    click.echo(client().request("GET", "password", accept="text/plain").text)
+    click.echo(client().call("GET", "password", accept="text/plain").text)
 
 
 @click.group(cls=CommandGroup, epilog="Example: weave invitations ls")
@@ -106,7 +106,7 @@ def list_(as_json: bool) -> None:
     if as_json:
         print_json(client().value("GET", "invite"))
         return
-    click.echo(client().request("GET", "invite", accept="text/plain").text, nl=False)
+    click.echo(client().call("GET", "invite", accept="text/plain").text, nl=False)
 
 
 @invitations.command(epilog="Example: weave invitations rm 5f2c9a01")
