@@ -1,7 +1,7 @@
 """Watch the container events of the Docker daemon, and reconnect after the daemon restarts.
 
-The request uses HTTP/1.0, so the response is one JSON object per line until the daemon exits. Docker does not replay
-missed events, so each subscriber resyncs all containers whenever the watch connects.
+The response body is one JSON object per line until the daemon exits. Docker does not replay missed events, so each
+subscriber resyncs all containers whenever the watch connects.
 """
 
 import json
@@ -10,8 +10,11 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
+from http import HTTPStatus
 from pathlib import Path
+from typing import TypeVar
 
+import h11
 import trio
 
 from weave.api.http1 import request_path
@@ -22,6 +25,8 @@ from weave.hooks import AsyncHook
 from weave.logs import fields
 
 log = logging.getLogger("weave.docker")
+
+HttpEvent = TypeVar("HttpEvent", h11.Response, h11.Data)
 
 KINDS = ("start", "rename", "destroy", "die")
 RETRY_S = 2.0
@@ -91,36 +96,39 @@ async def _call(call: Callable[..., Awaitable[None]], *arguments: object) -> Non
 async def open_events(socket: Path, version: str) -> AsyncIterator[AsyncIterator[ContainerEvent]]:
     """Open the daemon's event stream. Raise `EnvironmentFailure` when the stream ends."""
     filters = json.dumps({"type": ["container"], "event": list(KINDS)})
-    request = f"GET {request_path(f'v{version}', 'events', query={'filters': filters})} HTTP/1.0\r\nHost: weave\r\n\r\n"
+    target = request_path(f"v{version}", "events", query={"filters": filters})
+    http = h11.Connection(h11.CLIENT)
+    request = h11.Request(method="GET", target=target, headers=[("Host", "weave"), ("Connection", "close")])
     try:
         async with await trio.open_unix_socket(os.fspath(socket)) as stream:
-            await stream.send_all(request.encode("ascii"))
-            buffer = b""
+            await stream.send_all(http.send(request) + http.send(h11.EndOfMessage()))
             with trio.fail_after(DEADLINE_S):
-                while b"\r\n\r\n" not in buffer:
-                    buffer += await _more(stream, buffer)
-            head, _, buffer = buffer.partition(b"\r\n\r\n")
-            if head.split(b" ", 2)[1:2] != [b"200"]:
-                raise EnvironmentFailure(f"Docker rejected the request for events: {head[:100].decode('latin-1')}")
-            async with aclosing(_events(stream, buffer)) as events:
+                response = await _receive(stream, http, h11.Response)
+            if response.status_code != HTTPStatus.OK:
+                raise EnvironmentFailure(f"Docker rejected the request for events: HTTP status {response.status_code}")
+            async with aclosing(_events(stream, http)) as events:
                 yield events
-    except (OSError, trio.BrokenResourceError, trio.TooSlowError) as exc:
+    except (OSError, trio.BrokenResourceError, trio.TooSlowError, h11.RemoteProtocolError) as exc:
         raise EnvironmentFailure(f"cannot watch Docker events at {socket}: {str(exc) or 'timed out'}") from exc
 
 
-async def _events(stream: trio.SocketStream, buffer: bytes) -> AsyncGenerator[ContainerEvent]:
-    while True:
+async def _events(stream: trio.SocketStream, http: h11.Connection) -> AsyncGenerator[ContainerEvent]:
+    buffer = b""
+    while len(buffer) < MAX_LINE:
+        buffer += (await _receive(stream, http, h11.Data)).data
         *lines, buffer = buffer.split(b"\n")
         for line in filter(bytes.strip, lines):
             yield read_event(line)
-        buffer += await _more(stream, buffer)
+    raise EnvironmentFailure(f"a Docker event is larger than {MAX_LINE} bytes, which is the limit")
 
 
-async def _more(stream: trio.SocketStream, buffer: bytes) -> bytes:
-    data = bytes(await stream.receive_some(CHUNK)) if len(buffer) < MAX_LINE else b""
-    if not data:
+async def _receive(stream: trio.SocketStream, http: h11.Connection, expected: type[HttpEvent]) -> HttpEvent:
+    """Return the next part of the response; raise `EnvironmentFailure` if the response has ended."""
+    while (event := http.next_event()) is h11.NEED_DATA:
+        http.receive_data(await stream.receive_some(CHUNK))
+    if not isinstance(event, expected):
         raise EnvironmentFailure("Docker's event stream ended")
-    return data
+    return event
 
 
 def read_event(line: bytes) -> ContainerEvent:
