@@ -26,6 +26,7 @@ from weave.config.options import (
 )
 from weave.defaults import DEFAULT_SOCKET, LOG_LEVELS, MAX_PORT
 from weave.dns.labels import is_registrable
+from weave.dns.limits import MAX_RESOLV_CONF_BYTES
 from weave.errors import LocalError
 from weave.ipam.bootstrap.modes import Consensus, InitMode, Observer, Seed
 from weave.mesh.limits import MAX_ADDRESSES, MAX_OWNERS
@@ -35,7 +36,7 @@ from weave.net.limits import MAX_MTU, MIN_MTU
 from weave.net.model import DatapathConfig
 from weave.net.naming import HOST_PREFIX, check_interface
 from weave.nft.hooks import is_quotable
-from weave.system.text_files import decode_text
+from weave.system.text_files import FileRefused, decode_text, read_file
 
 DOCKER_SOCKET = "/var/run/docker.sock"
 MIN_RANGE_ADDRESSES = 4
@@ -61,6 +62,8 @@ T = TypeVar("T")
 PLACEHOLDER_PEER = PeerName("02:00:00:00:00:00")
 """Placeholder: device names do not depend on the peer."""
 _SWITCH = {**dict.fromkeys(("on", "1", "true", "yes"), True), **dict.fromkeys(("off", "0", "false", "no"), False)}
+MAX_PASSWORD_FILE_BYTES = 1 << 20
+"""Only the first line of a password or token file is used, but the file may contain more."""
 _TWO_PASSWORDS = "give --password or --password-file, not both"
 
 
@@ -197,7 +200,7 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         dns_addresses=_dns_addresses(given, (*ranges, *network)),
         dns_cluster_domain=_cluster_domain(given),
         dns_ttl=_from_to(given.dns_ttl, 0, MAX_TTL_S, "--dns-ttl"),
-        resolv_conf=Path(given.resolv_conf),
+        resolv_conf=_resolv_conf(Path(given.resolv_conf)),
         bridge=_bridge(given.bridge, given.vxlan_port),
         mtu=None if given.mtu is None else _from_to(given.mtu, MIN_MTU, MAX_MTU, "--mtu"),
         no_multicast_route=given.no_multicast_route,
@@ -326,12 +329,25 @@ def _check_password(secret: str, where: str) -> str:
 def _password_from(path: str, what: str = "password") -> str:
     """Return the first line of a file."""
     try:
-        lines = decode_text(Path(path).read_bytes()).splitlines()
-    except (OSError, UnicodeDecodeError) as exc:
+        lines = decode_text(read_file(Path(path), MAX_PASSWORD_FILE_BYTES, allow_pipe=True)).splitlines()
+    except OSError as exc:
+        raise LocalError(f"cannot read the {what} file {path}: {exc.strerror}") from exc
+    except UnicodeDecodeError as exc:
         raise LocalError(f"cannot read the {what} file {path}: {exc}") from exc
     if not lines or not lines[0].strip():
         raise LocalError(f"the {what} file {path} is empty; its first line should be the {what}")
     return lines[0].strip()
+
+
+def _resolv_conf(path: Path) -> Path:
+    """Refuse a resolv.conf that is too large or is a pipe. The file may be missing, because the router watches it."""
+    try:
+        read_file(path, MAX_RESOLV_CONF_BYTES)
+    except FileRefused as exc:
+        raise LocalError(f"cannot read the --resolv-conf file {path}: {exc.strerror}") from exc
+    except OSError:
+        return path  # the forwarder logs the error
+    return path
 
 
 def _ui_token(path: str | None) -> str:

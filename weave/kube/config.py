@@ -6,7 +6,6 @@ because an agent on a node has a service account.
 
 import base64
 import binascii
-import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -16,6 +15,7 @@ import yaml
 from weave.addresses import join_host_port
 from weave.errors import LocalError
 from weave.kube.resource import mapping, sequence, text
+from weave.system.text_files import read_file
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 MAX_FILE_BYTES = 1 << 20
@@ -118,10 +118,6 @@ def _material(section: Mapping[str, object], name: str, directory: Path) -> str 
 
 def _read(path: Path) -> str:
     try:
-        with path.open("rb") as file:
-            data = file.read(MAX_FILE_BYTES + 1)
+        return read_file(path, MAX_FILE_BYTES, allow_pipe=True).decode("utf-8", "replace")
     except OSError as exc:
-        raise LocalError(f"cannot read {os.fspath(path)}: {exc.strerror}") from exc
-    if len(data) > MAX_FILE_BYTES:
-        raise LocalError(f"{os.fspath(path)} is larger than {MAX_FILE_BYTES} bytes")
-    return data.decode("utf-8", "replace")
+        raise LocalError(f"cannot read {path}: {exc.strerror}") from exc

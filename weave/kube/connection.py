@@ -16,9 +16,10 @@ import httpx2
 
 from weave.errors import EnvironmentFailure, LocalError
 from weave.kube import limits
-from weave.kube.config import ApiConfig
+from weave.kube.config import MAX_FILE_BYTES, ApiConfig
 from weave.kube.failure import ApiFailure
 from weave.logs import fields
+from weave.system.text_files import read_file
 
 log = logging.getLogger("weave.kube")
 
@@ -43,7 +44,7 @@ class _WatchedFile:
         stamp = status.st_mtime_ns, status.st_ino
         if stamp == self._stamp:
             return None
-        content = self.path.read_text(encoding="ascii", errors="replace")
+        content = read_file(self.path, MAX_FILE_BYTES).decode("ascii", "replace")
         self._stamp = stamp
         return content
 

@@ -1,10 +1,20 @@
-"""Decode text files in any Unicode encoding, and replace them atomically."""
+"""Read files with a size limit, decode text in any Unicode encoding, and replace files atomically."""
 
 import codecs
+import errno
 import os
+import select
+import stat
+import time
 from collections.abc import Iterable
+from io import FileIO
 from pathlib import Path
 
+WRITER_WAIT_S = 2.0
+"""How long a FIFO may have no writer. A script may start the writer just after the reader."""
+PIPE_DEADLINE_S = 30.0
+"""The timeout for the contents of a pipe. The writer may be `kubectl`, or a program that asks for a passphrase."""
+_CHUNK_BYTES = 1 << 16
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),
@@ -12,6 +22,39 @@ _MARKS = (
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
+
+
+class FileRefused(OSError):  # noqa: N818 - named after what happened to the file
+    """A file is too large, or reading it would block. `strerror` has the reason."""
+
+
+def read_file(path: Path, max_bytes: int, *, allow_pipe: bool = False) -> bytes:
+    """Return the contents of a file that a user has named; raise `OSError` if the file is unreadable or refused.
+
+    `allow_pipe` is for files that are read once, such as `<(command)` or /dev/stdin. Without it, the call never waits.
+    """
+    with FileIO(path, opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK | os.O_NOCTTY)) as file:
+        if not allow_pipe and stat.S_ISFIFO(os.fstat(file.fileno()).st_mode):
+            raise FileRefused(errno.ESPIPE, "it is a pipe; use a regular file")
+        return _read_to_end(file, max_bytes, PIPE_DEADLINE_S if allow_pipe else 0)
+
+
+def _read_to_end(file: FileIO, max_bytes: int, timeout_s: float) -> bytes:
+    deadline = time.monotonic() + timeout_s
+    poller = select.poll()
+    poller.register(file, select.POLLIN)
+    data = bytearray()
+    while len(data) <= max_bytes:
+        is_readable = bool(poller.poll(min(WRITER_WAIT_S, timeout_s) * 1000))
+        chunk = file.read(_CHUNK_BYTES)
+        if chunk == b"":
+            if not is_readable and not data:
+                raise FileRefused(errno.ENXIO, "it is a pipe, and no process writes to it")
+            return bytes(data)
+        data += chunk or b""
+        if (timeout_s or not chunk) and time.monotonic() >= deadline:
+            raise FileRefused(errno.ETIMEDOUT, f"its contents did not arrive within {timeout_s:g} s")
+    raise FileRefused(errno.EFBIG, f"it is larger than {max_bytes} bytes, which is the limit")
 
 
 def decode_text(data: bytes) -> str:

@@ -15,11 +15,14 @@ from weave.cli.containers.dns import qualified
 from weave.cli.containers.resolve import find, identify, is_nameless
 from weave.cli.containers.runtime_files import Target
 from weave.errors import LocalError
+from weave.system.text_files import read_file
 
 DEFAULT_EXTRA = "net1"
 """The default name of the first additional interface in Kubernetes."""
 BEGIN = "# begin weave"
 END = "# end weave"
+MAX_HOSTS_FILE_BYTES = 16 << 20
+"""Enough for a hosts file that contains a blocklist."""
 
 
 def rewrite_hosts(path: str, addresses: Sequence[str], names: Sequence[str], extra: Sequence[str]) -> None:
@@ -28,11 +31,8 @@ def rewrite_hosts(path: str, addresses: Sequence[str], names: Sequence[str], ext
     Weave's previous entries are replaced. The file is changed in place, because it is mounted into the container.
     """
     try:
-        with open(path, "r+", encoding="utf-8") as file:
-            text = with_entries(file.read(), addresses, names, extra)
-            file.seek(0)
-            file.truncate()
-            file.write(text)
+        text = read_file(Path(path), MAX_HOSTS_FILE_BYTES).decode()
+        Path(path).write_text(with_entries(text, addresses, names, extra), encoding="utf-8")
     except (OSError, UnicodeDecodeError) as exc:
         raise LocalError(f"the container is attached, but its hosts file {path} cannot be rewritten: {exc}") from exc
 

@@ -9,6 +9,7 @@ from weave.errors import LocalError
 from weave.kube.resource import NETWORK_DEFINITIONS, mapping, metadata, text
 from weave.npc.policy.fields import ManifestError
 from weave.npc.source.documents import decode, read_documents
+from weave.system.text_files import read_file
 
 MAX_FILE_BYTES = 1 << 20
 
@@ -27,19 +28,15 @@ def read_plugin_file(path: Path) -> Mapping[str, object]:
 
 def _document(path: Path) -> Mapping[str, object]:
     try:
-        with path.open("rb") as file:
-            data = file.read(MAX_FILE_BYTES + 1)
-        if len(data) > MAX_FILE_BYTES:
-            raise LocalError(f"{path} is larger than {MAX_FILE_BYTES} bytes, which is the limit")
-        content = decode(data)
+        content = decode(read_file(path, MAX_FILE_BYTES, allow_pipe=True))
         is_json = NETWORK_DEFINITIONS.kind not in content or content.lstrip("{ \t\r\n").startswith('"')
         documents = (
             [json.loads(content)]
             if is_json
             else [
-                one
-                for one in read_documents(content, is_json=False)
-                if mapping(one).get("kind") == NETWORK_DEFINITIONS.kind
+                document
+                for document in read_documents(content, is_json=False)
+                if mapping(document).get("kind") == NETWORK_DEFINITIONS.kind
             ]
         )
     except OSError as exc:

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 READY_DEADLINE_S = 60.0
 """The timeout for the router to become ready. Startup normally takes two seconds, but longer during boot."""
+MAX_START_LOG_BYTES = 16 << 20
+"""How much of the log is searched for the reason of a failed start."""
 END_DEADLINE_S = 15.0
 POLL_S = 0.05
 RESPONSE_TIMEOUT_S = 5.0
@@ -186,6 +188,8 @@ def _environment(secret: str | None) -> dict[str, str]:
 
 def _spawn(command: Sequence[str], environment: dict[str, str], log: Path) -> tuple[subprocess.Popen[bytes], int]:
     """Start the router in a new session; return the process, and the log offset at which its output starts."""
+    if log.is_fifo():
+        raise LocalError(f"the log file {log} is a pipe; use a regular file, or run `weave router` in the foreground")
     try:
         log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with log.open("ab") as file:
@@ -226,7 +230,7 @@ def _last_line(log: Path, start: int) -> str:
     try:
         with log.open("rb") as file:
             file.seek(start)
-            lines = file.read().decode("utf-8", "replace").strip().splitlines()
+            lines = file.read(MAX_START_LOG_BYTES).decode("utf-8", "replace").strip().splitlines()
     except OSError:
         lines = []
     return lines[-1] if lines else "it logged nothing"

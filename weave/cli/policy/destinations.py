@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from weave.cli.policy.manifests import STANDARD_INPUT, parsed, read_data
 from weave.errors import LocalError
+from weave.system.text_files import read_file
 
 if TYPE_CHECKING:
     from weave.kube.config import ApiConfig
@@ -46,7 +47,7 @@ def in_directory(
                 f"cannot copy {path} to {where}: the copy would be parsed differently from the original; "
                 "give each object a namespace, and use the destination file's format (YAML or JSON)"
             )
-        if where.exists() and where.read_bytes() == data[path]:
+        if where.is_file() and read_data([where])[where] == data[path]:
             raise LocalError(
                 f"{where} has these policies already, so there is no change to apply; to change "
                 "them, edit a copy outside the policy directory and apply the copy"
@@ -117,8 +118,12 @@ def _fields(config: "ApiConfig") -> dict[str, str]:
 
     The result contains the bearer token itself, because the router may be unable to read the token file.
     """
+    from weave.kube.config import MAX_FILE_BYTES
+
+    token = config.token
     try:
-        token = config.token if config.token_file is None else config.token_file.read_text(encoding="ascii").strip()
+        if config.token_file is not None:
+            token = read_file(config.token_file, MAX_FILE_BYTES).decode("ascii").strip()
     except (OSError, ValueError) as exc:
         raise LocalError(f"cannot read the kubeconfig's bearer token: {exc}") from exc
     found = {

@@ -8,11 +8,14 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.errors import LocalError
+from weave.system.text_files import read_file
 
 if TYPE_CHECKING:
     from weave.npc.policy.model import Cluster
     from weave.npc.source.files import FileContents
 
+MAX_MANIFEST_BYTES = 64 << 20
+"""Enough for `kubectl get -o yaml` of the pods and policies of a large cluster."""
 STANDARD_INPUT = Path("-")
 
 
@@ -165,13 +168,19 @@ def _expanded(paths: Iterable[Path]) -> Iterable[Path]:
 
 def read_data(paths: Sequence[Path]) -> dict[Path, bytes]:
     """Return the content of each manifest file, by path. An argument may be a file, a directory or standard input."""
-    found = {}
-    for path in _expanded(paths):
-        try:
-            found[path] = sys.stdin.buffer.read() if path == STANDARD_INPUT else path.read_bytes()
-        except OSError as exc:
-            raise LocalError(f"cannot read {path}: {exc.strerror}") from exc
-    return found
+    return {path: _read(path) for path in _expanded(paths)}
+
+
+def _read(path: Path) -> bytes:
+    try:
+        if path != STANDARD_INPUT:
+            return read_file(path, MAX_MANIFEST_BYTES, allow_pipe=True)
+        data = sys.stdin.buffer.read(MAX_MANIFEST_BYTES + 1)
+    except OSError as exc:
+        raise LocalError(f"cannot read {path}: {exc.strerror}") from exc
+    if len(data) > MAX_MANIFEST_BYTES:
+        raise LocalError(f"standard input is larger than {MAX_MANIFEST_BYTES} bytes, which is the limit")
+    return data
 
 
 def parsed(path: Path, data: bytes, namespace: str) -> "FileContents":

@@ -5,6 +5,10 @@ import tempfile
 from pathlib import Path
 
 from weave.errors import EnvironmentFailure
+from weave.system import text_files
+
+MAX_FILE_BYTES = 64 << 20
+"""The largest file that the agent reads is the executable of the CNI plugin."""
 
 
 def write_file(path: Path, content: bytes, mode: int) -> None:
@@ -32,7 +36,7 @@ def write_file(path: Path, content: bytes, mode: int) -> None:
 def read_file(path: Path) -> bytes | None:
     """Return the content of a file, None if it does not exist."""
     try:
-        return path.read_bytes()
+        return text_files.read_file(path, MAX_FILE_BYTES)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as exc:

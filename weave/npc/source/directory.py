@@ -26,6 +26,7 @@ from weave.npc.source.store import (
     SourceState,
     SourceSynced,
 )
+from weave.system.text_files import read_file
 
 log = logging.getLogger("weave.npc")
 
@@ -150,10 +151,8 @@ class DirectorySource:
 def _read(path: Path, stamp: Stamp, known: _File | None) -> _File:
     """Parse a file; if an object has become invalid, keep its last valid version."""
     before = FileContents() if known is None else known.contents
-    if stamp[1] > MAX_FILE_BYTES:
-        return _File(stamp, before, f"the file is larger than {MAX_FILE_BYTES} bytes")
     try:
-        found = read_objects(path.read_bytes(), is_json=path.suffix.lower() == ".json")
+        found = read_objects(read_file(path, MAX_FILE_BYTES), is_json=path.suffix.lower() == ".json")
     except OSError as exc:
         return _File(stamp, before, exc.strerror or str(exc))
     except ManifestError as exc:
