@@ -10,6 +10,7 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.dns.limits import BIND_RETRY_MAX_S, BIND_RETRY_S, PROBLEM_AFTER_TRIES, UDP_QUEUE_BYTES
+from weave.system.process import first_cause
 from weave.system.sockets import set_buffer_size
 
 _TCP_BACKLOG = 128
@@ -101,7 +102,7 @@ class ListenAddress:
             await self._serve(self._sockets)
         except* OSError as group:
             self._close()
-            self._failed(_first_of(group))
+            self._failed(first_cause(group))
 
     def _failed(self, exc: OSError) -> None:
         self._failures += 1
@@ -117,11 +118,6 @@ class ListenAddress:
         if self._sockets is not None:
             self._sockets.close()
             self._sockets = None
-
-
-def _first_of(group: ExceptionGroup[OSError]) -> OSError:
-    first = group.exceptions[0]
-    return _first_of(first) if isinstance(first, ExceptionGroup) else first
 
 
 def bind(address: IPAddress, port: int) -> Sockets:

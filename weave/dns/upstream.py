@@ -10,6 +10,7 @@ import socket
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass, field
+from math import ceil
 from pathlib import Path
 from random import Random
 
@@ -40,10 +41,14 @@ from weave.dns.reply_cache import ReplyCache
 from weave.dns.resolv_conf import UpstreamServers, name_servers
 from weave.dns.rtypes import FORMERR, NOTIMP
 from weave.logs import fields
+from weave.system.resources import is_exhaustion, max_concurrent
+from weave.system.text_files import read_file
 
 log = logging.getLogger(__name__)
 
 Signature = tuple[int, ...]
+ROUNDS = 2
+"""How often a query is sent to each server, at most."""
 
 
 @dataclass(slots=True)
@@ -75,9 +80,9 @@ class Upstream:
         """Return the addresses of the servers, in the order of the resolv.conf."""
         return self._servers.servers
 
-    def avoid(self, ours: Collection[str]) -> None:
+    def avoid(self, listen_addresses: Collection[str]) -> None:
         """Exclude the local listen addresses from the upstream servers, to prevent forwarding loops."""
-        if self._servers.avoid(ours):
+        if self._servers.avoid(listen_addresses):
             self._cache.clear()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -105,7 +110,7 @@ class Upstream:
         outgoing = upstream_query(query)
         pending = self._pending.get(outgoing.key)
         if pending is None:
-            if len(self._pending) >= MAX_FORWARDED:
+            if len(self._pending) >= self._max_pending():
                 self.counts["upstream_overload"] += 1
                 return servfail(query)
             assert self._nursery is not None
@@ -115,6 +120,11 @@ class Upstream:
             self.counts["upstream_coalesced"] += 1
         await pending.done.wait()
         return servfail(query) if pending.reply is None else relay(query, pending.reply, limit)
+
+    def _max_pending(self) -> int:
+        """Return how many queries may be in flight. If no server answers, each attempt of a query keeps its socket."""
+        attempts = min(ROUNDS * len(self.servers), ceil(UPSTREAM_DEADLINE_S / SECOND_TRY_AFTER_S))
+        return max_concurrent("dns_upstream", MAX_FORWARDED, descriptors_each=max(1, attempts))
 
     # --- one question -----------------------------------------------------------------------------------------
 
@@ -143,14 +153,14 @@ class Upstream:
         order = self._servers.order(trio.current_time())
         refusing: set[str] = set()
         async with trio.open_nursery() as nursery:
-            for server in (*order, *order):
+            for server in order * ROUNDS:
                 if server in refusing:
                     continue
                 over = trio.Event()
                 nursery.start_soon(self._attempt, server, outgoing, pending, refusing, over, nursery.cancel_scope)
-                with trio.move_on_after(SECOND_TRY_AFTER_S) as patience:
+                with trio.move_on_after(SECOND_TRY_AFTER_S) as timeout:
                     await over.wait()
-                if patience.cancelled_caught:
+                if timeout.cancelled_caught:
                     self._servers.failed(server, trio.current_time())
 
     async def _attempt(
@@ -166,8 +176,11 @@ class Upstream:
             reply = await self._ask(server, outgoing)
         except (OSError, BadReply) as exc:
             log.debug("upstream failed", extra=fields(server=server, error=exc))
-            self.counts["upstream_errors"] += 1
-            self._servers.failed(server, trio.current_time())
+            if is_exhaustion(exc):
+                self.counts["upstream_overload"] += 1
+            else:
+                self.counts["upstream_errors"] += 1
+                self._servers.failed(server, trio.current_time())
         else:
             if reply.is_final or pending.reply is None:
                 pending.reply = reply
@@ -195,27 +208,27 @@ class Upstream:
             return reply  # a truncated reply is better than none, and is marked as such
 
     async def _ask_by_datagram(self, server: str, outgoing: UpstreamQuery, *, with_edns: bool) -> UpstreamReply:
-        ident = self._rng.getrandbits(16)
+        query_id = self._rng.getrandbits(16)
         family, address = _socket_address(server, self._port)
         with trio.socket.socket(family, socket.SOCK_DGRAM) as sock:
             await sock.connect(address)
-            await sock.send(outgoing.encode(ident, with_edns=with_edns))
+            await sock.send(outgoing.encode(query_id, with_edns=with_edns))
             while True:
                 data = await sock.recv(MAX_TCP_BYTES)
-                if is_reply_to(data, outgoing, ident):
+                if is_reply_to(data, outgoing, query_id):
                     return read_reply(data, outgoing)
                 self.counts["upstream_mismatched"] += 1
 
     async def _ask_by_stream(self, server: str, outgoing: UpstreamQuery, *, with_edns: bool) -> UpstreamReply:
-        ident = self._rng.getrandbits(16)
+        query_id = self._rng.getrandbits(16)
         family, address = _socket_address(server, self._port)
         with trio.socket.socket(family, socket.SOCK_STREAM) as sock:
             await sock.connect(address)
             stream = trio.SocketStream(sock)
-            message = outgoing.encode(ident, with_edns=with_edns)
+            message = outgoing.encode(query_id, with_edns=with_edns)
             await stream.send_all(len(message).to_bytes(2) + message)
             data = await _receive_exactly(stream, int.from_bytes(await _receive_exactly(stream, 2)))
-        if not is_reply_to(data, outgoing, ident):
+        if not is_reply_to(data, outgoing, query_id):
             raise BadReply("invalid reply: id or question does not match the query")
         return read_reply(data, outgoing)
 
@@ -223,9 +236,17 @@ class Upstream:
 
     async def _read_configuration(self) -> None:
         """Reload the upstream servers if resolv.conf has changed. A missing or unreadable file means no servers."""
-        if _signature_of(self._path) == self._signature:
+        signature = _signature_of(self._path)
+        if signature == self._signature:
             return  # unchanged: no thread is needed to read it
-        self._signature, text = await trio.to_thread.run_sync(_read, self._path)
+        try:
+            text = await trio.to_thread.run_sync(_read, self._path)
+        except OSError as exc:
+            log.warning("cannot read the upstream servers", extra=fields(file=self._path, reason=exc.strerror))
+            if is_exhaustion(exc):
+                return  # keep the servers, and retry at the next check
+            text = ""
+        self._signature = signature
         if self._servers.use(name_servers(text)):
             self._cache.clear()
             log.info("upstream servers", extra=fields(file=self._path, servers=",".join(self.servers) or "none"))
@@ -240,21 +261,21 @@ def _signature_of(path: Path) -> Signature:
     return status.st_mtime_ns, status.st_ino, status.st_size
 
 
-def _read(path: Path) -> tuple[Signature, str]:
-    """Return a file's `stat` signature and its contents; both are empty if the file cannot be read."""
-    signature = _signature_of(path)
+def _read(path: Path) -> str:
+    """Return the contents of a resolv.conf; empty if the file does not exist."""
     try:
-        with path.open("rb") as file:
-            return signature, file.read(MAX_RESOLV_CONF_BYTES).decode("ascii", "replace")
-    except OSError:
-        return (), ""
+        return read_file(path, MAX_RESOLV_CONF_BYTES).decode("ascii", "replace")
+    except FileNotFoundError:
+        return ""
 
 
 def _socket_address(server: str, port: int) -> tuple[int, tuple[str, int] | tuple[str, int, int, int]]:
     if ":" not in server:
         return socket.AF_INET, (server, port)
     host, _, scope = server.partition("%")
-    index = int(scope) if scope.isdigit() else socket.if_nametoindex(scope) if scope else 0
+    if not scope:
+        return socket.AF_INET6, (host, port, 0, 0)
+    index = int(scope) if scope.isdigit() else socket.if_nametoindex(scope)
     return socket.AF_INET6, (host, port, 0, index)
 
 

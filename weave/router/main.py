@@ -21,6 +21,7 @@ from weave.clock import SecondsClock
 from weave.config.settings import Settings, hide_password, parse_settings
 from weave.install.requirements import check_versions
 from weave.system import process
+from weave.system.resources import raise_descriptor_limit
 from weave.system.systemd import keep_watchdog_quiet
 
 if TYPE_CHECKING:
@@ -49,6 +50,7 @@ def _start(argv: Sequence[str]) -> None:
     settings = parse_settings(arguments, os.environ)
     os.environ.pop("WEAVE_PASSWORD", None)
     logs.configure(settings.log_level, settings.log_format)
+    raise_descriptor_limit()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     trio.run(_run, settings, clock=SecondsClock(), strict_exception_groups=True)
 

@@ -11,18 +11,21 @@ from subprocess import CompletedProcess
 import trio
 
 from weave.errors import EnvironmentFailure
+from weave.system.resources import restore_descriptor_limit
 
 PROGRAM_DEADLINE_S = 10.0
 """The timeout of an external command. One run of `nft` normally takes 20 ms."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Started:
-    """Passes the PID of a started process to a callback, by acting as a trio task status object."""
+class ChildSetup:
+    """The `task_status` of `trio.run_process`, which is notified before the child receives its standard input."""
 
-    on_started: Callable[[int], None]
+    on_started: Callable[[int], None] = lambda _pid: None
 
     def started(self, process: trio.Process) -> None:
+        """Restore the descriptor limit of the child, and pass its PID to the callback."""
+        restore_descriptor_limit(process.pid)
         self.on_started(process.pid)
 
 
@@ -50,7 +53,7 @@ async def run_program(
         capture_stderr=True,
         check=False,
         pass_fds=passed,
-        task_status=_Started(started),
+        task_status=ChildSetup(started),
     )
     try:
         with trio.fail_after(deadline_s):

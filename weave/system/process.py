@@ -6,13 +6,15 @@ import signal
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import NoReturn
+from typing import NoReturn, TypeVar
 
 import trio
 
 from weave.errors import WeaveError
 from weave.logs import is_journal, with_priority
 from weave.system.output import flush
+
+E = TypeVar("E", bound=BaseException)
 
 INTERRUPTED = 128 + signal.SIGINT
 """The conventional exit status after SIGINT."""
@@ -40,13 +42,10 @@ def complaint(text: str) -> str:
     return with_priority(text, logging.ERROR) if is_journal(sys.stderr) else text
 
 
-def first_cause(group: BaseExceptionGroup[WeaveError]) -> WeaveError:
+def first_cause(group: BaseExceptionGroup[E]) -> E:
     """Return the first error in an exception group, to report to the operator."""
-    leaf: BaseException = group
-    while isinstance(leaf, BaseExceptionGroup):
-        leaf = leaf.exceptions[0]
-    assert isinstance(leaf, WeaveError)
-    return leaf
+    first = group.exceptions[0]
+    return first_cause(first) if isinstance(first, BaseExceptionGroup) else first
 
 
 @contextmanager

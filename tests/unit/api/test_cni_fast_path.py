@@ -1,5 +1,6 @@
 """The fast path for CNI executables: what it handles, what it leaves to the main server, and client disconnects."""
 
+import logging
 import socket
 from pathlib import Path
 
@@ -119,3 +120,17 @@ def test_what_fails_because_the_router_ends_has_no_answer(status: int, is_ending
 
     code, said = trio.run(main)
     assert (code, said.endswith(f"\r\n\r\n{status}\n{{}}".encode())) == ((200, True) if is_answered else (None, False))
+
+
+@pytest.mark.parametrize("sent", [b"", HEAD % 100], ids=["idle", "half a request"])
+async def test_a_graceful_stop_with_an_open_connection_logs_no_warning(
+    tmp_path: Path, sent: bytes, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weave.api.server.serve.GRACE_S", 0.01)
+    with socket.socket(socket.AF_UNIX) as client:
+        async with running_server(tmp_path / "s"):
+            client.connect(str(tmp_path / "s"))
+            client.sendall(sent)
+            await trio.testing.wait_all_tasks_blocked(0.01)
+        assert client.recv(1) == b""
+    assert [record.message for record in caplog.records if record.levelno >= logging.WARNING] == []

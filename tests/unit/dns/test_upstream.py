@@ -12,6 +12,7 @@ import pytest
 import trio
 from dns.flags import TC
 
+from tests.unit.descriptors import free_descriptors
 from tests.unit.dns.loopback import (
     RESET,
     UPSTREAMS,
@@ -267,3 +268,28 @@ async def test_questions_in_flight_are_bounded(tmp_path: Path, monkeypatch: pyte
         assert served.server.counters()["dropped_forwarded"] == 4
         assert len(served.fakes[0].queries) >= 4
         assert served.server._waiting == 0
+
+
+async def test_silent_servers_use_no_more_sockets_than_the_budget(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weave.system.resources.descriptor_limit", lambda: 32)  # 8 sockets: 2 queries of 4 attempts
+    monkeypatch.setattr("weave.dns.upstream.UPSTREAM_DEADLINE_S", 600.0)
+    async with running_server(tmp_path, [silent, silent]) as served, trio.open_nursery() as nursery:
+        for number in range(2):
+            nursery.start_soon(served.ask, make_query(f"n{number}.example.com."))
+        await until(lambda: len(served.fakes[0].queries) == 2)
+        assert rcode(await served.ask(make_query("third.example.com."))) == "SERVFAIL"
+        assert served.server.counters()["upstream_overload"] == 1
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_lack_of_descriptors_is_not_a_failure_of_the_servers(tmp_path: Path) -> None:
+    async with running_server(tmp_path, [always()]) as served:
+        upstream = served.server._upstream
+        served.resolv_conf.write_text(served.resolv_conf.read_text() + "# changed\n")
+        with free_descriptors(0):
+            await upstream._read_configuration()
+            await upstream.resolve(parse_query(make_query("example.com.").to_wire()), 512)
+        assert upstream.servers == (UPSTREAMS[0],)
+        assert (upstream.counts["upstream_overload"], upstream.counts["upstream_errors"]) == (2, 0)

@@ -26,6 +26,8 @@ from weave.api.server.connection import BoundedStream, Shared, serve_connection
 from weave.api.server.operations import Operation
 from weave.api.server.sockets import identity, listen_tcp, listen_unix, remove_unix
 from weave.logs import RateLimit, fields
+from weave.system.process import first_cause
+from weave.system.resources import max_concurrent
 
 log = logging.getLogger("weave.api")
 
@@ -70,7 +72,8 @@ async def serve_app(
     with listen_unix(socket_path) as listener:
         bound_file = identity(socket_path)
         try:
-            server = _Server(Shared(app, log, IDLE_DEADLINE_S), statistics, MAX_LOCAL_CONNECTIONS, cni)
+            max_connections = max_concurrent("api", MAX_LOCAL_CONNECTIONS)
+            server = _Server(Shared(app, log, IDLE_DEADLINE_S), statistics, max_connections, cni)
             await server.run(listener, lambda: task_status.started(None))
         finally:
             remove_unix(socket_path, bound_file)
@@ -97,7 +100,7 @@ async def serve_public(
             control, statistics, pages, only_public=True, only=only, is_loopback=ip_address(host).is_loopback
         )
         shared = Shared(app, log, IDLE_DEADLINE_S)
-        server = _Server(shared, statistics, MAX_PUBLIC_CONNECTIONS)
+        server = _Server(shared, statistics, max_concurrent("metrics", MAX_PUBLIC_CONNECTIONS))
         await server.run(listener, lambda: task_status.started(bound))
 
 
@@ -157,16 +160,28 @@ class _Server:
         stream = BoundedStream(accepted)
         self.streams.add(stream)
         try:
-            begun = b"" if self.cni is None else await first_data(accepted)
+            begun = b"" if self.cni is None else await self._first_data(accepted)
             if self.cni is not None and takes_fast_path(begun):
                 await self._serve_cni(accepted, begun, self.cni)
             else:
                 await serve_connection(self.shared, stream, begun)
+        except* (trio.BrokenResourceError, trio.ClosedResourceError):
+            log.debug("an API connection ended early: the client disconnected, or the router is stopping")
         except* Exception as group:  # noqa: BLE001 - a supervisor: one connection never ends the router
-            self._log_failure(group)
+            self._log_failure(first_cause(group))
         finally:
             stream.abort()
             self.streams.discard(stream)
+
+    async def _first_data(self, accepted: trio.SocketStream) -> bytes:
+        """Return the first bytes of a connection. A shutdown ends the wait, as it does for other idle connections."""
+        with trio.CancelScope() as scope:
+            self.shared.idle.add(scope)
+            try:
+                return await first_data(accepted)
+            finally:
+                self.shared.idle.discard(scope)
+        return b""
 
     async def _serve_cni(self, accepted: trio.SocketStream, begun: bytes, answerer: Answerer) -> None:
         began = trio.current_time()
@@ -180,12 +195,12 @@ class _Server:
         if status is not None:
             self.statistics.count("POST", FAST_PATH, status, trio.current_time() - began)
 
-    def _log_failure(self, errors: ExceptionGroup[Exception]) -> None:
+    def _log_failure(self, error: Exception) -> None:
         """Count and log an error that ended a connection."""
         self.statistics.failed_connections += 1
         held_back = self.errors.admit("connection", trio.current_time())
         if held_back is not None:
-            log.warning("cannot serve an API client connection", extra=fields(reason=repr(errors), held_back=held_back))
+            log.warning("cannot serve an API client connection", extra=fields(reason=repr(error), held_back=held_back))
 
 
 async def _refuse(stream: trio.SocketStream) -> None:

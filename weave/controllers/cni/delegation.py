@@ -10,6 +10,7 @@ store its leases in the container, and lose them when the container restarts.
 import logging
 import os
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from subprocess import CompletedProcess
 
@@ -20,6 +21,7 @@ from weave.cni.reading import Fields, decode
 from weave.cni.request import CniCall, Verb
 from weave.cni.result import Result, read_result
 from weave.logs import fields
+from weave.system.commands import ChildSetup
 
 log = logging.getLogger("weave.cni")
 
@@ -76,11 +78,19 @@ async def _run(
     command = (
         [str(program)] if mount_namespace is None else ["nsenter", f"--mount={mount_namespace}", str("/" / program)]
     )
+    start = partial(
+        trio.run_process,
+        command,
+        stdin=stdin,
+        env=environment,
+        capture_stdout=True,
+        capture_stderr=True,
+        check=False,
+        task_status=ChildSetup(),
+    )
     try:
         with trio.fail_after(DEADLINE_S):
-            done = await trio.run_process(
-                command, stdin=stdin, env=environment, capture_stdout=True, capture_stderr=True, check=False
-            )
+            done = await start()
     except trio.TooSlowError as exc:
         raise CniError(Code.TRY_AGAIN, f"the plugin {program.name} timed out after {DEADLINE_S:g} s") from exc
     except OSError as exc:

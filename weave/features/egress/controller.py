@@ -53,6 +53,7 @@ from weave.nft.hooks import EGRESS, EGRESS_REDIRECT
 from weave.nft.managed import ADVICE, ManagedTable
 from weave.nft.table import Table
 from weave.system.reconciler import Reconciler
+from weave.system.resources import OutOfResources
 
 log = logging.getLogger("weave.egress")
 
@@ -100,7 +101,10 @@ class BypassDetector:
             if item.container in egress_ips and item.netns and now >= self._results.get(item.container, (0, -inf))[1]:
                 due.setdefault(item.container, []).append(item)
         for container, interfaces in due.items():
-            results = [await routes_through_weave(item, egress_ips[container]) for item in interfaces]
+            try:
+                results = [await routes_through_weave(interface, egress_ips[container]) for interface in interfaces]
+            except OutOfResources:
+                continue  # the previous result stays, and the lookup is still due
             self._results[container] = (False, now + ROUTE_CHECK_INTERVAL_S) if any(results) else (True, now)
 
 

@@ -13,6 +13,7 @@ import ssl
 from contextlib import ExitStack
 from functools import cache, partial
 
+import h11
 import trio
 
 from weave.addresses import IPAddress, join_host_port
@@ -21,6 +22,7 @@ from weave.api.services import HealthCheck
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.services.namespaces import verify_namespace
 from weave.net.host.namespace import namespace, run_in_each
+from weave.system.resources import raise_if_exhausted
 
 MAX_STATUS_BYTES = 1024
 NO_NAMESPACE = "no network namespace"
@@ -28,33 +30,34 @@ GOOD_STATUS = range(200, 400)
 
 
 async def check(attachment: ContainerAttachment, address: IPAddress, spec: HealthCheck) -> str:
-    """Run one health check. Return the error, or an empty string on success."""
+    """Run one health check. Return the error, or an empty string on success.
+
+    Raise `OutOfResources` if the router cannot run the check, because that is not a failure of the backend.
+    """
     if attachment.netns is None:
         return NO_NAMESPACE
     if spec.kind == "none":
         return ""
     try:
         with namespace(attachment.netns) as descriptor:
-            (opened,) = await run_in_each([descriptor], partial(_start_connecting, attachment, address, spec.port))
-    except WeaveError:
-        return NO_NAMESPACE
-    if isinstance(opened, WeaveError):
+            (opened,) = await run_in_each([descriptor], partial(_open_socket, attachment, address))
+        if isinstance(opened, WeaveError):
+            raise opened
+    except WeaveError as exc:
+        raise_if_exhausted(exc)
         return NO_NAMESPACE
     with trio.move_on_after(spec.timeout_s), trio.socket.from_stdlib_socket(opened) as connection:
         try:
             return await _probe(connection, address, spec)
-        except ConnectionRefusedError:
-            return "connection refused"
-        except OSError as exc:
+        except (OSError, trio.BrokenResourceError) as exc:
+            raise_if_exhausted(exc)
             return _describe(exc)
-        except trio.BrokenResourceError as exc:
-            return _describe(exc.__cause__)
     return f"no answer in {spec.timeout_s} s"
 
 
 def _describe(error: BaseException | None) -> str:
     """Return the reason for a failed health check."""
-    if isinstance(error, trio.BrokenResourceError):  # the TLS stream wraps the error of the TCP stream
+    if isinstance(error, trio.BrokenResourceError):  # each stream wraps the error of the layer below
         return _describe(error.__cause__)
     if isinstance(error, ssl.SSLError):
         return "TLS handshake failed"
@@ -68,25 +71,20 @@ def _tls_context() -> ssl.SSLContext:
     return context
 
 
-def _start_connecting(
-    attachment: ContainerAttachment, address: IPAddress, port: int, _index: int, _cleanup: ExitStack
+def _open_socket(
+    attachment: ContainerAttachment, address: IPAddress, _index: int, _cleanup: ExitStack
 ) -> socket.socket:
-    """Start a non-blocking connect in the network namespace of the calling thread."""
+    """Open a socket in the network namespace of the calling thread, which must be the backend's."""
     verify_namespace(attachment.interface, attachment.mac)
     try:
         opened = socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6, socket.SOCK_STREAM)
     except OSError as exc:
         raise EnvironmentFailure(f"cannot open a socket for a health check: {exc.strerror}") from exc
-    opened.setblocking(False)
-    opened.connect_ex((str(address), port))  # `_probe` reads the result
     return opened
 
 
 async def _probe(connection: trio.socket.SocketType, address: IPAddress, spec: HealthCheck) -> str:
-    await trio.lowlevel.wait_writable(connection)
-    code = connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-    if code:
-        raise OSError(code, os.strerror(code))
+    await connection.connect((str(address), spec.port))
     if spec.kind == "tcp":
         return ""
     stream: trio.abc.Stream = trio.SocketStream(connection)
@@ -95,9 +93,10 @@ async def _probe(connection: trio.socket.SocketType, address: IPAddress, spec: H
             stream, _tls_context(), server_hostname=spec.host.partition(":")[0] or None, https_compatible=True
         )
     host = spec.host or join_host_port(str(address), spec.port)
-    await stream.send_all(
-        f"GET {spec.path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: weave\r\nConnection: close\r\n\r\n".encode()
-    )
+    headers = [("Host", host), ("User-Agent", "weave"), ("Connection", "close")]
+    request = h11.Request(method="GET", target=spec.path, headers=headers)
+    await stream.send_all(h11.Connection(h11.CLIENT).send(request))
+    # Only the status line decides. A strict parser would fail a working backend for a malformed header.
     response = b""
     while b"\n" not in response and len(response) < MAX_STATUS_BYTES:
         received = await stream.receive_some(MAX_STATUS_BYTES)

@@ -4,6 +4,7 @@ A backend is gossiped only after its first health check. So after a router resta
 backends that this host gossiped before, and no healthy backend drops out in the meantime.
 """
 
+import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
@@ -14,11 +15,17 @@ from weave.addresses import IPAddress
 from weave.api.control import ContainerAttachment
 from weave.api.services import CHECK_TIMEOUT_S
 from weave.features.services.gossip import Backend, Service, State
-from weave.features.services.health import Health
+from weave.features.services.health import RECHECK_S, Health
 from weave.features.services.health_checks import check
 from weave.features.vip.container_route import ROUTE_CHECK_INTERVAL_S, routes_through_weave
+from weave.logs import RateLimit, fields
+from weave.system.resources import OutOfResources, max_concurrent
+
+log = logging.getLogger("weave.services")
 
 MAX_CONCURRENT_CHECKS = 100
+DESCRIPTORS_PER_CHECK = 2
+"""The network namespace and a socket."""
 
 
 @dataclass(slots=True)
@@ -41,7 +48,8 @@ class LocalBackends:
         self._members: dict[str, dict[IPAddress, _Member]] = {}
         self._changed: set[str] = set()
         """The services whose backends may have changed since the last `take_changes`."""
-        self._background_limit = trio.CapacityLimiter(MAX_CONCURRENT_CHECKS)
+        self._background_limit = _check_limiter()
+        self._warnings = RateLimit(burst=1)
 
     @property
     def is_checked(self) -> bool:
@@ -83,7 +91,8 @@ class LocalBackends:
         A check with a long timeout must not delay the other checks. It runs in `background`, if that nursery is given,
         and calls `on_result` when it ends.
         """
-        now, limit = trio.current_time(), trio.CapacityLimiter(MAX_CONCURRENT_CHECKS)
+        now = trio.current_time()
+        limit = _check_limiter()
         due = [
             (name, address, member)
             for name, members in self._members.items()
@@ -93,17 +102,28 @@ class LocalBackends:
         async with trio.open_nursery() as nursery:
             for _, address, member in due:
                 if background is None or member.service.spec.check.timeout_s <= CHECK_TIMEOUT_S:
-                    nursery.start_soon(_check, member, address, limit)
+                    nursery.start_soon(self._check_or_postpone, member, address, limit)
                 else:
                     member.health.due, member.is_in_background = inf, True
                     background.start_soon(self._check_in_background, member, address, on_result)
         self._changed.update(name for name, _, _ in due)
 
     async def _check_in_background(self, member: _Member, address: IPAddress, on_result: Callable[[], None]) -> None:
-        await _check(member, address, self._background_limit)
+        await self._check_or_postpone(member, address, self._background_limit)
         member.is_in_background = False
         self._changed.add(member.service.spec.name)
         on_result()
+
+    async def _check_or_postpone(self, member: _Member, address: IPAddress, limit: trio.CapacityLimiter) -> None:
+        """Run a health check. If the router lacks the resources, the backend keeps its state until the next check."""
+        try:
+            await _check(member, address, limit)
+        except OutOfResources as exc:
+            now = trio.current_time()
+            member.health.due = now + RECHECK_S
+            held_back = self._warnings.admit("postponed", now)
+            if held_back is not None:
+                log.warning("health check postponed", extra=fields(backend=address, reason=exc, held_back=held_back))
 
     def take_changes(self, is_drained: Callable[[str, str], bool]) -> dict[str, tuple[Backend, ...]]:
         """Return the local backends of each service that has changed since the last call.
@@ -130,6 +150,12 @@ class LocalBackends:
             )
             for name in changed
         }
+
+
+def _check_limiter() -> trio.CapacityLimiter:
+    return trio.CapacityLimiter(
+        max_concurrent("health_checks", MAX_CONCURRENT_CHECKS, descriptors_each=DESCRIPTORS_PER_CHECK)
+    )
 
 
 def _updated(member: _Member | None, service: Service, attachment: ContainerAttachment) -> _Member:

@@ -16,6 +16,7 @@ from weave.errors import EnvironmentFailure, WeaveError
 from weave.net.host.namespace import OWN, namespace, run_in_each
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
+from weave.system.resources import max_concurrent
 
 T = TypeVar("T")
 SIOCGIFHWADDR = 0x8927
@@ -67,8 +68,9 @@ async def in_each(clients: Iterable[Client], job: Callable[[Client, Netlink], T]
     The job receives a netfilter netlink socket of that namespace.
     """
     waiting, results = list(clients), dict[Client, T | WeaveError]()
-    for start in range(0, len(waiting), BATCH_SIZE):
-        results |= await _in_batch(waiting[start : start + BATCH_SIZE], job)
+    batch_size = max_concurrent("namespaces", BATCH_SIZE, descriptors_each=2)
+    for start in range(0, len(waiting), batch_size):
+        results |= await _in_batch(waiting[start : start + batch_size], job)
     return results
 
 

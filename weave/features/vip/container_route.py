@@ -10,13 +10,17 @@ from weave.net.host.namespace import namespace, run_in_each
 from weave.netlink.connection import Netlink
 from weave.netlink.messages import get_route
 from weave.netlink.replies import read_route
+from weave.system.resources import raise_if_exhausted
 
 ROUTE_CHECK_INTERVAL_S = 30.0
 """How long a caller may cache the result."""
 
 
 async def routes_through_weave(attachment: ContainerAttachment, destination: IPAddress) -> bool:
-    """Return whether the container's route to `destination` uses this attachment; False if the lookup fails."""
+    """Return whether the container's route to `destination` uses this attachment; False if the lookup fails.
+
+    Raise `OutOfResources` if the router cannot run the lookup.
+    """
 
     def look_up(_index: int, _cleanup: ExitStack) -> bool:
         with Netlink() as netlink:
@@ -28,6 +32,9 @@ async def routes_through_weave(attachment: ContainerAttachment, destination: IPA
     try:
         with namespace(attachment.netns) as descriptor:
             (result,) = await run_in_each([descriptor], look_up)
-    except WeaveError:
+        if isinstance(result, WeaveError):
+            raise result
+    except WeaveError as exc:
+        raise_if_exhausted(exc)
         return False
-    return result is True
+    return result

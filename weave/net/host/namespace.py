@@ -26,6 +26,7 @@ import trio
 
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.logs import fields
+from weave.system.resources import EXHAUSTION_ERRNOS, OutOfResources
 
 log = logging.getLogger("weave.net")
 
@@ -157,7 +158,7 @@ def _needing_a_thread() -> Iterator[None]:
     try:
         yield
     except RuntimeError as exc:
-        raise EnvironmentFailure(
+        raise OutOfResources(
             "cannot start a thread: the process is at its thread limit; raise `ulimit -u` or the "
             "service's TasksMax (pids.max of its control group)"
         ) from exc
@@ -185,7 +186,9 @@ def _unshare_and_open() -> int:
 
 
 def _failure(what: str) -> EnvironmentFailure:
+    code = ctypes.get_errno()
+    if code in EXHAUSTION_ERRNOS:
+        return OutOfResources(f"cannot {what}: {os.strerror(code)}")
     return EnvironmentFailure(
-        f"cannot {what}: {os.strerror(ctypes.get_errno())}; run the router as root, or with "
-        "CAP_NET_ADMIN and CAP_SYS_ADMIN"
+        f"cannot {what}: {os.strerror(code)}; run the router as root, or with CAP_NET_ADMIN and CAP_SYS_ADMIN"
     )

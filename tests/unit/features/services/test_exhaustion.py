@@ -1,0 +1,48 @@
+"""A router that runs out of descriptors does not blame a backend."""
+
+from pathlib import Path
+
+import pytest
+import trio
+
+from tests.unit.descriptors import free_descriptors
+from weave.addresses import parse_address, parse_interface
+from weave.api.control import ContainerAttachment
+from weave.api.services import HealthCheck, ServicePort, ServiceSpec
+from weave.features.services import local_backends
+from weave.features.services.gossip import Service, State
+from weave.features.vip.container_route import routes_through_weave
+from weave.system.resources import OutOfResources
+
+WEB = ContainerAttachment(
+    "web", "lo", "00:00:00:00:00:00", (parse_interface("127.0.0.1/8"),), 1500, Path("/proc/self/ns/net")
+)
+SHOP = Service(
+    ServiceSpec("shop", (ServicePort(80, 80),), "web", HealthCheck("tcp", 80)), (parse_interface("127.0.0.2/8"),)
+)
+
+
+async def succeed(*_: object) -> str:
+    return ""
+
+
+@pytest.mark.usefixtures("autojump_clock")
+async def test_a_backend_stays_up_while_its_health_check_cannot_run(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    backends = local_backends.LocalBackends()
+    backends.select(["shop"], {"shop": SHOP}, [WEB], lambda _: ["web"])
+    with monkeypatch.context() as patch:
+        patch.setattr(local_backends, "check", succeed)
+        await backends.check(None, lambda: None)
+    with free_descriptors(0):
+        for _ in range(5):
+            await trio.sleep_until(backends.next_check)
+            await backends.check(None, lambda: None)
+    assert [backend.state for backend in backends.take_changes(lambda *_: False)["shop"]] == [State.UP]
+    assert caplog.messages == ["health check postponed"]
+
+
+async def test_a_route_lookup_that_cannot_run_has_no_result() -> None:
+    with free_descriptors(0), pytest.raises(OutOfResources):
+        await routes_through_weave(WEB, parse_address("127.0.0.2"))
