@@ -13,6 +13,7 @@ ROOT = Path(__file__).parents[2]
 FILES = sorted(path for package in ("weave", "store") for path in (ROOT / package).rglob("*.py"))
 UNUSED = (
     "dnslib",
+    "pyroute2",
     "urllib.request",
     "weave.features.bgp.controller",
     "weave.features.bgp.session",

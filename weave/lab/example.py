@@ -111,7 +111,7 @@ def start_example(lab: Lab) -> list[str]:
             _start_program(lab, name, workload)
     switch = namespace(lab.name, SWITCH)
     if not kernel.pids_in(switch):
-        kernel.run("ip", "-n", switch, "address", "replace", f"{CLIENT_IP}/{UNDERLAY.prefixlen}", "dev", "br0")
+        kernel.add_address(switch, kernel.BRIDGE, f"{CLIENT_IP}/{UNDERLAY.prefixlen}")
         _start_program(lab, SWITCH, Workload("client", 1, servers=(f"{EXTERNAL_IP}:80",)))
     return [name for name, _ in missing]
 

@@ -1,19 +1,26 @@
-"""Create a lab's namespaces, underlay bridge and partition rules with iproute2 and nft.
+"""Create a lab's namespaces, underlay bridge and partition rules, and run commands in its namespaces.
 
-Users can run the same commands by hand. If a command fails, the error quotes the last line of its output.
+The namespaces are those of `ip netns`, so users can inspect them by hand. pyroute2 and trio are imported only where
+needed, because `weave lab exec` has to start quickly.
 """
 
 import json
+import os
 import subprocess
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import TypeVar
 
 from weave.errors import EnvironmentFailure
+
+T = TypeVar("T")
 
 COMMAND_TIMEOUT_S = 20.0
 NETNS_DIR = Path("/run/netns")
 CUT_TABLE = "weavelab"
+BRIDGE = "br0"
+_DISABLE_IPV6 = Path("/proc/sys/net/ipv6/conf/all/disable_ipv6")
 
 
 def run(*words: str, stdin: str | None = None) -> str:
@@ -51,60 +58,93 @@ def namespaces(prefix: str) -> list[str]:
 
 def add_namespace(name: str) -> None:
     """Create a network namespace, with the loopback device up."""
-    run("ip", "netns", "add", name)
-    run("ip", "-n", name, "link", "set", "lo", "up")
+    from weave.net.host.namespace import new_namespace, run_in_netns
+    from weave.netlink import iproute
+
+    descriptor = new_namespace()
+    try:
+        run_in_netns(descriptor, lambda: iproute.name_namespace(NETNS_DIR / name))
+        run_in_netns(descriptor, lambda: iproute.set_up("lo"))
+    finally:
+        os.close(descriptor)
 
 
 def delete_namespace(name: str) -> None:
     """Remove a namespace and its devices."""
-    run("ip", "netns", "delete", name)
+    from weave.netlink import iproute
+
+    iproute.remove_namespace(NETNS_DIR / name)
 
 
 def pids_in(name: str) -> list[int]:
     """Return the PIDs of the processes in a namespace."""
-    return [int(word) for word in run("ip", "netns", "pids", name).split()]
+    pids = []
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # the process has exited, or belongs to another user
+            if (process / "ns/net").samefile(NETNS_DIR / name):
+                pids.append(int(process.name))
+    return pids
 
 
 def add_switch(name: str) -> None:
     """Create the underlay: a namespace with a learning bridge, without a forwarding delay."""
+    from weave.netlink import iproute
+
     add_namespace(name)
-    # the underlay is plain Ethernet, so iptables must not filter it
-    run("ip", "netns", "exec", name, "sysctl", "-q", "-w", "net.ipv6.conf.all.disable_ipv6=1")
-    run("ip", "-n", name, "link", "add", "br0", "type", "bridge", "stp_state", "0", "forward_delay", "0")
-    run("ip", "-n", name, "link", "set", "br0", "up")
-    run("ip", "netns", "exec", name, "nft", "-f", "-", stdin=_cut_rules([]))
+    _run_in(name, _disable_ipv6)
+    _run_in(name, lambda: iproute.add_bridge(BRIDGE))
+    set_cuts(name, [])
+
+
+def _disable_ipv6() -> None:
+    """Keep the underlay's own devices from sending IPv6 packets to the hosts."""
+    try:
+        if _DISABLE_IPV6.exists():
+            _DISABLE_IPV6.write_text("1")
+    except OSError as exc:
+        raise EnvironmentFailure(f"cannot write {_DISABLE_IPV6}: {exc.strerror}") from exc
 
 
 def plug(switch: str, host: str, *, port: str, mac: str, address: str) -> None:
     """Create eth0 in a host's namespace, with this address and MAC, and connect it to the underlay."""
-    run(
-        "ip",
-        "-n",
-        switch,
-        "link",
-        "add",
-        port,
-        "master",
-        "br0",
-        "up",
-        "type",
-        "veth",
-        "peer",
-        "name",
-        "eth0",
-        "address",
-        mac,
-        "netns",
-        host,
-    )
-    run("ip", "-n", host, "address", "add", address, "dev", "eth0")
-    run("ip", "-n", host, "link", "set", "eth0", "up")
+    from weave.net.host.namespace import namespace
+    from weave.netlink import iproute
+
+    with namespace(NETNS_DIR / host) as descriptor:
+        _run_in(
+            switch, lambda: iproute.add_veth(port, bridge=BRIDGE, peer="eth0", peer_mac=mac, peer_namespace=descriptor)
+        )
+    add_address(host, "eth0", address)
+    _run_in(host, lambda: iproute.set_up("eth0"))
 
 
 def unplug(switch: str, port: str) -> None:
     """Delete a host's veth pair now. The kernel deletes the devices of a removed namespace only later."""
+    from weave.netlink import iproute
+
     if port in device_names(switch):
-        run("ip", "-n", switch, "link", "delete", port)
+        _run_in(switch, lambda: iproute.delete_device(port))
+
+
+def add_address(name: str, device: str, address: str) -> None:
+    """Add an address to a device in a namespace, unless the device has the address already."""
+    from weave.netlink import iproute
+
+    _run_in(name, lambda: iproute.replace_address(device, address))
+
+
+def device_names(name: str) -> list[str]:
+    """Return the names of the devices in a namespace."""
+    from weave.netlink import iproute
+
+    return _run_in(name, iproute.device_names)
+
+
+def _run_in(name: str, job: Callable[[], T]) -> T:
+    from weave.net.host.namespace import namespace, run_in_netns
+
+    with namespace(NETNS_DIR / name) as descriptor:
+        return run_in_netns(descriptor, job)
 
 
 def raise_neighbour_limit(hosts: int) -> None:
@@ -123,7 +163,7 @@ def raise_neighbour_limit(hosts: int) -> None:
 
 def set_cuts(switch: str, pairs: Sequence[tuple[str, str]]) -> None:
     """Replace the underlay's drop rules, so that traffic is blocked only between these pairs of MAC addresses."""
-    run("ip", "netns", "exec", switch, "nft", "-f", "-", stdin=_cut_rules(pairs))
+    run(*inside(switch, "nft", "-f", "-"), stdin=_cut_rules(pairs))
 
 
 def _cut_rules(pairs: Sequence[tuple[str, str]]) -> str:
@@ -152,8 +192,3 @@ def counting(switch: str, matches: Mapping[str, Sequence[str]]) -> Iterator[dict
         packets |= {item["counter"]["name"][2:]: item["counter"]["packets"] for item in listing if "counter" in item}
     finally:
         run(*inside(switch, "nft", f"delete table {table}"))
-
-
-def device_names(name: str) -> list[str]:
-    """Return the names of the devices in a namespace."""
-    return [str(link["ifname"]) for link in json.loads(run("ip", "-n", name, "-j", "link", "show"))]

@@ -6,14 +6,14 @@ from collections.abc import Mapping
 
 from weave.errors import EnvironmentFailure
 
-LAB_PROGRAMS = {"ip": "iproute2", "nft": "nftables", "sysctl": "procps"}
+LAB_PROGRAMS = {"ip": "iproute2", "nft": "nftables"}
 """Maps each program to its Debian package."""
 DEMO_PROGRAMS = {**LAB_PROGRAMS, "dig": "bind9-dnsutils"}
 
 
 def add_sbin_to_path() -> None:
-    """Append /usr/sbin and /sbin to PATH to find `nft` and `sysctl`. On Debian, only root's PATH includes them."""
-    if shutil.which("nft") is None or shutil.which("sysctl") is None:
+    """Append /usr/sbin and /sbin to PATH to find `nft`. On Debian, only root's PATH includes them."""
+    if shutil.which("nft") is None:
         os.environ["PATH"] = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
 
 

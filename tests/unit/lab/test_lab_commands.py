@@ -64,11 +64,11 @@ def test_a_command_that_fails_in_a_lab_is_quoted_without_its_own_name(
 
 
 def test_missing_programs_are_listed_with_the_install_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shutil.which", lambda program: None if program in ("dig", "sysctl") else "/bin/x")
+    monkeypatch.setattr("shutil.which", lambda program: None if program in ("dig", "nft") else "/bin/x")
     with pytest.raises(EnvironmentFailure) as failure:
         require_programs(DEMO_PROGRAMS)
     assert str(failure.value) == (
-        "these programs are missing: sysctl, dig; on Debian, `apt install bind9-dnsutils procps` installs them"
+        "these programs are missing: nft, dig; on Debian, `apt install bind9-dnsutils nftables` installs them"
     )
 
 

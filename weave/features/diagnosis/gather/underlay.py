@@ -1,6 +1,5 @@
 """Inspect the underlay: ARP replies, tc filters, qdiscs and IPsec policies. Blocking."""
 
-import json
 import re
 import socket
 from collections.abc import Collection, Iterable, Mapping
@@ -99,29 +98,16 @@ def loss_causes(
     hosts: Collection[IPAddress], devices: Collection[str] = (), addresses: Collection[IPAddress] = ()
 ) -> LossCauses:
     """Return the tc filters, qdiscs and IPsec policies on the routes to `hosts`, on `devices` and for `addresses`."""
+    from weave.netlink.iproute import traffic_control
+
     with Netlink() as netlink:
         devices = [*sorted({route_to(netlink, host).device for host in hosts} - {"", "lo"}), *devices]
-    queues = {device: _json(run("tc", "-j", "qdisc", "show", "dev", device)) for device in devices}
-    hooked = [device for device in devices if any(item.get("kind") in ("clsact", "ingress") for item in queues[device])]
-    filters = tuple(
-        (device, direction)
-        for device in hooked
-        for direction in ("ingress", "egress")
-        if any("options" in item for item in _json(run("tc", "-j", "filter", "show", "dev", device, direction)))
-    )
+    controls = traffic_control(devices)
+    filters = tuple((device, direction) for device, control in controls.items() for direction in control.filtered)
     shapers = tuple(
-        (device, str(item.get("kind")))
-        for device, items in queues.items()
-        for item in items
-        if item.get("kind") not in DEFAULT_QDISCS
+        (device, kind) for device, control in controls.items() for kind in control.qdiscs if kind not in DEFAULT_QDISCS
     )
     return LossCauses(filters, shapers, tuple(read_policies(run("ip", "xfrm", "policy"), [*hosts, *addresses])))
-
-
-def _json(text: str) -> list[dict[str, object]]:
-    with suppress(ValueError):
-        return [item for item in json.loads(text) if isinstance(item, dict)]
-    return []
 
 
 def read_policies(text: str, hosts: Collection[IPAddress]) -> Iterable[tuple[str, str, str]]:

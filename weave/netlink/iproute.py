@@ -1,0 +1,132 @@
+"""The adapter for pyroute2: the lab's named namespaces, devices and addresses, and the qdiscs that the diagnosis reads.
+
+All calls block, and act on the network namespace of the calling thread. pyroute2 is slow to load, so callers import
+this module in the function that needs it. The datapath uses `weave.netlink.connection` instead.
+"""
+
+import ctypes
+import fcntl
+import os
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import pyroute2
+from pyroute2 import netns
+
+from weave.errors import EnvironmentFailure
+from weave.netlink.connection import NetlinkFailure
+
+_FILTER_PARENTS = {"ingress": 0xFFFFFFF2, "egress": 0xFFFFFFF3}
+"""The handles of the two hooks of a clsact qdisc (linux/pkt_sched.h)."""
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+@dataclass(frozen=True, slots=True)
+class TrafficControl:
+    """The qdiscs and tc filters of one device."""
+
+    qdiscs: tuple[str, ...]
+    """The kind of each qdisc."""
+    filtered: tuple[str, ...]
+    """The directions that have a filter: `ingress`, `egress`."""
+
+
+def name_namespace(path: Path) -> None:
+    """Bind-mount the calling thread's network namespace at a path, as `ip netns add` does."""
+    with _translating(f"create the network namespace {path}"):
+        path.parent.mkdir(mode=0o755, exist_ok=True)
+        directory = os.open(path.parent, os.O_RDONLY)
+        try:
+            fcntl.flock(directory, fcntl.LOCK_EX)  # as in iproute2: only one process may make the directory a mount
+            netns.attach(str(path), "thread-self", _libc)
+        finally:
+            os.close(directory)
+
+
+def remove_namespace(path: Path) -> None:
+    """Unmount and delete a named network namespace."""
+    with _translating(f"remove the network namespace {path}"):
+        netns.remove(str(path), _libc)
+
+
+def device_names() -> list[str]:
+    """Return the names of all devices."""
+    with _connected("list the devices") as route:
+        return [link.get("ifname") for link in route.get_links()]
+
+
+def set_up(device: str) -> None:
+    """Set a device up."""
+    with _connected(f"set {device} up") as route:
+        route.link("set", index=_index(route, device), state="up")
+
+
+def add_bridge(name: str) -> None:
+    """Create a bridge without STP and without a forwarding delay, and set it up."""
+    with _connected(f"create the bridge {name}") as route:
+        route.link("add", ifname=name, kind="bridge", br_stp_state=0, br_forward_delay=0, state="up")
+
+
+def add_veth(port: str, *, bridge: str, peer: str, peer_mac: str, peer_namespace: int) -> None:
+    """Create a veth pair: a port of a bridge, which is up, and a peer in the namespace with this descriptor."""
+    with _connected(f"create the veth pair {port}") as route:
+        peer_link = {"ifname": peer, "address": peer_mac, "net_ns_fd": peer_namespace}
+        route.link("add", ifname=port, kind="veth", master=_index(route, bridge), state="up", peer=peer_link)
+
+
+def delete_device(device: str) -> None:
+    """Delete a device."""
+    with _connected(f"delete {device}") as route:
+        route.link("del", index=_index(route, device))
+
+
+def replace_address(device: str, address: str) -> None:
+    """Add an address with its prefix length to a device, unless the device has the address already."""
+    ip, _, prefix_length = address.partition("/")
+    with _connected(f"add {address} to {device}") as route:
+        route.addr("replace", index=_index(route, device), address=ip, prefixlen=int(prefix_length))
+
+
+def traffic_control(devices: Collection[str]) -> dict[str, TrafficControl]:
+    """Return the qdiscs and tc filters of each device; omit devices that do not exist."""
+    with _connected("list the qdiscs and tc filters") as route:
+        qdiscs = list(route.get_qdiscs())
+        controls = {}
+        for device in devices:
+            for index in route.link_lookup(ifname=device):
+                kinds = tuple(qdisc.get_attr("TCA_KIND") for qdisc in qdiscs if qdisc["index"] == index)
+                has_hooks = "clsact" in kinds or "ingress" in kinds
+                controls[device] = TrafficControl(kinds, _filtered_directions(route, index) if has_hooks else ())
+        return controls
+
+
+def _filtered_directions(route: pyroute2.IPRoute, index: int) -> tuple[str, ...]:
+    """Return the directions that have a filter. An entry without a handle is only the header of a priority."""
+    return tuple(
+        direction
+        for direction, parent in _FILTER_PARENTS.items()
+        if any(entry["handle"] for entry in list(route.get_filters(index, parent=parent)))
+    )
+
+
+def _index(route: pyroute2.IPRoute, device: str) -> int:
+    (link,) = route.link("get", ifname=device)
+    return int(link["index"])
+
+
+@contextmanager
+def _connected(action: str) -> Iterator[pyroute2.IPRoute]:
+    with _translating(action), pyroute2.IPRoute(groups=0) as route:
+        yield route
+
+
+@contextmanager
+def _translating(action: str) -> Iterator[None]:
+    try:
+        yield
+    except pyroute2.NetlinkError as exc:
+        raise NetlinkFailure(action, exc.code) from exc
+    except OSError as exc:
+        raise EnvironmentFailure(f"cannot {action}: {os.strerror(exc.errno) if exc.errno else exc}") from exc
